@@ -3,6 +3,9 @@
 SHELL := /bin/bash
 PYTHON ?= $(firstword $(foreach p,python3.11 python3.12 python3.13 python3,$(shell command -v $(p))))
 PY := .venv/bin/python
+# uv does not read pip's configuration, so a package mirror configured for pip is passed on.
+PIP_INDEX = $${PIP_INDEX_URL:-$$($(PY) -m pip config get global.index-url 2> /dev/null)}
+UV = UV_DEFAULT_INDEX="$${UV_DEFAULT_INDEX:-$(PIP_INDEX)}" UV_PYTHON=$(PY) .venv/bin/uv pip
 IVY = $(firstword $(wildcard .venv/lib/python3.*/site-packages/pyspark/jars/ivy-*.jar))
 # What a user exports for other tools must not reach into this installation.
 unexport PYTHONPATH PYTHONHOME SPARK_HOME AIRFLOW_HOME
@@ -26,7 +29,7 @@ down:  ## end the demo's servers from another terminal
 	@if [ -x $(PY) ]; then $(PY) -m ratchet stack down; else echo "nothing is installed, nothing runs"; fi
 
 clean: down  ## forget the demo's data
-	@rm -rf .state/demo .state/lock && echo "forgotten"
+	@rm -rf .state/demo && echo "forgotten"
 
 test: install .jars/store/.installed  ## everything but the longest, on embedded servers of its own
 	@$(PY) -m pytest tests $(PARALLEL)
@@ -98,18 +101,23 @@ reference: install  ## the files of docs that are made from the code: commands, 
 site: install  ## the docs as pages in .state/site, every link checked
 	@NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict && echo "open .state/site/index.html"
 
-lock: .venv/.installed  ## make requirements.txt anew from pyproject.toml
-	@$(PY) -m venv .state/lock && .state/lock/bin/pip install -q uv==0.13.8
-	@.state/lock/bin/uv pip compile pyproject.toml --group dev --universal --python-version 3.11 --generate-hashes --no-header \
+lock:  ## update requirements.txt from pyproject.toml
+	@test -x .venv/bin/uv || $(MAKE) .venv/.installed
+	@$(UV) compile pyproject.toml --group dev --universal --python-version 3.11 --generate-hashes --no-header \
 	  --quiet -o requirements.txt
 
+# Nothing is resolved here, so no upstream release can change the result: --no-deps installs exactly the lock, and
+# --no-build-isolation builds source distributions with the locked setuptools.
 .venv/.installed: requirements.txt pyproject.toml
 	@p="$(PYTHON)"; if [ -z "$$p" ] || ! "$$p" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))'; then \
 	  echo "ratchet needs Python 3.11, 3.12 or 3.13, and finds $${p:-none}; install one, or: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
-	@echo "installing Python packages into .venv (about 2 GB, a few minutes)"
+	@echo "installing Python packages into .venv (about 2 GB)"
 	@"$(PYTHON)" -m venv .venv || { echo "Python cannot make a virtual environment; Debian: apt-get install python3-venv" >&2; exit 1; }
-	@$(PY) -m pip install -q --disable-pip-version-check --require-hashes -r requirements.txt
-	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --no-build-isolation -e .
+	@awk '/^[a-z]/ { wanted = /^(uv|setuptools)==/ } wanted' requirements.txt > .venv/installer.txt
+	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --require-hashes -r .venv/installer.txt
+	@$(UV) install -q --no-deps --no-build-isolation --compile-bytecode --require-hashes -r requirements.txt
+	@$(UV) install -q --no-deps --no-build-isolation -e .
+	@$(UV) check
 	@$(PY) -m ratchet.source.compile && $(PY) -c 'import ratchet.sinks.xxh64, ratchet.formats.avro_walk, ratchet.formats.protobuf_walk'
 	@touch $@
 
