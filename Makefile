@@ -6,7 +6,6 @@ PY := .venv/bin/python
 # uv does not read pip's configuration, so a package mirror configured for pip is passed on.
 PIP_INDEX = $${PIP_INDEX_URL:-$$($(PY) -m pip config get global.index-url 2> /dev/null)}
 UV = UV_DEFAULT_INDEX="$${UV_DEFAULT_INDEX:-$(PIP_INDEX)}" UV_PYTHON=$(PY) .venv/bin/uv pip
-IVY = $(firstword $(wildcard .venv/lib/python3.*/site-packages/pyspark/jars/ivy-*.jar))
 # What a user exports for other tools must not reach into this installation.
 unexport PYTHONPATH PYTHONHOME SPARK_HOME AIRFLOW_HOME
 # Most tests wait for servers, and those of one process wait one after the other; three have servers of up to 7 GiB.
@@ -15,7 +14,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Long work is also followed through a pipe.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-all test-unit model simulate faults campaign soak planted mutants bench curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants bench curves lint types page reference site lock screenshot
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -52,6 +51,9 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	@unshare --mount true 2> /dev/null || { echo "test-all mounts a disk that can be filled: run it as root, or by" \
 	  "\`unshare --user --map-root-user --mount make test-all\`" >&2; exit 1; }
 	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all"
+
+test-oldest: install  ## ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
+	@$(PY) -m tests.oldest
 
 test-unit: install  ## the fast part, without servers
 	@$(PY) -m pytest tests/unit $(PARALLEL)
@@ -103,7 +105,7 @@ site: install  ## the docs as pages in .state/site, every link checked
 
 lock:  ## update requirements.txt from pyproject.toml
 	@test -x .venv/bin/uv || $(MAKE) .venv/.installed
-	@$(UV) compile pyproject.toml --group dev --universal --python-version 3.11 --generate-hashes --no-header \
+	@$(UV) compile pyproject.toml --all-extras --group dev --universal --python-version 3.11 --generate-hashes --no-header \
 	  --quiet -o requirements.txt
 
 # Nothing is resolved here, so no upstream release can change the result: --no-deps installs exactly the lock, and
@@ -116,39 +118,20 @@ lock:  ## update requirements.txt from pyproject.toml
 	@awk '/^[a-z]/ { wanted = /^(uv|setuptools)==/ } wanted' requirements.txt > .venv/installer.txt
 	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --require-hashes -r .venv/installer.txt
 	@$(UV) install -q --no-deps --no-build-isolation --compile-bytecode --require-hashes -r requirements.txt
+	@# Version 0.1.0 was distributed as "ratchet" and owns the same files.
+	@$(UV) uninstall -q ratchet && rm -rf ratchet.egg-info
 	@$(UV) install -q --no-deps --no-build-isolation -e .
+	@# The checkout's own packages, `pipelines` and `jobs`, are not part of the distribution.
+	@printf '%s\n' "$$PWD/include" "$$PWD" > "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/ratchet-checkout.pth"
 	@$(UV) check
 	@$(PY) -m ratchet.source.compile && $(PY) -c 'import ratchet.sinks.xxh64, ratchet.formats.avro_walk, ratchet.formats.protobuf_walk'
 	@touch $@
 
-# Ivy gets a cache of its own: two installations at once that share one break each other's downloads.
-.jars/.installed: ivy.xml .venv/.installed
-	@$(PY) -c 'from ratchet.dev.stack.prerequisites import java; print(java())' > .venv/.java 2> .venv/.java-error \
-	  || { tail -n 1 .venv/.java-error | sed 's/^[^ ]*: //' >&2; exit 1; }
-	@echo "fetching Java libraries into .jars (67 MB)"
-	@$(call fetched,spark broker bench) && touch $@
-
-.jars/store/.installed: .jars/.installed
-	@echo "fetching an object store for the tests into .jars/store (13 MB)"
-	@$(call fetched,store) && touch $@
-
-.jars/connect/.installed: .jars/.installed
-	@echo "fetching Debezium and Kafka Connect into .jars/connect (53 MB)"
-	@$(call fetched,connect) && touch $@
+.jars/.installed: include/ratchet/dev/stack/ivy.xml .venv/.installed
+	@$(PY) -m ratchet.dev.stack.jars spark broker bench && touch $@
 
 .jars/registry/.installed: .jars/.installed
-	@echo "fetching a registry of schemas into .jars/registry (139 MB)"
-	@rm -rf .jars/registry && { $(call fetched,registry); }
-	@tar -xzf .jars/registry/*.tar.gz -C .jars/registry && rm .jars/registry/*.tar.gz && touch $@
+	@$(PY) -m ratchet.dev.stack.jars registry && tar -xzf .jars/registry/*.tar.gz -C .jars/registry && touch $@
 
-.jars/iceberg/.installed: .jars/.installed
-	@echo "fetching a REST catalog of Iceberg tables into .jars/iceberg (22 MB)"
-	@$(call fetched,iceberg) && touch $@
-
-# Ivy's libraries of these configurations, each in a folder of its own.
-define fetched
-mkdir -p .jars && "$$(cat .venv/.java)" -jar $(IVY) -ivy ivy.xml -cache .jars/cache -confs $(1) \
-	  -retrieve ".jars/[conf]/[artifact]-[revision](-[classifier]).[ext]" > .jars/ivy.log 2>&1 \
-	  || { echo "Ivy could not fetch the Java libraries; the end of .jars/ivy.log:" >&2; tail -n 15 .jars/ivy.log >&2; exit 1; }; \
-	rm -r .jars/cache
-endef
+.jars/%/.installed: .jars/.installed
+	@$(PY) -m ratchet.dev.stack.jars $* && touch $@

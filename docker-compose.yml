@@ -2,7 +2,7 @@
 name: ratchet
 
 x-ratchet: &ratchet
-  image: ratchet:0.1.0
+  image: ratchet:0.2.0
   init: true
   restart: unless-stopped
   working_dir: /opt/ratchet
@@ -121,7 +121,7 @@ services:
          && install -d -o ratchet -g ratchet /opt/ratchet /opt/airflow /opt/spark /opt/certificate
         USER ratchet
         WORKDIR /opt/ratchet
-        COPY --chown=ratchet:ratchet Makefile pyproject.toml requirements.txt ivy.xml README.md LICENSE ./
+        COPY --chown=ratchet:ratchet Makefile pyproject.toml requirements.txt README.md LICENSE ./
         COPY --chown=ratchet:ratchet include include
         COPY --chown=ratchet:ratchet jobs jobs
         RUN make install

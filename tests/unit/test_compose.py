@@ -18,6 +18,7 @@ from typer.main import get_command
 from ratchet.cli import app
 from ratchet.dev.stack import postgres
 from ratchet.dev.stack.connect import SERVER, SparkConnect
+from ratchet.dev.stack.jars import IVY_FILE
 from ratchet.dev.stack.prerequisites import JAVAS
 
 ROOT = Path(__file__).parents[2]
@@ -80,7 +81,7 @@ def test_every_image_has_an_exact_version(compose):
 
 def test_versions_are_those_that_the_tests_run_on(compose):
     services = compose["services"]
-    broker = ElementTree.parse(ROOT / "ivy.xml").find(".//dependency[@name='kafka_2.13']").get("rev")
+    broker = ElementTree.parse(IVY_FILE).find(".//dependency[@name='kafka_2.13']").get("rev")
     assert services["kafka"]["image"] == f"apache/kafka:{broker}"
     said = subprocess.run([postgres.binary("postgres"), "--version"], capture_output=True, text=True, check=True)
     assert services["postgres"]["image"].startswith(f"postgres:{said.stdout.split()[2]}-")
@@ -199,7 +200,7 @@ def test_the_image_is_made_of_what_this_checkout_has(compose):
     copied = [line.split()[2:-1] for line in dockerfile(compose).splitlines() if line.startswith("COPY --chown")]
     names = {name for line in copied for name in line}
     assert all((ROOT / name).exists() for name in names)
-    assert {"include", "jobs", "dags", "plugins", "requirements.txt", "ivy.xml", "Makefile"} <= names
+    assert {"include", "jobs", "dags", "plugins", "requirements.txt", "Makefile"} <= names
     assert 'PATH="/opt/ratchet/.venv/bin:${PATH}"' in dockerfile(compose)
     assert "USER ratchet" in dockerfile(compose)
 

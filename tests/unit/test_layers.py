@@ -62,7 +62,9 @@ def test_no_folder_imports_itself_by_a_detour():
         pytest.fail("imports go round: " + " <- ".join(error.args[1]))
 
 
-@pytest.mark.parametrize("script", ["include/ratchet/spark/connect_server.py", "jobs/process_slice.py"])
+@pytest.mark.parametrize(
+    "script", ["include/ratchet/spark/connect_server.py", "include/ratchet/spark/process_slice.py"]
+)
 def test_no_neighbour_of_what_spark_runs_hides_a_module_of_python(script):
     """Python looks first where such a file lies, before its own library has been loaded."""
     path = CHECKOUT / script

@@ -7,8 +7,8 @@ import sys
 import psutil
 import pytest
 
-from jobs import process_slice
 from ratchet.errors import SettingsError
+from ratchet.spark import process_slice
 from ratchet.spark.servers import Servers
 from ratchet.values.endpoint import CONNECTIONS, Endpoint
 
@@ -71,7 +71,8 @@ def test_without_secrets_it_says_what_to_set(monkeypatch):
 
 def test_a_driver_ends_when_the_process_that_started_it_is_killed():
     """The one in the middle stands for the JVM."""
-    driver = "from jobs.process_slice import *; end_with_parent(0.01); print(os.getpid(), flush=True); time.sleep(600)"
+    driver = "from ratchet.spark.process_slice import *; end_with_parent(0.01); "
+    driver += "print(os.getpid(), flush=True); time.sleep(600)"
     parent = f"import subprocess, sys; subprocess.run([sys.executable, '-c', {driver!r}])"
     with subprocess.Popen([sys.executable, "-c", parent], stdout=subprocess.PIPE, text=True) as middle:
         assert middle.stdout is not None

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from jobs import process_slice
 from ratchet.errors import SettingsError
+from ratchet.spark import process_slice
 
 EVERY = settings(max_examples=200, suppress_health_check=[HealthCheck.function_scoped_fixture], deadline=None)
 values = st.recursive(

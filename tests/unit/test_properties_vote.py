@@ -6,11 +6,11 @@ from datetime import UTC, datetime, timedelta, timezone
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from jobs import process_slice
 from ratchet.ledger.history import hash_of
 from ratchet.ledger.work import SinkVote, SliceToken
 from ratchet.protocol.votes import vote_from_json, vote_to_json
 from ratchet.sinks.checksum import MODULUS
+from ratchet.spark import process_slice
 
 writers = st.lists(st.integers(1, 2**63 - 1), max_size=5).map(tuple)
 votes = st.builds(SinkVote, writers, st.integers(0, 2**63 - 1), st.integers(0, MODULUS - 1))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import importlib.util
 import json
 import os
 import sys
@@ -23,6 +22,7 @@ from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import SliceToken
 from ratchet.spark.servers import Servers
 
+APPLICATION = Path(__file__).parents[1] / "spark" / "process_slice.py"
 SECRETS_FILE = "RATCHET_SECRETS_FILE"
 """Names the file, readable by its user alone, that tells the driver the ledger's URL, Kafka's properties and the
 connections that the spec's formats name."""
@@ -41,7 +41,7 @@ def check(target: SparkTarget) -> None:
 
 
 class SubmitJob:
-    """spark-submit of `jobs/process_slice.py`; its arguments are the token and nothing else."""
+    """spark-submit of `ratchet/spark/process_slice.py`; its arguments are the token and nothing else."""
 
     def __init__(self, target: SparkTarget, token: SliceToken, ledger: Ledger, servers: Servers, context: Any):
         self._target, self._token, self._ledger, self._context = target, token, ledger, context
@@ -84,7 +84,7 @@ class SubmitJob:
         return SparkSubmitOperator(
             task_id="submit",
             conn_id=self._target.connection,
-            application=str(_application()),
+            application=str(APPLICATION),
             application_args=[token.pipeline, *map(str, token.numbers)],
             name=f"{token.pipeline} {token.dotted}",
             jars=extra.get("jars") or os.environ.get(SPARK_JARS),
@@ -123,14 +123,6 @@ def secrets_file(secrets: dict[str, Any]) -> Iterator[Path]:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             json.dump(secrets, file)
         yield path
-
-
-def _application() -> Path:
-    """`jobs/process_slice.py`, wherever package `jobs` is installed."""
-    found = importlib.util.find_spec("jobs.process_slice")
-    if found is None or not found.origin:
-        raise SettingsError("package jobs has no module process_slice; install the project again")
-    return Path(found.origin)
 
 
 def _is_yarn(target: SparkTarget) -> bool:

@@ -1,7 +1,11 @@
-"""Where this checkout is."""
+"""The project directory in which the embedded servers keep their jars and data."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-CHECKOUT = Path(__file__).resolve().parents[4]
+PACKAGE = Path(__file__).resolve().parents[2]
+IS_CHECKOUT = PACKAGE.parent.name == "include"
+"""Whether ratchet runs from its source tree rather than from an installed wheel."""
+CHECKOUT = PACKAGE.parents[1] if IS_CHECKOUT else Path.cwd()
+"""The source tree or, for an installed wheel, the working directory."""

@@ -8,13 +8,13 @@ import socket
 import sys
 from pathlib import Path
 
-from ratchet.dev.stack.checkout import CHECKOUT
+from ratchet.dev.stack.checkout import CHECKOUT, PACKAGE
 from ratchet.dev.stack.machine import BRIEF, CORES, LASTING
 from ratchet.dev.stack.ports import HOST
 from ratchet.dev.stack.server import Server
 from ratchet.errors import StackError
 
-SERVER = CHECKOUT / "include" / "ratchet" / "spark" / "connect_server.py"
+SERVER = PACKAGE / "spark" / "connect_server.py"
 """What spark-submit runs."""
 
 

@@ -33,7 +33,7 @@ def checks(faults: Iterable[str]) -> Iterator[Check]:
 
 
 def _packages() -> Iterator[Finding]:
-    found = misfits(map(Requirement, requires("ratchet") or ()))
+    found = misfits(map(Requirement, requires("airflow-provider-ratchet") or ()))
     if found:
         said = ", ".join(found)
         yield warning("packages", said, "Install the versions of requirements.txt; others are not tried.")

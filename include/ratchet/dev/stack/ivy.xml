@@ -1,4 +1,4 @@
-<!-- Every Java library, pinned; `make install` has Ivy (which pyspark ships) fetch them into .jars/. -->
+<!-- Every Java library, pinned; jars.py downloads them into .jars/. -->
 <ivy-module version="2.0" xmlns:m="http://ant.apache.org/ivy/maven">
   <info organisation="ratchet" module="jars"/>
   <configurations>

@@ -1,0 +1,12 @@
+"""The metadata that Airflow reads through the `apache_airflow_provider` entry point."""
+
+from __future__ import annotations
+
+
+def get_provider_info() -> dict[str, str]:
+    """Describe the package for `airflow providers list`."""
+    return {
+        "package-name": "airflow-provider-ratchet",
+        "name": "ratchet",
+        "description": "Airflow DAG runs as exactly-once transactions over Kafka, Spark and PostgreSQL.",
+    }
