@@ -1,0 +1,1 @@
+"""Programs and stored data of earlier releases, used with the current code."""

@@ -1,0 +1,30 @@
+"""Source trees of earlier releases, taken from the git history, and processes that run them."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+CHECKOUT = Path(__file__).resolve().parents[2]
+FORMAT_1 = "1ae4ff1"
+FORMAT_2 = "c728133"
+
+
+def extract(commit: str, into: Path, *paths: str) -> Path:
+    """Write the given paths of a commit into a directory, and return the directory."""
+    archive = subprocess.run(["git", "archive", commit, *paths], cwd=CHECKOUT, capture_output=True)
+    assert archive.returncode == 0, f"{archive.stderr.decode()}Upgrade tests need the history: git fetch --unshallow"
+    into.mkdir(parents=True, exist_ok=True)
+    subprocess.run(["tar", "-x", "-C", into], input=archive.stdout, check=True)
+    return into
+
+
+def python(tree: Path, *arguments: str | Path, **environment: str) -> str:
+    """Run Python with the packages of `tree` ahead of the installed ones, and return its standard output."""
+    path = os.pathsep.join(map(str, (tree / "include", tree, CHECKOUT)))
+    env = {**os.environ, "RATCHET_PIPELINES": "pipelines", "PYTHONPATH": path, **environment}
+    result = subprocess.run([sys.executable, *arguments], cwd=tree, env=env, capture_output=True, text=True)
+    assert result.returncode == 0, result.stdout[-3000:] + result.stderr[-6000:]
+    return result.stdout
