@@ -65,7 +65,7 @@ def compose(env) -> dict:
 
 
 def pin(package: str) -> str:
-    return next(d.partition("==")[2] for d in PROJECT["dependencies"] if d.startswith(f"{package}=="))
+    return re.search(rf"^{package}==(\S+)", (ROOT / "requirements.txt").read_text(), re.MULTILINE)[1]
 
 
 def dockerfile(compose: dict) -> str:

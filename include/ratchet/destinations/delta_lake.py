@@ -12,6 +12,7 @@ from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.directory import directory_of, undivided
 from ratchet.destinations.object_store import ObjectStore, check_connection, is_in_store, spelt
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
+from ratchet.extras import require
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -68,7 +69,7 @@ class DeltaLake(Destination, frozen=True):
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        # Specs are read without the library.
+        require("delta", f"Destination {self.address}")
         from ratchet.destinations.lake import Lake
 
         yield Lake(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)

@@ -12,6 +12,7 @@ from pydantic import field_validator
 
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
+from ratchet.extras import require
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Integer, String, Timestamp, Type, Uuid
@@ -126,7 +127,7 @@ class Iceberg(Destination, frozen=True):
 
     def dataset(self, by: str) -> Dataset:
         """Where its files are, which the catalog knows: so whatever reads them calls it."""
-        # Specs are read without the library.
+        require("iceberg", f"Destination {self.address}")
         from ratchet.destinations.iceberg_catalog import opened
 
         with opened(self.catalog, by, self.address) as catalog:
@@ -156,7 +157,7 @@ class Iceberg(Destination, frozen=True):
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        # Specs are read without the library.
+        require("iceberg", f"Destination {self.address}")
         from ratchet.destinations.iceberg_table import IcebergTable
 
         with IcebergTable.connected(self, owner, by) as outside:

@@ -7,17 +7,24 @@ from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from typing import Any, cast
 
-from pyiceberg.catalog import Catalog
-from pyiceberg.catalog.rest import RestCatalog
-from pyiceberg.catalog.sql import IcebergTables, SqlCatalog
-from pyiceberg.exceptions import NoSuchPropertyException
 from requests import PreparedRequest, Response, Session
 from requests.adapters import HTTPAdapter
 from sqlalchemy import Connection, event, inspect, make_url
 from sqlalchemy.exc import ArgumentError, IntegrityError, ProgrammingError
 
 from ratchet.errors import SettingsError
+from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, PATIENCE, bound
+
+try:
+    from pyiceberg.catalog import Catalog
+    from pyiceberg.catalog.rest import RestCatalog
+    from pyiceberg.catalog.sql import IcebergTables, SqlCatalog
+    from pyiceberg.exceptions import NoSuchPropertyException
+except ModuleNotFoundError:
+    # Tasks and commands import this module to read a connection, before they open the destination.
+    require("iceberg", "An Iceberg destination")
+    raise
 
 TYPES = ("rest", "sql")
 """Those of which it is tried that of two changes that are made at once one is refused."""

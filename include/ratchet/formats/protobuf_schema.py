@@ -19,6 +19,7 @@ from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, Any
 
 from ratchet.errors import IncompleteRead
+from ratchet.extras import require
 from ratchet.formats.avro_schema import Unreadable
 from ratchet.values.unfit import excerpt
 
@@ -155,6 +156,8 @@ def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str,
 
     Raises Unreadable with what protoc says.
     """
+    # A missing protoc must not look like an invalid schema, whose records become dead letters.
+    require("protobuf", "Compiling a Protobuf schema")
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
     with TemporaryDirectory(prefix="ratchet-protoc-") as home:

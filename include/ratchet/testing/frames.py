@@ -10,6 +10,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 from pyspark.sql.types import StructType
 
+from ratchet.extras import require
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark import frame_lane
 from ratchet.spark.decode import good_fields
@@ -40,6 +41,7 @@ def _taken(spec: Pipeline, name: str, rows: DataFrame) -> pa.Table:
 
 def _local() -> SparkSession:
     """The session of this process, or a new one of one thread, which ends with it."""
+    require("spark", "Testing a DataFrame or SQL transform without passing a Spark session")
     # Those of its workers that are not started by a person's PYSPARK_PYTHON must find this library.
     os.environ.setdefault("PYSPARK_PYTHON", sys.executable)
     builder = SparkSession.builder.master("local[1]").appName("ratchet.testing")

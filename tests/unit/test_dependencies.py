@@ -1,0 +1,73 @@
+"""pyproject.toml declares every imported package, as a range that the locks satisfy."""
+
+import ast
+import re
+import sys
+import tomllib
+from importlib.metadata import distribution
+from pathlib import Path
+
+from packaging.requirements import Requirement
+
+from ratchet import extras
+
+ROOT = Path(__file__).parents[2]
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+EXTRAS = {name: [*map(Requirement, lines)] for name, lines in PROJECT["optional-dependencies"].items()}
+DECLARED = {
+    requirement.name: requirement
+    for group in ([*map(Requirement, PROJECT["dependencies"])], *EXTRAS.values())
+    for requirement in group
+    if requirement.name != PROJECT["name"]
+}
+# apache-airflow and opentelemetry-exporter-otlp have no code of their own: they pin these.
+COMPONENTS = (
+    "apache-airflow-core",
+    "apache-airflow-task-sdk",
+    "opentelemetry-exporter-otlp-proto-grpc",
+    "opentelemetry-exporter-otlp-proto-http",
+)
+# Packages that several distributions share, with the number of name parts that identifies a distribution.
+NAMESPACES = {"airflow.providers.": 4, "opentelemetry.exporter.": 3, "opentelemetry.": 2, "google.": 2}
+
+
+def package_of(module: str) -> str:
+    parts = next((count for prefix, count in NAMESPACES.items() if module.startswith(prefix)), 1)
+    return ".".join(module.split(".")[:parts])
+
+
+def locked(file: str) -> list[tuple[str, str]]:
+    return re.findall(r"^([a-z][\w.-]*)==(\S+)", (ROOT / file).read_text(), re.MULTILINE)
+
+
+def test_every_imported_package_is_declared():
+    imported = set()
+    for path in (ROOT / "include" / "ratchet").rglob("*.py"):
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                imported |= {package_of(alias.name) for alias in node.names}
+            elif isinstance(node, ast.ImportFrom):
+                imported |= {package_of(f"{node.module}.{alias.name}") for alias in node.names}
+    provided = {
+        package_of(line.replace("/", "."))
+        for name in (*DECLARED, *COMPONENTS)
+        for line in distribution(name).read_text("RECORD").splitlines()
+    }
+    assert imported - provided - sys.stdlib_module_names - {"_typeshed"} == {"ratchet"}
+
+
+def test_every_dependency_is_a_range_with_a_lower_bound():
+    for requirement in DECLARED.values():
+        operators = {clause.operator for clause in requirement.specifier}
+        assert ">=" in operators and "==" not in operators, requirement
+
+
+def test_the_lock_satisfies_the_ranges():
+    pins = locked("requirements.txt")
+    assert set(DECLARED) <= set(dict(pins))
+    assert [(name, pin) for name, pin in pins if name in DECLARED and pin not in DECLARED[name].specifier] == []
+    assert dict(pins)["pyspark"] == dict(pins)["pyspark-client"]
+
+
+def test_all_includes_every_extra():
+    assert EXTRAS["all"][0].extras == set(EXTRAS) - {"all"} == set(extras.MODULES)
