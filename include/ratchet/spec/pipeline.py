@@ -12,7 +12,7 @@ from typing import Annotated, Any, Literal, cast
 from pydantic import Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
 
 from ratchet.errors import SpecError
-from ratchet.spec import code
+from ratchet.spec import code, hashing
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
@@ -27,8 +27,6 @@ MAX_FUTURE = timedelta(days=1)
 """How far from now a record's time may be, if the spec does not say."""
 
 _FUNCTION = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
-
-_WHICH_TOPICS = {"begin", "name", "pattern", "join"}
 
 
 class Pipeline(Declaration, frozen=True):
@@ -189,14 +187,7 @@ class Pipeline(Declaration, frozen=True):
         reasons: not of schedules, tags, limits, indexes, ages, what columns were called, which topics it is of, where
         they begin, or where rows go besides.
         """
-        said = self.model_dump_json(
-            include={"name", "source", "transform", "sinks", "gates", "private"},
-            exclude={
-                "source": _WHICH_TOPICS,
-                "sinks": {"__all__": {"indexes", "keep", "renamed", "to"}},
-            },
-        )
-        return hashlib.sha256(said.encode()).hexdigest()[:16]
+        return hashing.plan_hash(self)
 
     def load_transform(self) -> Callable[..., Any] | None:
         """The transform function, None where there is none, or statements; SpecError if it cannot be imported."""
