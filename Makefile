@@ -8,6 +8,8 @@ PIP_INDEX = $${PIP_INDEX_URL:-$$($(PY) -m pip config get global.index-url 2> /de
 UV = UV_DEFAULT_INDEX="$${UV_DEFAULT_INDEX:-$(PIP_INDEX)}" UV_PYTHON=$(PY) .venv/bin/uv pip
 # What a user exports for other tools must not reach into this installation.
 unexport PYTHONPATH PYTHONHOME SPARK_HOME AIRFLOW_HOME
+# Tests start hundreds of Python processes, and each would compile its modules again.
+unexport PYTHONDONTWRITEBYTECODE
 # Most tests wait for servers, and those of one process wait one after the other; three have servers of up to 7 GiB.
 PROCESSES ?= $(shell awk '/^MemTotal/ { print $$2 < 12000000 ? 1 : 3 }' /proc/meminfo)
 PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-reorder
@@ -30,10 +32,10 @@ down:  ## end the demo's servers from another terminal
 clean: down  ## forget the demo's data
 	@rm -rf .state/demo && echo "forgotten"
 
-test: install .jars/store/.installed  ## everything but the longest, on embedded servers of its own
-	@$(PY) -m pytest tests $(PARALLEL)
+test: install .jars/store/.installed  ## the default selection of tests, on embedded servers
+	@$(PY) -m pytest tests $(PARALLEL) --quick
 
-test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed  ## that, clusters, faults, Debezium, a registry of schemas, a pooler, alerts, and TLS to PostgreSQL and Spark (Debian, as root: apt-get install postgresql pgbouncer nginx-light gcc prometheus chromium mariadb-server)
+test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed  ## every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \
 	  || { echo "test-all needs a PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer > /dev/null \
@@ -50,7 +52,11 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	  || { echo "test-all needs MariaDB, for Debezium; Debian: apt-get install mariadb-server" >&2; exit 1; }
 	@unshare --mount true 2> /dev/null || { echo "test-all mounts a disk that can be filled: run it as root, or by" \
 	  "\`unshare --user --map-root-user --mount make test-all\`" >&2; exit 1; }
-	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all"
+	@command -v redis-server > /dev/null \
+	  || { echo "test-all needs Redis, for Celery; Debian: apt-get install redis-server" >&2; exit 1; }
+	@command -v docker-compose > /dev/null \
+	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
+	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" $(if $(PART),--part "$(PART)")
 
 test-oldest: install  ## ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
 	@$(PY) -m tests.oldest
@@ -124,6 +130,7 @@ lock:  ## update requirements.txt from pyproject.toml
 	@# The checkout's own packages, `pipelines` and `jobs`, are not part of the distribution.
 	@printf '%s\n' "$$PWD/include" "$$PWD" > "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/ratchet-checkout.pth"
 	@$(UV) check
+	@$(PY) -m compileall -q -x node_modules include
 	@$(PY) -m ratchet.source.compile && $(PY) -c 'import ratchet.sinks.xxh64, ratchet.formats.avro_walk, ratchet.formats.protobuf_walk'
 	@touch $@
 

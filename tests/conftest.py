@@ -6,14 +6,22 @@ import fcntl
 import gc
 import shutil
 import tempfile
+import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import closing
+from importlib import import_module
 from pathlib import Path
 from typing import TextIO
 
 import psycopg
 import pytest
+from hypothesis import HealthCheck, settings
 from psycopg import sql
+
+with warnings.catch_warnings():
+    # On import, kafka-python reads each of its protocol schemas with functions that Python 3.11 deprecates.
+    warnings.filterwarnings("ignore", "(read|open)_text is deprecated", DeprecationWarning)
+    import_module("kafka")
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.server import Server
@@ -21,13 +29,24 @@ from ratchet.spec.pipeline import Pipeline
 
 from .databases import Databases
 
+pytest_plugins = ["tests.selection"]
+
 MEMORY, ROOM = Path("/dev/shm"), 4 * 2**30
 """Where files are held in memory, and how many bytes must be free for a server to have its data there."""
 
 
-def pytest_configure() -> None:
-    """Collect garbage seldom: it was a fifth of the time of a test's process."""
+def pytest_configure(config: pytest.Config) -> None:
+    # With the default threshold, garbage collection takes a fifth of the time.
     gc.set_threshold(10_000)
+    settings.register_profile(
+        "tests",
+        derandomize=config.getoption("hypothesis_seed") is None,
+        database=None,
+        deadline=None,
+        print_blob=True,
+        suppress_health_check=[HealthCheck.too_slow],
+    )
+    settings.load_profile("tests")
 
 
 def pytest_collection_finish() -> None:

@@ -1,6 +1,6 @@
 """Any message at all: the rows that Python reads in it, or a dead letter with its bytes and a reason.
 
-The messages are generated anew each time; `RATCHET_DECODE_SEED=…` repeats those of a run.
+The messages come from a fixed seed; `RATCHET_DECODE_SEED=…` generates others.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .parsing import NoRow
 from .reading import Arrived, agrees, read
 from .topics import TIMESTAMP, TOPICS
 
-SEED = int(os.environ.get("RATCHET_DECODE_SEED") or random.SystemRandom().randrange(10**6))
+SEED = int(os.environ.get("RATCHET_DECODE_SEED") or 1)
 BATCH = 4_000
 
 

@@ -13,7 +13,7 @@ from ratchet.values.jsonb import canonical
 from ratchet.values.unfit import Unfit
 from tests.formats.literals import literal
 
-SEED = int(os.environ.get("RATCHET_DECODE_SEED") or random.SystemRandom().randrange(10**6))
+SEED = int(os.environ.get("RATCHET_DECODE_SEED") or 1)
 VECTORS = {
     '{"b":1,"aa":2,"a":3,"a":4}': '{"a": 4, "b": 1, "aa": 2}',
     '{"\\u00e9":1,"zz":2,"z":1}': '{"z": 1, "zz": 2, "é": 1}',

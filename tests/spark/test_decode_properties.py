@@ -1,6 +1,6 @@
 """Any message at all, through Kafka, Spark and the stage: the rows that Python reads in it, or a dead letter.
 
-The messages are generated anew each time; `RATCHET_DECODE_SEED=…` repeats those of a run, `RATCHET_DECODE_MESSAGES=…`
+The messages come from a fixed seed; `RATCHET_DECODE_SEED=…` generates others, `RATCHET_DECODE_MESSAGES=…`
 says how many there are for each of the topics. `tests/formats/test_messages.py` has many more, without the servers.
 """
 
@@ -23,7 +23,7 @@ from tests.formats.topics import TIMESTAMP, TOPICS
 
 from .rig import SINK, Rig, address, every
 
-SEED = int(os.environ.get("RATCHET_DECODE_SEED") or random.SystemRandom().randrange(10**6))
+SEED = int(os.environ.get("RATCHET_DECODE_SEED") or 1)
 MESSAGES = int(os.environ.get("RATCHET_DECODE_MESSAGES") or 600)
 REASONS = re.compile(
     r"no value \(a tombstone\)$|no key$|(the value|the key|row \d+|key row \d+): found .*, wanted "

@@ -31,6 +31,11 @@ def said() -> list[str]:
 def three(scratch: Path, said: list[str]):
     """Three servers of this module's own, since its tests kill them."""
     with Stack(scratch / "three", {"postgres", "kafka", "connect"}, say=said.append) as stack:
+        with psycopg.connect(stack.ledger_url) as conn:
+            conn.execute("create table kept (at int)")
+        admin = KafkaAdminClient(bootstrap_servers=stack.kafka["bootstrap.servers"])
+        admin.create_topics([NewTopic("kept", 1, 1)])
+        admin.close()
         yield stack
 
 
@@ -79,7 +84,6 @@ def answers_connect(stack: Stack) -> bool:
 
 def test_postgres_answers_and_keeps_what_it_says_it_has_kept(three):
     with psycopg.connect(three.ledger_url) as conn:
-        conn.execute("create table kept (at int)")
         for setting, value in {"fsync": "on", "synchronous_commit": "on", "full_page_writes": "on"}.items():
             assert conn.execute("select current_setting(%s)", [setting]).fetchone() == (value,)
         databases = {name for (name,) in conn.execute("select datname from pg_database")}
@@ -88,9 +92,6 @@ def test_postgres_answers_and_keeps_what_it_says_it_has_kept(three):
 
 
 def test_kafka_answers_and_makes_no_topic_that_nobody_asked_for(three):
-    admin = KafkaAdminClient(bootstrap_servers=three.kafka["bootstrap.servers"])
-    admin.create_topics([NewTopic("kept", 1, 1)])
-    admin.close()
     until("Kafka answers", lambda: answers_kafka(three))
     settings = (three.home / "kafka" / "server.properties").read_text()
     assert "auto.create.topics.enable=false" in settings

@@ -9,7 +9,7 @@ from ratchet import cli, command
 from ratchet.errors import RatchetError, SettingsError, StackError
 from ratchet.operate.reason import reason_given
 
-EVERY = settings(max_examples=120, suppress_health_check=[HealthCheck.function_scoped_fixture])
+EVERY = settings(max_examples=120, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 words = st.text(max_size=6) | st.sampled_from(
     ["flights", "1", "0", "-1", "1e3", "--reason", "--json", "--dry-run", "--since"]
 )

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.acceptance.runs import MAINTENANCE
+from tests.acceptance.runs import LASTING_DAGS, MAINTENANCE
 from tests.summary import noted
 
 from .endure import endure
@@ -18,10 +18,10 @@ FELT = "seconds from the end of a fault"
 Endure = Callable[[Fault], None]
 
 
-@pytest.fixture(scope="session")
+@pytest.fixture(scope="package")
 def world(scratch) -> Iterator[World]:
     """All servers, with all that surrounds them in the test's hands."""
-    with World(scratch / "world", say=lambda line: None) as made:
+    with World(scratch / "world", env=LASTING_DAGS, say=lambda line: None) as made:
         yield made
 
 

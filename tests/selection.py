@@ -1,0 +1,68 @@
+"""The `--quick` option of `make test`: leave out the tests in slow.toml and draw fewer examples for properties.
+
+PYTEST_DONT_REWRITE: sidebyside.py imports this module before pytest loads it as a plugin.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Iterable, Mapping
+from pathlib import Path
+
+import pytest
+from hypothesis import settings
+
+QUICK_EXAMPLES = 25
+LATER_CASES = "[1:]"
+COLLECTED = pytest.StashKey[list[pytest.Item]]()
+"""Every collected test, including those that an option deselects."""
+
+
+def slow_entries() -> dict[str, list[str]]:
+    """Return the entries of slow.toml by module."""
+    return tomllib.loads(Path(__file__).with_name("slow.toml").read_text())
+
+
+def match(entries: Mapping[str, list[str]], nodeids: Iterable[str]) -> dict[str, list[str]]:
+    """Return the tests that each entry names."""
+    cases: dict[str, list[str]] = {}
+    for nodeid in nodeids:
+        for name in {nodeid.partition("::")[0] + "::*", nodeid.partition("[")[0]}:
+            cases.setdefault(name, []).append(nodeid)
+    return {
+        entry: cases.get(entry.removesuffix(LATER_CASES), [])[1 if entry.endswith(LATER_CASES) else 0 :]
+        for entry in (f"tests/{module}::{name}" for module, names in entries.items() for name in names)
+    }
+
+
+def quick_tests(items: Iterable[pytest.Item]) -> list[pytest.Item]:
+    """Return the tests that `make test` runs."""
+    unmarked = [item for item in items if not (item.get_closest_marker("all") or item.get_closest_marker("cluster"))]
+    slow = set().union(*match(slow_entries(), (item.nodeid for item in unmarked)).values())
+    return [item for item in unmarked if item.nodeid not in slow]
+
+
+def keep_only(config: pytest.Config, items: list[pytest.Item], nodeids: set[str]) -> None:
+    """Deselect every other test."""
+    config.hook.pytest_deselected(items=[item for item in items if item.nodeid not in nodeids])
+    items[:] = [item for item in items if item.nodeid in nodeids]
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="leave out tests/slow.toml and draw fewer examples")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    config.stash[COLLECTED] = list(items)
+    if config.getoption("quick"):
+        keep_only(config, items, {item.nodeid for item in quick_tests(items)})
+        for item in items:
+            _limit_examples(getattr(item, "function", None))
+
+
+def _limit_examples(test: object) -> None:
+    # A profile cannot override a test's own @settings, and Hypothesis has no public way to do so.
+    attribute = "_hypothesis_internal_use_settings"
+    if own := getattr(test, attribute, None):
+        setattr(test, attribute, settings(own, max_examples=min(own.max_examples, QUICK_EXAMPLES)))

@@ -1,0 +1,82 @@
+"""`make test` covers every invariant, and the parts of `make test-all` cover every test once."""
+
+from __future__ import annotations
+
+from argparse import ArgumentTypeError
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from .selection import COLLECTED, match, quick_tests, slow_entries
+from .sidebyside import ACCEPTANCE, FAULTS, SECONDS, SHARES, cost, group_of, module_of, parse_part, split
+
+TESTS = Path(__file__).parent
+RECOMMENDED_PARTS = 6
+
+
+@pytest.fixture
+def suite(pytestconfig: pytest.Config) -> list[pytest.Item]:
+    if [Path(argument).resolve() for argument in pytestconfig.args] != [TESTS.resolve()]:
+        pytest.skip("needs the whole suite collected: pytest tests -k test_selection")
+    return pytestconfig.stash[COLLECTED]
+
+
+@pytest.fixture
+def nodeids(suite: list[pytest.Item]) -> list[str]:
+    return [item.nodeid for item in suite]
+
+
+def invariants(items: list[pytest.Item]) -> set[str]:
+    return {name for item in items for marker in item.iter_markers("invariant") for name in marker.args}
+
+
+def test_quick_selection_covers_every_invariant(suite):
+    assert invariants(quick_tests(suite)) == invariants(suite) != set()
+
+
+def test_quick_selection_runs_dags_in_airflow(suite):
+    assert any(group_of(item.nodeid) == ACCEPTANCE and "whole" in item.fixturenames for item in quick_tests(suite))
+
+
+def test_every_slow_entry_names_a_test(nodeids):
+    assert [entry for entry, tests in match(slow_entries(), nodeids).items() if not tests] == []
+
+
+def test_every_cost_names_a_path():
+    assert [path for path in SECONDS if not (TESTS / path).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"), [("*", ["t[x]", "t[y]", "t2"]), ("t", ["t[x]", "t[y]"]), ("t[1:]", ["t[y]"]), ("u", [])]
+)
+def test_entry_names_a_module_a_test_or_its_later_cases(entry, expected):
+    tests = ["tests/a.py::t[x]", "tests/a.py::t[y]", "tests/a.py::t2", "tests/b.py::t"]
+    assert list(match({"a.py": [entry]}, tests).values()) == [[f"tests/a.py::{name}" for name in expected]]
+
+
+@pytest.mark.parametrize("count", [1, 2, RECOMMENDED_PARTS, 50])
+def test_parts_are_disjoint_complete_and_deterministic(nodeids, count):
+    parts = split(nodeids, count)
+    assert len(parts) == count
+    assert sorted(nodeid for part in parts for nodeid in part) == sorted(nodeids)
+    assert split(reversed(nodeids), count) == parts
+
+
+def test_parts_are_balanced(nodeids):
+    costs = [cost(part) for part in split(nodeids, RECOMMENDED_PARTS)]
+    assert max(costs) < 1.1 * min(costs)
+
+
+def test_parts_keep_modules_and_shared_servers_together(nodeids):
+    parts = split(nodeids, RECOMMENDED_PARTS)
+    groups = Counter(group for part in parts for group in set(map(group_of, part)))
+    assert {group: count for group, count in groups.items() if count > 1} == {FAULTS: RECOMMENDED_PARTS, **SHARES}
+    modules = Counter(module for part in parts for module in set(map(module_of, part)))
+    assert {group_of(module) for module, count in modules.items() if count > 1} == {FAULTS}
+
+
+@pytest.mark.parametrize("text", ["", "1", "0/3", "4/3", "1/0", "-1/3", "a/b", "1/2/3"])
+def test_invalid_part_is_refused(text):
+    with pytest.raises(ArgumentTypeError, match="Write i/n"):
+        parse_part(text)
