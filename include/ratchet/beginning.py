@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import importlib
-import os
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -47,10 +45,13 @@ def init(
 ) -> None:
     """Write the spec of a new pipeline, and check it; ask what is not given. Nothing is overwritten.
 
-    It goes into the package of pipelines, `include/pipelines` of the checkout where RATCHET_PIPELINES names no other,
-    whatever the working directory.
+    The spec goes into the current project's spec package. A project without one gets `dags/ratchet_pipelines`, and the
+    DAG file `dags/ratchet_dags.py`.
     """
     from ratchet.operate.draft import SINKS, Draft, write
+    from ratchet.operate.layout import Layout
+
+    layout = Layout.current()
 
     def ask(question: str, given: str | None, suggestion: str | None) -> str:
         if given is None and yes and suggestion is None:
@@ -72,12 +73,23 @@ def init(
     if sink == "upsert":
         order = ask("Column that tells the last row of a key", order, None)
     draft = Draft(
-        name, topic, columns, sink, key, total, order, transform, offered.format, offered.given, offered.notes
+        name,
+        topic,
+        columns,
+        sink,
+        key,
+        total,
+        order,
+        transform,
+        offered.format,
+        offered.given,
+        offered.notes,
+        layout.transforms.name,
     )
     spec = draft.check()
-    files = {_folder(os.environ.get("RATCHET_PIPELINES", "pipelines")) / f"{name}.py": draft.spec()}
+    files = layout.missing_files(with_transforms=transform) | {layout.specs / f"{name}.py": draft.spec()}
     if transform:
-        files[_folder("jobs") / f"{name}.py"] = draft.transform()
+        files[layout.transforms / f"{name}.py"] = draft.transform()
     write(files)
     for path in files:
         typer.echo(f"wrote {path}")
@@ -116,10 +128,6 @@ def _registered(connection: str, subject: str, message: str | None, columns: str
     for remark in offer.remarks:
         typer.echo(str(remark), err=True)
     return _Offered(columns, kind, given, (f"columns: {newest}", *map(str, offer.remarks)))
-
-
-def _folder(package: str) -> Path:
-    return Path(next(iter(importlib.import_module(package).__path__)))
 
 
 def _columns_of(topic: str) -> str | None:

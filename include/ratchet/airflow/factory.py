@@ -28,7 +28,7 @@ PROCESS_POOL = "RATCHET_PROCESS_POOL"
 A pipeline whose spec names a pool for its tasks has that one."""
 
 
-def make_dag(spec: Pipeline) -> DAG:
+def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
     """The DAG whose runs are the pipeline's transactions. Nothing is read or connected to here.
 
     SpecError where what the spec passes to Airflow cannot be imported.
@@ -46,6 +46,7 @@ def make_dag(spec: Pipeline) -> DAG:
         tags=["ratchet", *spec.tags],
         doc_md=describe(spec),
         default_args=of_tasks,
+        auto_register=auto_register,
         **arguments.of_dag(spec),
     ) as dag:
         begin = BeginOperator(task_id=BEGIN, pipeline=spec.name)

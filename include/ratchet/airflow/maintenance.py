@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
@@ -55,10 +55,12 @@ for themselves, only later.
 """
 
 
-def maintenance_dag(pipelines: int) -> DAG:
-    """A task for each 500 pipelines. Nothing is read or connected to here."""
+def maintenance_dag(pipelines: int | Iterable[Pipeline], dag_id: str = "maintenance") -> DAG:
+    """A task for each 500 pipelines, given as their number or their specs. Nothing is read or connected to here."""
+    if not isinstance(pipelines, int):
+        pipelines = len(list(pipelines))
     with DAG(
-        "maintenance",
+        dag_id,
         description="Keeps every pipeline's line going and clean",
         schedule="* * * * *",
         start_date=START,

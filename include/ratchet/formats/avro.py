@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import warnings
-from importlib.util import find_spec
-from pathlib import Path
 from typing import Literal
 
 from pydantic import field_validator, model_validator
 
 from ratchet.formats.avro_schema import Unreadable, reader_of, schema_of
 from ratchet.formats.port import Decoder, Format, Use
+from ratchet.spec.project import schema_file, spec_package
 
-_SPECS = "pipelines"
 _FILE = ".avsc"
 
 # pydantic's own `schema` is deprecated, and nothing here uses it.
@@ -26,7 +24,7 @@ class Avro(Format, frozen=True):
 
     kind: Literal["avro"] = "avro"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
-    """The schema, as JSON or as the name of a file of package `pipelines`, `"orders.avsc"`. Without a registry values
+    """The schema, as JSON or as the name of a file beside the specs, `"orders.avsc"`. Without a registry values
     are written by it; with one it is the reader's schema, to which what was written by others is resolved."""
     registry: str | None = None
     """The id of the connection of the registry by whose ids values name their schemas."""
@@ -80,10 +78,7 @@ class Avro(Format, frozen=True):
 def _of_file(name: str) -> str:
     """The text of a file of the package of specs."""
     if not name.endswith(_FILE):
-        raise ValueError(f"it is neither JSON nor the name of a file of package {_SPECS} that ends with {_FILE}")
-    package = find_spec(_SPECS)
-    for folder in (package and package.submodule_search_locations) or ():
-        file = (Path(folder) / name).resolve()
-        if file.is_relative_to(Path(folder).resolve()) and file.is_file():
-            return file.read_text(encoding="utf-8")
-    raise ValueError(f"package {_SPECS} has no file {name!r}")
+        raise ValueError(
+            f"it is neither JSON nor the name of a file of package {spec_package()} that ends with {_FILE}"
+        )
+    return schema_file(name)[0].read_text(encoding="utf-8-sig")

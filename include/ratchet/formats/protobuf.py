@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import re
 import warnings
-from importlib.util import find_spec
-from pathlib import Path
 from typing import Literal
 
 from pydantic import field_validator, model_validator
@@ -15,8 +13,8 @@ from ratchet.formats.port import Decoder, Format, Use
 from ratchet.formats.protobuf_routes import Astray, route_of
 from ratchet.formats.protobuf_schema import of_file, of_text, schema_of
 from ratchet.spec.columns import FieldPath
+from ratchet.spec.project import schema_file
 
-_SPECS = "pipelines"
 _FILES = (".proto", ".desc", ".binpb")
 _NO_NAME = re.compile(r"[;{\s]")
 
@@ -29,7 +27,7 @@ class Protobuf(Format, frozen=True):
 
     kind: Literal["protobuf"] = "protobuf"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
-    """The text of a .proto file, or the name of a file of package `pipelines`: `"orders.proto"`, which may import
+    """The text of a .proto file, or the name of a file beside the specs: `"orders.proto"`, which may import
     others there, or `"orders.desc"`, a set that protoc has compiled. A spec keeps the set, in base64."""
     message: str | None = None
     """The full name of the message type, `"orders.v1.Order"`; beside a registry the only type that is taken, and all
@@ -95,10 +93,4 @@ class Protobuf(Format, frozen=True):
 
 def _of_file(name: str) -> str:
     """A file of the package of specs, as such a spec keeps it."""
-    package = find_spec(_SPECS)
-    folders = [Path(folder).resolve() for folder in (package and package.submodule_search_locations) or ()]
-    for folder in folders:
-        file = (folder / name).resolve()
-        if file.is_relative_to(folder) and file.is_file():
-            return of_file(file, folders)
-    raise ValueError(f"package {_SPECS} has no file {name!r}")
+    return of_file(*schema_file(name))

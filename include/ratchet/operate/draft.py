@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
@@ -41,11 +42,13 @@ class Draft:
     """What else the format is given, by its fields."""
     notes: tuple[str, ...] = ()
     """What a reader of the spec should know of its columns."""
+    jobs: str = "jobs"
+    """The package of the transform."""
 
     def spec(self) -> str:
         """The module of the spec."""
         kind = self.sink.capitalize()
-        transform = [f'    transform="jobs.{self.name}:transform",'] if self.has_transform else []
+        transform = [f'    transform="{self.jobs}.{self.name}:transform",'] if self.has_transform else []
         given = "".join(f", {name}={_text(value)}" for name, value in self.given.items())
         lines = [
             f"from ratchet import {', '.join(sorted((self.format, 'Pipeline', 'Topic', kind)))}",
@@ -96,8 +99,15 @@ def write(files: Mapping[Path, str]) -> None:
     if there:
         raise SettingsError(f"{', '.join(there)} is there already; nothing was written; choose another name")
     for path, text in files.items():
-        with path.open("x") as file:
-            file.write(text)
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("x", encoding="utf-8") as file:
+                file.write(text)
+        except OSError as error:
+            raise SettingsError(
+                f"{path} could not be written: {error.strerror}. Check the folder's permissions."
+            ) from None
+    importlib.invalidate_caches()
 
 
 def suggested(values: Iterable[bytes | None]) -> str:

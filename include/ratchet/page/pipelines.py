@@ -8,14 +8,18 @@ from collections.abc import Mapping
 from pathlib import Path
 from threading import Lock
 
+from airflow.configuration import conf
+
 from ratchet.airflow.connections import ledger_url
 from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
-from ratchet.spec.loading import modules, package, read_specs
+from ratchet.spec import project
+from ratchet.spec.loading import modules, read_specs
 from ratchet.spec.pipeline import Pipeline
 
 LOCK_SECONDS = 5
 """A migration may hold a table for longer than a person looks at a page."""
+_SUFFIXES = (".py", ".avsc", ".proto", ".desc", ".binpb")
 _Stamp = tuple[tuple[str, int, int], ...]
 
 
@@ -23,6 +27,8 @@ class Pipelines:
     """Specs and ledgers, kept between requests; a spec is read anew once a file of its package has changed."""
 
     def __init__(self) -> None:
+        # Airflow does not put the DAGs folder on the API server's path.
+        project.add_to_path(Path(conf.get_mandatory_value("core", "dags_folder")))
         self._lock = Lock()
         self._specs: Mapping[str, Pipeline] = {}
         self._stamp: _Stamp | None = None
@@ -65,6 +71,7 @@ class Pipelines:
 
 def _stamp() -> _Stamp:
     """What tells the files of the specs' package from those of before."""
-    files = sorted(file for folder in package().__path__ for file in Path(folder).glob("*.py"))
+    folders = project.folders_of(project.spec_package())
+    files = sorted(file for folder in folders for file in folder.rglob("*") if file.suffix in _SUFFIXES)
     stats = [(str(file), file.stat()) for file in files]
     return tuple((name, stat.st_mtime_ns, stat.st_size) for name, stat in stats)

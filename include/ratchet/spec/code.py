@@ -27,8 +27,22 @@ def hash_of(module: str) -> str:
 @lru_cache(maxsize=1)
 def library_hash() -> str:
     """A hash of this library as it is on disk: workers that have imported another version must not serve this one."""
-    files = sorted(Path(__file__).parents[1].rglob("*.py"))
+    files = sorted(Path(__file__).parents[1].rglob("[!.]*.py"))
     return sha256(b"".join(sha256(file.read_bytes()).digest() for file in files)).hexdigest()
+
+
+def exists(module: str) -> bool:
+    """Whether there is a module or package of this name; nothing is imported."""
+    return _spec(module, {}) is not None
+
+
+def imports_of(module: str) -> set[str]:
+    """The names that a module imports, and its parent packages; nothing is imported."""
+    names = set(_with_parents(module))
+    file = _file(module, {})
+    if file is not None:
+        names |= _imports(file.read_bytes(), module if file.stem == "__init__" else module.rpartition(".")[0])
+    return names
 
 
 def _digests(module: str) -> Iterator[bytes]:

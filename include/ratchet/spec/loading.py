@@ -1,14 +1,13 @@
-"""The specs there are: the modules of package `pipelines` that define PIPELINE; a broken one hides no other."""
+"""The specs there are: the modules of the spec package that define PIPELINE; a broken one hides no other."""
 
 from __future__ import annotations
 
 import importlib
-import os
 import pkgutil
 from contextlib import suppress
-from types import ModuleType
 
 from ratchet.errors import SpecError
+from ratchet.spec import project
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -48,6 +47,13 @@ def load_pipelines() -> dict[str, Pipeline]:
     return specs
 
 
+def none_found() -> str:
+    """Say where specs were looked for, and what to do."""
+    name = project.spec_package()
+    folder = next(iter(project.folders_of(name)), project.dags_folder() / name)
+    return f"No pipelines were found in {folder}. Change to your project's directory, or run `ratchet init`."
+
+
 def load_pipeline(name: str) -> Pipeline:
     """The spec with this name, whatever is wrong with the others; SpecError that says what is known.
 
@@ -64,19 +70,21 @@ def load_pipeline(name: str) -> Pipeline:
         raise SpecError(
             f"there is no pipeline {name!r}; known are {', '.join(sorted(specs)) or 'none'}"
             + "".join(f"; {fault}" for fault in faults)
+            + ("" if specs or faults else f". {none_found()}")
         )
     return specs[name]
 
 
 def modules() -> list[str]:
     """The modules that may define a pipeline; none of them is imported."""
-    of = package()
-    return [f"{of.__name__}.{found.name}" for found in pkgutil.iter_modules(of.__path__)]
-
-
-def package() -> ModuleType:
-    """The package of the specs."""
-    return importlib.import_module(os.environ.get("RATCHET_PIPELINES", "pipelines"))
+    name = project.spec_package()
+    folders = project.folders_of(name)
+    if not folders and name != project.SPECS:
+        raise SpecError(
+            f"{project.VARIABLE} names {name!r}, but there is no such package. "
+            f"Put it into {project.dags_folder()}, or correct the variable."
+        )
+    return [f"{name}.{found.name}" for found in pkgutil.iter_modules(map(str, folders))]
 
 
 def _read(where: str) -> Pipeline | None:

@@ -1,0 +1,86 @@
+"""Creates all of a project's DAGs from one DAG file."""
+
+from __future__ import annotations
+
+from textwrap import indent
+from typing import Any
+
+from airflow.sdk import DAG, BaseOperator, get_parsing_context
+from airflow.sdk.exceptions import AirflowFailException
+
+from ratchet.airflow.arguments import fault
+from ratchet.airflow.factory import make_dag
+from ratchet.airflow.maintenance import maintenance_dag
+from ratchet.airflow.run import START
+from ratchet.spec.loading import load_pipeline, modules, read_specs
+
+MAINTENANCE = "ratchet_maintenance"
+BROKEN_SPECS = "ratchet_broken_specs"
+
+
+def create_dags() -> dict[str, DAG]:
+    """Return a DAG for each pipeline and the maintenance DAG, by DAG id. No server is contacted.
+
+    An import error would remove all of the file's DAGs, so invalid specs are reported by a failing DAG,
+    `ratchet_broken_specs`, which exists only while there are any. A running task builds only its own DAG.
+    """
+    wanted = get_parsing_context().dag_id
+    if wanted == MAINTENANCE:
+        return {MAINTENANCE: _maintenance_dag()}
+    if wanted and wanted != BROKEN_SPECS:
+        return {wanted: make_dag(load_pipeline(wanted))}
+    dags = {MAINTENANCE: _maintenance_dag()}
+    specs, problems = read_specs()
+    for name, spec in specs.items():
+        problem = (
+            "This DAG id is reserved. Rename the pipeline." if name in (MAINTENANCE, BROKEN_SPECS) else fault(spec)
+        )
+        if problem is None:
+            try:
+                # A registered DAG that turns out to be invalid would be an import error of the file.
+                dag = make_dag(spec, auto_register=False)
+                dag.validate()
+                dags[name] = dag
+            except Exception as error:
+                problem = f"Airflow rejects its DAG: {error}"
+        if problem is not None:
+            problems.append(f"{name}: {problem}")
+    if problems or wanted:
+        dags[BROKEN_SPECS] = _broken_specs_dag(problems)
+    return dags
+
+
+def _maintenance_dag() -> DAG:
+    dag = maintenance_dag(len(modules()), dag_id=MAINTENANCE)
+    # Airflow pauses new DAGs by default, and nobody would think of triggering this one.
+    dag.is_paused_upon_creation = False
+    return dag
+
+
+def _broken_specs_dag(problems: list[str]) -> DAG:
+    report = "\n".join(problems)
+    with DAG(
+        BROKEN_SPECS,
+        description="Some ratchet specs are invalid, and their pipelines do not run",
+        schedule="*/5 * * * *",
+        start_date=START,
+        catchup=False,
+        max_active_runs=1,
+        is_paused_upon_creation=False,
+        tags=["ratchet"],
+        doc_md=f"Correct these specs, and check them with `ratchet validate`:\n\n{indent(report, '    ')}\n",
+    ) as dag:
+        ReportOperator(task_id="report", report=report, owner="ratchet", retries=0)
+    return dag
+
+
+class ReportOperator(BaseOperator):
+    """Fails with the list of invalid specs, so that they show up in the UI and in alerts."""
+
+    def __init__(self, *, report: str, **kwargs: Any):
+        super().__init__(**kwargs)
+        self.report = report
+
+    def execute(self, context: Any) -> None:
+        if self.report:
+            raise AirflowFailException(self.report)

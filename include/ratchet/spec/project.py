@@ -1,0 +1,116 @@
+"""Locates the user's project: its DAGs folder, the package that holds its specs, and their schema files."""
+
+from __future__ import annotations
+
+import configparser
+import os
+import re
+import sys
+from importlib.machinery import PathFinder
+from importlib.util import find_spec
+from pathlib import Path
+
+from ratchet.errors import SettingsError
+
+VARIABLE = "RATCHET_PIPELINES"
+"""Names the spec package, in place of the two defaults."""
+SPECS = "ratchet_pipelines"
+"""The spec package in a user's DAGs folder."""
+CHECKOUT_SPECS = "pipelines"
+"""The spec package of a checkout. The name is a common one, so it is used only if the package contains specs."""
+
+
+def airflow_config() -> Path:
+    """Return the path at which Airflow looks for airflow.cfg."""
+    return _expand(os.environ.get("AIRFLOW_CONFIG") or str(_airflow_home() / "airflow.cfg"))
+
+
+def dags_folder() -> Path:
+    """Return the current project's DAGs folder, which may not exist yet.
+
+    A `dags` folder in or above the working directory comes first, then the folder of the Airflow that the environment
+    names. Airflow itself is not imported: that takes seconds, and Spark's executors do not have it.
+    """
+    here = Path.cwd()
+    for folder in (here / "dags", here, *here.parents):
+        if folder.name == "dags" and os.path.isdir(folder):
+            return folder
+    if configured := os.environ.get("AIRFLOW__CORE__DAGS_FOLDER"):
+        return _expand(configured)
+    if os.environ.get("AIRFLOW_HOME") or os.environ.get("AIRFLOW_CONFIG"):
+        config = configparser.ConfigParser(interpolation=None, strict=False)
+        try:
+            config.read(airflow_config(), encoding="utf-8-sig")
+        except (configparser.Error, UnicodeError):
+            # The parser's message quotes the line, which may hold a password.
+            raise SettingsError(f"{airflow_config()} is not a valid configuration file. Correct it.") from None
+        return _expand(config.get("core", "dags_folder", fallback=str(_airflow_home() / "dags")))
+    return here / "dags"
+
+
+def spec_package() -> str:
+    """Return the name of the spec package, and make it importable if it is in the DAGs folder."""
+    name = os.environ.get(VARIABLE) or SPECS
+    top = name.partition(".")[0]
+    if folders_of(top):
+        return name
+    dags = dags_folder()
+    if os.path.isdir(dags / top):
+        add_to_path(dags)
+    elif not os.environ.get(VARIABLE):
+        if _mentions([dags / CHECKOUT_SPECS], rb"(from|import) ratchet\b"):
+            add_to_path(dags)
+        if _mentions(folders_of(CHECKOUT_SPECS), rb"\bPIPELINE\b"):
+            return CHECKOUT_SPECS
+    return name
+
+
+def add_to_path(folder: Path) -> None:
+    """Make a DAGs folder importable. As in Airflow, it comes last, so it hides no installed package."""
+    if str(folder) not in sys.path:
+        sys.path.append(str(folder))
+    PathFinder.invalidate_caches()
+
+
+def folders_of(package: str) -> list[Path]:
+    """Return a package's folders without importing it; none if there is no such package."""
+    try:
+        spec = find_spec(package)
+    except (ImportError, ValueError):
+        return []
+    return [Path(folder) for folder in (spec and spec.submodule_search_locations) or ()]
+
+
+def is_installed(path: Path) -> bool:
+    """Whether a path is among a Python environment's installed packages."""
+    return not {"site-packages", "dist-packages"}.isdisjoint(path.parts)
+
+
+def schema_file(name: str) -> tuple[Path, list[Path]]:
+    """Return a schema file of the spec package, and the folders in which to look for the files that it imports.
+
+    Raises:
+        ValueError: The package has no such file.
+    """
+    package = spec_package()
+    # Specs in a package that RATCHET_PIPELINES names may keep their schema files in `pipelines`.
+    for candidate in (package, CHECKOUT_SPECS):
+        folders = [folder.resolve() for folder in folders_of(candidate)]
+        for folder in folders:
+            file = (folder / name).resolve()
+            if file.is_relative_to(folder) and file.is_file():
+                return file, folders
+    raise ValueError(f"package {package} has no file {name!r}")
+
+
+def _mentions(folders: list[Path], pattern: bytes) -> bool:
+    files = (file for folder in folders if os.path.isdir(folder) for file in folder.rglob("*.py"))
+    return any(os.access(file, os.R_OK) and re.search(pattern, file.read_bytes()) for file in files)
+
+
+def _airflow_home() -> Path:
+    return _expand(os.environ.get("AIRFLOW_HOME") or "~/airflow")
+
+
+def _expand(path: str) -> Path:
+    return Path(os.path.expanduser(os.path.expandvars(path))).absolute()
