@@ -5,18 +5,18 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from airflow.sdk import BaseOperator
 from airflow.sdk.exceptions import AirflowSkipException
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import start_another
+from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import activity, run_of, working_on
-from ratchet.airflow.started import drains
+from ratchet.airflow.started import BEGIN, drains
 from ratchet.errors import Halted
 from ratchet.logs import about, get_logger
 
 
-class BeginOperator(BaseOperator):
+class BeginOperator(PipelineOperator):
     """Resume, adopt or allocate a transaction, else skip the run; and start another run if that leaves work for one.
 
     Returns all slices of its plan in slice order, `[{"slice": 0, "name": "flights-0 [120,240)", "of": "12"}, …]`, `of`
@@ -24,9 +24,7 @@ class BeginOperator(BaseOperator):
     costs no txid.
     """
 
-    def __init__(self, *, pipeline: str, **kwargs: Any):
-        super().__init__(**kwargs)
-        self.pipeline = pipeline
+    required_id = BEGIN
 
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger

@@ -4,24 +4,24 @@ from __future__ import annotations
 
 from typing import Any
 
-from airflow.sdk import BaseOperator
-
 from ratchet.airflow import connections
+from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.outlets import alias_of, tell
 from ratchet.airflow.run import run_of, working_on
 from ratchet.errors import Fenced
 from ratchet.logs import about, get_logger
 
 
-class CommitOperator(BaseOperator):
+class CommitOperator(PipelineOperator):
     """Commit the run's transaction, and the prepared ones behind it; while it is not its turn, defer.
 
     What is committed updates an asset of each sink, with its transactions: also with those that it took along.
     """
 
+    required_id = "commit"
+
     def __init__(self, *, pipeline: str, **kwargs: Any):
-        super().__init__(outlets=[alias_of(pipeline)], **kwargs)
-        self.pipeline = pipeline
+        super().__init__(pipeline=pipeline, outlets=[alias_of(pipeline)], **kwargs)
 
     def execute(self, context: Any) -> None:
         self._commit(context, held=True)

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from airflow.sdk import BaseOperator
-
 from ratchet.airflow import connections
 from ratchet.airflow.connections import SparkTarget
+from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import run_of, working_on
 from ratchet.logs import about, get_logger
 from ratchet.spec.pipeline import Pipeline
@@ -22,7 +21,7 @@ SLICE_NAME = "{{ task.item.get('of', '?') }}: {{ task.item['name'] }}"
 """What the grid shows for each mapped task, with its transaction: `12: flights-0 [120,240)`."""
 
 
-class ProcessOperator(BaseOperator):
+class ProcessOperator(PipelineOperator):
     """Take a try at a slice, have Spark do it, and leave its vote in the ledger.
 
     `item` is one element of begin's list. The connection is read when the task runs: type `spark_connect` works
@@ -31,8 +30,7 @@ class ProcessOperator(BaseOperator):
     """
 
     def __init__(self, *, pipeline: str, item: dict[str, Any], **kwargs: Any):
-        super().__init__(**kwargs)
-        self.pipeline = pipeline
+        super().__init__(pipeline=pipeline, **kwargs)
         self.item = item
         self._job: Job | None = None
 

@@ -6,11 +6,11 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from airflow.sdk import BaseOperator
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import start_another
+from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import run_of, working_on
 from ratchet.ledger.states import State
 from ratchet.logs import about, get_logger
@@ -24,17 +24,13 @@ if TYPE_CHECKING:
     from ratchet.spec.pipeline import Pipeline
 
 
-class SettleOperator(BaseOperator):
+class SettleOperator(PipelineOperator):
     """End this run's claim and record how the run ended; after a commit, start another run if work is left for one. It
     only makes recovery quicker: leases and the maintenance do the same.
 
     It fails whenever the run ends without its commit: Airflow takes a run's state from its last task, and counts
     skipped tasks as good, as those of a run that a person marked failed.
     """
-
-    def __init__(self, *, pipeline: str, **kwargs: Any):
-        super().__init__(**kwargs)
-        self.pipeline = pipeline
 
     def execute(self, context: Any) -> None:
         from ratchet.ledger.connection import Ledger
