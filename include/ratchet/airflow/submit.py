@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -16,11 +18,13 @@ from airflow.providers.apache.spark.operators.spark_submit import SparkSubmitOpe
 
 from ratchet.airflow.connections import SparkTarget
 from ratchet.errors import FAILED_FOR_GOOD, Fenced, Refused, SettingsError, TransformError
+from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import SliceToken
 from ratchet.spark.servers import Servers
+from ratchet.spec import project
 
 APPLICATION = Path(__file__).parents[1] / "spark" / "process_slice.py"
 SECRETS_FILE = "RATCHET_SECRETS_FILE"
@@ -28,10 +32,20 @@ SECRETS_FILE = "RATCHET_SECRETS_FILE"
 connections that the spec's formats name."""
 SPARK_JARS = "RATCHET_SPARK_JARS"
 """Spark's Kafka jars, separated by commas, where the connection's extra names none."""
+ARCHIVE = "archive"
+"""In the connection's extra: the path or URL of the file that `ratchet archive` wrote."""
 
 
 def check(target: SparkTarget) -> None:
-    """SettingsError if a driver started there could not be told the secrets."""
+    """SettingsError if a driver started there could not be told the secrets, or its archive is missing."""
+    if "spark-binary" not in target.extra and not shutil.which("spark-submit"):
+        require("spark", f"spark-submit is not on PATH, so connection {target.connection!r}")
+    archive = str(target.extra.get(ARCHIVE))
+    if _uses_archive(target) and ":" not in archive and not Path(archive).is_file():
+        raise SettingsError(
+            f"connection {target.connection!r}: its archive {archive} does not exist on this worker. "
+            "Build it with `ratchet archive`, and give its absolute path."
+        )
     if target.cluster_mode and not _is_yarn(target) and "secrets-file" not in target.extra:
         raise SettingsError(
             f"connection {target.connection!r}: in deploy-mode cluster the driver cannot see this machine's files; "
@@ -61,6 +75,7 @@ class SubmitJob:
             # The driver is our child's child: it inherits this, and no command line shows it.
             os.environ[SECRETS_FILE] = str(path)
             os.environ["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', os.defpath)}"
+            os.environ["PYTHONPATH"] = _driver_path()
             self._operator = self._compose(path)
             try:
                 # Past the guard against operators inside operators, which would warn in every log.
@@ -77,6 +92,14 @@ class SubmitJob:
     def _compose(self, secrets: Path) -> SparkSubmitOperator:
         token, extra = self._token, self._target.extra
         where: dict[str, Any] = {}
+        conf = dict(extra.get("conf") or {})
+        if _uses_archive(self._target):
+            python = "./ratchet-env/bin/python"
+            driver = python if self._target.cluster_mode else sys.executable
+            conf = {"spark.pyspark.python": python, "spark.pyspark.driver.python": driver, **conf}
+            # --archives would replace spark.archives.
+            others = conf.pop("spark.archives", None)
+            where["archives"] = ",".join(filter(None, [f"{extra[ARCHIVE]}#ratchet-env", others]))
         if self._target.cluster_mode:
             shipped = _is_yarn(self._target)
             where["env_vars"] = {SECRETS_FILE: secrets.name if shipped else extra["secrets-file"]}
@@ -89,7 +112,7 @@ class SubmitJob:
             name=f"{token.pipeline} {token.dotted}",
             jars=extra.get("jars") or os.environ.get(SPARK_JARS),
             py_files=extra.get("py-files"),
-            conf=dict(extra.get("conf") or {}),
+            conf=conf,
             # A saved driver id survives a clear and would answer for another try.
             durable=False,
             **where,
@@ -123,6 +146,18 @@ def secrets_file(secrets: dict[str, Any]) -> Iterator[Path]:
         with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
             json.dump(secrets, file)
         yield path
+
+
+def _driver_path() -> str:
+    """PYTHONPATH with the folder that holds the spec package, which Airflow has put on this process's path only."""
+    folders = project.folders_of(project.spec_package().partition(".")[0])
+    roots = [str(folder.parent) for folder in folders if not project.is_installed(folder)]
+    return os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), *roots]))
+
+
+def _uses_archive(target: SparkTarget) -> bool:
+    """A local master runs its tasks in the driver's environment."""
+    return bool(target.extra.get(ARCHIVE)) and not re.fullmatch(r"local(\[.*\])?", target.url)
 
 
 def _is_yarn(target: SparkTarget) -> bool:

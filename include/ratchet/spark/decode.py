@@ -14,7 +14,9 @@ from ratchet.formats.envelope import HIDDEN, Opened
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
 from ratchet.spark.tally import NAMES_KEPT, Tally
+from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
+from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 from ratchet.values.arrow import arrow_type
 
@@ -61,7 +63,7 @@ _SEEN_TYPE = spark.StructType(
 _SEEN_ARROW = pa.struct([("found", pa.list_(pa.bool_())), ("beside", pa.string()), ("cut", pa.int64())])
 
 
-def decode(given: DataFrame, intake: Intake) -> DataFrame:
+def decode(given: DataFrame, intake: Intake, spec: Pipeline | None = None) -> DataFrame:
     """Rows of the declared columns, value's then key's, and hidden ones, of what an intake reads of a frame.
 
     Hidden: `_partition`, `_offset`, `_n`, `_timestamp`, `_key`, `_headers`, `_record` struct(timestamp timestamp,
@@ -70,7 +72,7 @@ def decode(given: DataFrame, intake: Intake) -> DataFrame:
     is NO_ROW, or END.
     """
     told = [spark.StructField("_error", spark.StringType()), spark.StructField(SEEN, _SEEN_TYPE)]
-    return given.mapInArrow(Decoding(intake), spark.StructType([*good_fields(intake.topic), *told]))
+    return given.mapInArrow(checked(Decoding(intake), spec), spark.StructType([*good_fields(intake.topic), *told]))
 
 
 def good_fields(topic: Topic) -> list[spark.StructField]:

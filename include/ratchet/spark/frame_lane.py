@@ -50,7 +50,7 @@ def run(
     with ExitStack() as kept:
         # Step 1
         with step("decode"):
-            decoded = decode(given, intake)
+            decoded = decode(given, intake, spec)
             if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= KEEP_FROM:
                 decoded = kept.enter_context(_kept(decoded))
             observation = Observation(f"read_{work.token.txid}_{work.token.slice}_{time.monotonic_ns()}")

@@ -192,7 +192,7 @@ def _given(
             sink.name: worker_lane.rows_of(given, worker_lane.Giving(spec, intake, work.txn_time, sink.name))
             for sink in sinks_of(spec)
         }
-    decoded = decode(given, intake)
+    decoded = decode(given, intake, spec)
     result = frame_lane.transformed(spec, work.txn_time, decoded)
     rows = {sink.name: rows_of(spec, sink_of(spec, sink.name), result[sink.name]) for sink in spec.sinks}
     dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)

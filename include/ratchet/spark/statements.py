@@ -15,6 +15,7 @@ from ratchet.errors import TransformError
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark.failure import is_of_the_engine, said
 from ratchet.spark.numbering import Numbering
+from ratchet.spark.version_check import checked
 from ratchet.spec.functions import SUMS_BELONG_TO_SINKS
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
@@ -84,7 +85,7 @@ def _result(spec: Pipeline, name: str, statement: Statement, given: DataFrame) -
     place = [F.col(_PLACE)[each].alias(each) for each in places if each not in statement.made]
     rows = frame.select(*picked, *own, *place)
     if statement.makes_rows and "_n" not in statement.made:
-        return rows.mapInArrow(Numbering(spec.private), rows.schema)
+        return rows.mapInArrow(checked(Numbering(spec.private)), rows.schema)
     return rows
 
 

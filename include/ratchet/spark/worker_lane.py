@@ -21,6 +21,7 @@ from ratchet.sinks.writer import Into, Writer
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
 from ratchet.spark.tally import Tally
+from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.tables import TableTransform, letters, records
@@ -107,12 +108,12 @@ def rows_of(given: DataFrame, giving: Giving) -> DataFrame:
     sink = sink_of(giving.spec, giving.sink)
     hidden = [DELETED] if DELETED in sink.written else []
     fields = [StructField(c.name, data_type(c.type)) for c in (*sink.needed, *hidden, *POSITION)]
-    return given.mapInArrow(giving, StructType(fields))
+    return given.mapInArrow(checked(giving, giving.spec), StructType(fields))
 
 
 def run(given: DataFrame, lane: WorkerLane) -> tuple[dict[str, SinkVote], Tally]:
     """Run the lane over a frame of part numbers, or of records; votes name the writers of accepted attempts."""
-    reports = given.mapInArrow(lane, _REPORT).collect()
+    reports = given.mapInArrow(checked(lane, lane.spec), _REPORT).collect()
     told = [json.loads(r.written) for r in reports]
     votes: dict[str, SinkVote] = {}
     for sink in sinks_of(lane.spec):

@@ -23,9 +23,11 @@ from typing import Any, BinaryIO
 
 from pyspark import daemon
 
+from ratchet.spark.version_check import RELOADS
+
 LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.columnar")
 """What nearly every task imports, with all that these import."""
-_OWN = ("ratchet.", "jobs.", "pipelines.")
+_OWN = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
 """Packages whose code may change while a server runs, wherever they are installed."""
 
 Main = Callable[[BinaryIO, BinaryIO], None]
@@ -37,6 +39,7 @@ def main(arguments: list[str]) -> None:
     `NS` is when the interpreter was replaced: code that changes from then on is not what it will have loaded.
     """
     module, *replaced = arguments
+    os.environ[RELOADS] = "1"
     began = int(replaced[1]) if replaced else _now() - _age()
     for library in LIBRARIES:
         importlib.import_module(library)

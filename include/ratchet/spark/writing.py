@@ -15,6 +15,7 @@ from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Into, Writer, check_own
+from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 
 PART_BYTES = 2**20
@@ -56,7 +57,7 @@ def write(rows: DataFrame, sink: Sink, into: Into) -> SinkVote:
 
     A task that Spark runs twice writes its rows twice, as two writers; the driver hears of one.
     """
-    reports = rows.mapInArrow(Writing(sink, into), _REPORT).collect()
+    reports = rows.mapInArrow(checked(Writing(sink, into)), _REPORT).collect()
     return SinkVote(
         writers=tuple(sorted(r.writer for r in reports)),
         rows=sum(r.rows for r in reports),
@@ -125,13 +126,17 @@ def _part(encoded: bytes) -> pa.RecordBatch:
 
 def summed(rows: DataFrame, sink: Sink, ranges: tuple[OffsetRange, ...], private: bool = False) -> tuple[int, int]:
     """(rows, checksum) of what a sink would keep of these rows, one row a key where it has keys."""
-    reports = _by_key(rows, sink).mapInArrow(Summing(sink, ranges, private), "rows bigint, checksum string").collect()
+    reports = (
+        _by_key(rows, sink)
+        .mapInArrow(checked(Summing(sink, ranges, private)), "rows bigint, checksum string")
+        .collect()
+    )
     return sum(r.rows for r in reports), sum(int(r.checksum) for r in reports) % MODULUS
 
 
 def encoded(rows: DataFrame, sink: Sink, ranges: tuple[OffsetRange, ...], private: bool = False) -> Iterator[bytes]:
     """What a sink would keep of these rows, in binary, task by task."""
-    parts = _by_key(rows, sink).mapInArrow(Encoding(sink, ranges, private), "part binary").toLocalIterator()
+    parts = _by_key(rows, sink).mapInArrow(checked(Encoding(sink, ranges, private)), "part binary").toLocalIterator()
     return (bytes(row.part) for row in parts)
 
 

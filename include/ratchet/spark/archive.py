@@ -1,0 +1,149 @@
+"""Builds the archive that gives Spark executors ratchet, the user's code and their dependencies.
+
+Files are copied from the running environment, so executors get exactly the driver's versions and nothing is downloaded.
+"""
+
+from __future__ import annotations
+
+import importlib
+import io
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from importlib import metadata
+from importlib.util import cache_from_source, find_spec
+from pathlib import Path
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from ratchet.errors import SettingsError
+from ratchet.extras import DISTRIBUTION
+from ratchet.spark.version_check import IN_ARCHIVE
+from ratchet.spec import code, project
+from ratchet.spec.loading import modules
+from ratchet.spec.pipeline import Pipeline
+
+_FROM_SPARK = frozenset({"pyspark", "pyspark-client", "py4j"})
+"""Spark gives its Python workers these itself, but not their dependencies."""
+_COMPILED = ("source.records", "sinks.xxh64", "formats.avro_walk")
+"""Modules that numba compiles on import. Its cache goes into the archive, so executors need not compile them."""
+_TEST_SUITES = ("pandas/tests/", "numba/tests/", "pyarrow/tests/")
+PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"
+_LAUNCHER = f"""#!/bin/sh
+root=$(cd "$(dirname "$0")/.." && pwd)
+export PYTHONPATH="$root/site-packages${{PYTHONPATH:+:$PYTHONPATH}}" {IN_ARCHIVE}=1
+exec "${{RATCHET_PYTHON:-{PYTHON}}}" -s "$@"
+"""
+
+
+@dataclass(frozen=True)
+class Contents:
+    """What an archive holds besides ratchet."""
+
+    packages: list[str]
+    """Top-level packages and modules that are copied from their source folders."""
+    distributions: dict[str, metadata.Distribution]
+
+
+def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Contents:
+    """Follow the imports of the specs and their transforms, and the requirements of what they import.
+
+    Args:
+        include: Further modules, for imports that cannot be seen in the source.
+
+    Raises:
+        SettingsError: A transform or an included module does not exist.
+    """
+    transforms = [spec.transform.partition(":")[0] for spec in specs if isinstance(spec.transform, str)]
+    pending = [*modules(), *transforms, *include]
+    for module in pending:
+        if not code.exists(module):
+            raise SettingsError(f"There is no module {module!r}, so no archive was written. Check the name.")
+    owners = metadata.packages_distributions()
+    requirements = [Requirement(f"{DISTRIBUTION}[protobuf]"), Requirement("pyspark-client")]
+    packages: set[str] = set()
+    seen: set[str] = set()
+    while pending:
+        module = pending.pop()
+        top = module.partition(".")[0]
+        if module in seen or top in ("ratchet", "airflow", "pyspark", "py4j") or top in sys.stdlib_module_names:
+            continue
+        seen.add(module)
+        paths = _paths_of(top)
+        if top in owners and all(map(project.is_installed, paths)):
+            requirements += map(Requirement, owners[top])
+        elif paths:
+            packages.add(top)
+            pending += code.imports_of(module)
+    return Contents(sorted(packages), _closure(requirements))
+
+
+def write(contents: Contents, target: Path) -> None:
+    """Write the archive. It replaces `target` only when it is complete, since running jobs may be reading that."""
+    for module in _COMPILED:
+        importlib.import_module(f"ratchet.{module}")
+    with tempfile.TemporaryDirectory(prefix=".ratchet-archive-", dir=target.parent) as temporary:
+        partial = Path(temporary, target.name)
+        with tarfile.open(partial, "w:gz", compresslevel=1, dereference=True) as archive:
+            launcher = tarfile.TarInfo("bin/python")
+            launcher.mode, launcher.size = 0o755, len(_LAUNCHER)
+            archive.addfile(launcher, io.BytesIO(_LAUNCHER.encode()))
+            for name, file in sorted(dict(_files(contents)).items()):
+                if file.is_file() and file != target.absolute():
+                    archive.add(file, f"site-packages/{name}")
+        partial.replace(target)
+
+
+def _closure(pending: list[Requirement]) -> dict[str, metadata.Distribution]:
+    """Return the installed distributions that these requirements need, leaving out Airflow and Spark."""
+    distributions: dict[str, metadata.Distribution] = {}
+    seen: set[tuple[str, frozenset[str]]] = set()
+    while pending:
+        requirement = pending.pop()
+        name, extras = canonicalize_name(requirement.name), frozenset({"", *requirement.extras})
+        if (name, extras) in seen or name.startswith("apache-airflow"):
+            continue
+        seen.add((name, extras))
+        try:
+            distribution = metadata.distribution(name)
+        except metadata.PackageNotFoundError:
+            continue
+        if name not in {*_FROM_SPARK, DISTRIBUTION}:
+            distributions[name] = distribution
+        for needed in map(Requirement, distribution.requires or ()):
+            if needed.marker is None or any(needed.marker.evaluate({"extra": extra}) for extra in extras):
+                pending.append(needed)
+    return distributions
+
+
+def _paths_of(top: str) -> list[Path]:
+    spec = find_spec(top) if code.exists(top) else None
+    return project.folders_of(top) or ([Path(spec.origin)] if spec and spec.has_location and spec.origin else [])
+
+
+def _files(contents: Contents) -> Iterator[tuple[str, Path]]:
+    """Yield each file's name inside site-packages, and its path here."""
+    for name, distribution in contents.distributions.items():
+        if distribution.files is None:
+            raise SettingsError(f"Package {name} does not list its files. Reinstall it with pip.")
+        for file in distribution.files:
+            if ".." not in file.parts and not str(file).startswith(_TEST_SUITES):
+                yield str(file), Path(file.locate())
+                if file.suffix == ".py":
+                    yield cache_from_source(str(file)), Path(cache_from_source(str(file.locate())))
+    for package in ("ratchet", *contents.packages):
+        for path in _paths_of(package):
+            yield from _tree(package if path.is_dir() else path.name, path)
+
+
+def _tree(name: str, path: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the files below a path, following links. Hidden files, such as .env, stay behind."""
+    if not path.is_dir():
+        yield name, path
+        return
+    for child in path.iterdir():
+        if not child.name.startswith(".") and child.name != "node_modules":
+            yield from _tree(f"{name}/{child.name}", child)

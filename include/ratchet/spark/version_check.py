@@ -1,0 +1,56 @@
+"""Refuses a Spark executor whose ratchet, or whose archive of transforms, differs from the driver's."""
+
+from __future__ import annotations
+
+import os
+import pickle
+from collections.abc import Callable, Iterable, Iterator
+
+import pyarrow as pa
+from pyspark import cloudpickle
+
+from ratchet.spec.code import library_hash
+from ratchet.spec.pipeline import Pipeline
+
+RELOADS = "RATCHET_WORKER_RELOADS"
+"""Set in workers that restart when a loaded file changes, so that their code is always what is on disk."""
+IN_ARCHIVE = "RATCHET_IN_ARCHIVE"
+"""Set in workers that run from an archive."""
+_REMEDY = "Install the driver's version on every executor, or rebuild the archive with `ratchet archive`."
+
+
+def checked(
+    task: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]], spec: Pipeline | None = None
+) -> Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]:
+    """Wrap a function for `mapInArrow` so that it raises OtherCode on an executor with different code.
+
+    Spark pickles the wrapper by value, and the task is unpickled only after the check. The check therefore also works
+    on executors too old to have it. With `spec`, an archive must hold the same transform as the driver.
+    """
+    payload, expected = cloudpickle.dumps(task), library_hash()
+    module = spec.transform.partition(":")[0] if spec and isinstance(spec.transform, str) else None
+    transform_hash = spec.transform_hash if spec else None
+
+    def run(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        try:
+            from ratchet.errors import OtherCode, SpecError
+            from ratchet.spec import code
+        except ImportError as error:
+            raise ImportError(f"A Spark executor cannot import ratchet ({error}). {_REMEDY}") from None
+        if code.library_hash() != expected and RELOADS in os.environ:
+            code.library_hash.cache_clear()
+        if code.library_hash() != expected:
+            hashes = f"executor {code.library_hash()[:12]}, driver {expected[:12]}"
+            raise OtherCode(f"A Spark executor has a different version of ratchet ({hashes}). {_REMEDY}")
+        if module and IN_ARCHIVE in os.environ:
+            try:
+                archived = code.hash_of(module)
+            except SpecError:
+                archived = None
+            if archived != transform_hash:
+                raise OtherCode(
+                    f"The executors' archive lacks the current {module}. Rebuild it with `ratchet archive`."
+                )
+        yield from pickle.loads(payload)(iter(batches))
+
+    return run
