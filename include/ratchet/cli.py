@@ -38,6 +38,8 @@ from ratchet.command import (
     spark_url,
     who,
 )
+from ratchet.commands.archive import archive
+from ratchet.commands.demo import demo
 from ratchet.comparing import columns
 from ratchet.dev.stack.cli import stack_app
 from ratchet.errors import RatchetError, SpecError
@@ -66,7 +68,7 @@ app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kaf
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, erase, prune, drop, exporter,
+    attach, erase, prune, drop, exporter, archive, demo,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)
@@ -83,13 +85,15 @@ def migrate(
     """Create or upgrade the ledger, bring the tables of some or of all pipelines to their specs, and grant rights."""
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
-    from ratchet.spec.loading import load_pipeline, read_specs
+    from ratchet.spec.loading import load_pipeline, none_found, read_specs
 
     if names:
         specs, faults = [load_pipeline(name) for name in dict.fromkeys(names)], []
     else:
         found, faults = read_specs()
         specs = list(found.values())
+        if not specs and not faults:
+            typer.echo(none_found(), err=True)
     refused: RatchetError | None = None
     try:
         with progress("migrating") as told:
@@ -107,11 +111,16 @@ def migrate(
 @app.command()
 def validate() -> None:
     """Check every spec, and that its transform and what it names besides can be imported, without any server."""
-    from ratchet.spec.loading import load_pipelines
+    from ratchet.extras import check_spec
+    from ratchet.spec.loading import load_pipelines, none_found
     from ratchet.spec.reference import load
     from ratchet.transforms.kinds import kind_of
 
-    for spec in load_pipelines().values():
+    specs = load_pipelines()
+    if not specs:
+        typer.echo(none_found(), err=True)
+    for spec in specs.values():
+        check_spec(spec)
         for field, reference in spec.references:
             load(reference, field)
         kind = kind_of(spec)

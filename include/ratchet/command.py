@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from ratchet.airflow import settings
 from ratchet.errors import RatchetError, SettingsError
 from ratchet.printing import print_lines
 from ratchet.values.plain import plain
@@ -54,7 +55,8 @@ REGISTRY = '{"url": "https://HOST:8081", "login": "…", "password": "…"}'
 """An example of the endpoint of a registry of schemas."""
 FAULTS = 3
 """The exit status where something is not as it should be."""
-_SERVERS = ("RATCHET_LEDGER_URL", "RATCHET_KAFKA", "RATCHET_SPARK", "RATCHET_AIRFLOW_URL", "RATCHET_AIRFLOW_TOKEN")
+_DATA_SERVERS = ("RATCHET_LEDGER_URL", "RATCHET_KAFKA", "RATCHET_SPARK")
+_SERVERS = (*_DATA_SERVERS, "RATCHET_AIRFLOW_URL", "RATCHET_AIRFLOW_TOKEN")
 
 
 @cache
@@ -76,13 +78,20 @@ def variables() -> Mapping[str, str]:
     return {**os.environ, **found.variables}
 
 
+def uses_airflow() -> bool:
+    """Whether Airflow's connections name the servers, because neither the environment nor an embedded stack does."""
+    return not any(name in variables() for name in _DATA_SERVERS) and settings.is_configured()
+
+
 def ledger_url() -> str:
     """The libpq URL of the ledger's database."""
+    if uses_airflow():
+        return settings.connections().ledger_url(settings.connection_id("ledger"))
     url = variables().get("RATCHET_LEDGER_URL")
     if not url:
         raise SettingsError(
             "no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE, or start the embedded "
-            "servers with `ratchet stack up`"
+            "servers with `ratchet stack up`, or set AIRFLOW_HOME to use Airflow's connections"
         )
     return url
 
@@ -160,8 +169,26 @@ def check_order(first: int, last: int) -> None:
         raise SettingsError(f"--to {last} is before --from {first}; --to is the last one, so give it {first} or more")
 
 
+def optional_spark_url() -> str | None:
+    """The address of Spark Connect, if one is configured."""
+    if not uses_airflow():
+        return variables().get("RATCHET_SPARK")
+    try:
+        return spark_url()
+    except SettingsError:
+        return None
+
+
 def spark_url() -> str:
     """The address of Spark Connect."""
+    if uses_airflow():
+        target = settings.connections().spark_target(settings.connection_id("spark"))
+        if not target.connect:
+            raise SettingsError(
+                f"Connection {target.connection!r} uses spark-submit, and this command needs Spark Connect. "
+                "Set RATCHET_SPARK=sc://HOST:15002, together with RATCHET_LEDGER_URL and RATCHET_KAFKA."
+            )
+        return target.url
     url = variables().get("RATCHET_SPARK")
     if not url:
         raise SettingsError("no Spark is named; set RATCHET_SPARK=sc://HOST:15002")
@@ -192,6 +219,8 @@ def connection_of(spec: Pipeline, destination: Destination) -> str:
     from ratchet.destinations.object_store import EXAMPLE, options_of
     from ratchet.values.endpoint import CONNECTIONS
 
+    if uses_airflow() and CONNECTIONS not in variables():
+        return settings.connections().connection_of(spec, destination)
     name = destination.connection or ""
     match destination.reached_by:
         case "path":
@@ -219,6 +248,8 @@ def endpoint(name: str, user: str, example: str) -> Endpoint:
     """The server of a connection that `user` names; SettingsError, with an example of one, where it is missing."""
     from ratchet.values.endpoint import CONNECTIONS, endpoints_of
 
+    if uses_airflow() and CONNECTIONS not in variables():
+        return settings.connections().endpoint(name)
     try:
         given = endpoints_of(CONNECTIONS, json.loads(variables().get(CONNECTIONS) or "{}"))
     except (ValueError, RecursionError):
@@ -242,6 +273,8 @@ def kafka_properties() -> dict[str, str]:
     """Kafka's client properties; SettingsError where they cannot be read."""
     from ratchet.source.configured import configured
 
+    if uses_airflow():
+        return settings.connections().kafka_properties(settings.connection_id("kafka"))
     try:
         properties = json.loads(variables().get("RATCHET_KAFKA", ""))
     except (ValueError, RecursionError):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import connection_of, kafka_properties, ledger_url, variables
+from ratchet.command import connection_of, kafka_properties, ledger_url, uses_airflow, variables
 from ratchet.errors import RatchetError, SettingsError
 from ratchet.logs import get_logger
 
@@ -32,7 +32,7 @@ def exporter(
     from ratchet.telemetry.exporter import Exporter, Eye
 
     host, port = _address(listen)
-    kafka = kafka_properties() if variables().get("RATCHET_KAFKA") else None
+    kafka = kafka_properties() if variables().get("RATCHET_KAFKA") or uses_airflow() else None
     with Eye(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, Names().of) as running:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: running.stop())

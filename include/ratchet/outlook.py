@@ -19,10 +19,10 @@ from ratchet.command import (
     kafka_properties,
     ledger_of_environment,
     moment_given,
+    optional_spark_url,
     print_done,
     print_json,
     servers,
-    variables,
 )
 from ratchet.ledger.work import counted
 from ratchet.printing import print_parts
@@ -84,7 +84,7 @@ def preview(
                 known = KnownLogs(line.topics) if line else None
                 offsets = brokers.offsets(spec.source, None, known, *times(spec))
                 work = next_records(ledger, spec, offsets, records)
-    url = variables().get("RATCHET_SPARK")
+    url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
         session = stack.enter_context(session_for(spec, url)) if url and work.ranges else None

@@ -15,9 +15,9 @@ from ratchet.command import (
     check_order,
     endpoints,
     ledger_of_environment,
+    optional_spark_url,
     print_done,
     print_tried,
-    variables,
     who,
 )
 from ratchet.operate.reason import reason_given
@@ -62,7 +62,7 @@ def _try(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as
     from ratchet.spark.engine import session_for
     from ratchet.spark.trial import failing
 
-    url = variables().get("RATCHET_SPARK")
+    url = optional_spark_url()
     found: list[Trial] = []
     with ExitStack() as stack:
         ledger = stack.enter_context(ledger_of_environment())

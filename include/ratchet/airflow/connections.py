@@ -155,20 +155,25 @@ def opener(spec: Pipeline) -> Open:
     """Opens a destination of a pipeline by its connection; SettingsError where that is missing or unfit."""
 
     def opens(destination: Destination, owner: Owner) -> Reach:
-        match destination.reached_by:
-            case "postgres":
-                by = _libpq_url(_get(destination.connection or "", "destination"))
-            case "kafka":
-                by = json.dumps(kafka_properties(destination.connection or spec.kafka))
-            case "aws":
-                by = json.dumps(_store_options(destination.connection or ""))
-            case "iceberg":
-                by = iceberg_properties(destination.connection or "")
-            case "path":
-                by = ""
+        by = connection_of(spec, destination)
         return destination.open(owner, by, {name: endpoint(name) for name in destination.registries})
 
     return opens
+
+
+def connection_of(spec: Pipeline, destination: Destination) -> str:
+    """The URL or settings with which a destination is opened."""
+    match destination.reached_by:
+        case "postgres":
+            return _libpq_url(_get(destination.connection or "", "destination"))
+        case "kafka":
+            return json.dumps(kafka_properties(destination.connection or spec.kafka))
+        case "aws":
+            return json.dumps(_store_options(destination.connection or ""))
+        case "iceberg":
+            return iceberg_properties(destination.connection or "")
+        case "path":
+            return ""
 
 
 def _store_options(connection: str) -> dict[str, str]:

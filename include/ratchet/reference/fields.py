@@ -63,7 +63,8 @@ _HEAD = (
     "It also has the [types of columns](guide.md#columns-and-their-types).",
     "[Bad input](bad-input.md#the-spec) has the error for each field that is wrong.",
     "",
-    "A spec is a module of package `pipelines`, named after its pipeline, whose `PIPELINE` is a `Pipeline(…)`.",
+    "A spec is a module of the [spec package](install.md#where-ratchet-looks-for-specs), "
+    "named after its pipeline, whose `PIPELINE` is a `Pipeline(…)`.",
     "All names are imported from `ratchet`.",
     "A field without a default must be given.",
 )

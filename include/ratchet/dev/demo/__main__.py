@@ -15,13 +15,15 @@ from threading import Event
 
 from rich.console import Console
 
-from ratchet.dev.demo import content, report, watch
+from ratchet.dev.demo import content, project, report, watch
 from ratchet.dev.demo.content import Content
 from ratchet.dev.demo.proof import prove
 from ratchet.dev.demo.publisher import make_topic, publish
 from ratchet.dev.demo.warm import warm
 from ratchet.dev.stack import CORES, Stack
 from ratchet.dev.stack.addresses import DEMO
+from ratchet.dev.stack.checkout import CHECKOUT, IS_CHECKOUT
+from ratchet.dev.stack.jars import fetch
 from ratchet.errors import RatchetError, StackError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
@@ -136,6 +138,9 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     equal = False
     try:
+        if not IS_CHECKOUT:
+            project.create(CHECKOUT)
+        fetch(CHECKOUT, ["spark", "broker"])
         console.print("starting PostgreSQL, Kafka, Spark Connect and Airflow …")
         say = partial(console.print, markup=False)
         demos: list[Demo] = []
@@ -150,7 +155,7 @@ def main() -> int:
         with Stack(DEMO, say=say, before_airflow=prepare, meanwhile=meanwhile, slices_at_once=CORES) as stack:
             equal = _show(console, stack, demos[0])
             if os.environ.get("CI") != "true":
-                console.print("press Ctrl-C to end everything; `make down` does the same from another terminal")
+                console.print("press Ctrl-C to end everything, or run `ratchet stack down` in another terminal")
                 signal.pause()
     except KeyboardInterrupt:
         console.print("ended")

@@ -39,7 +39,7 @@ def make_topic(kafka: Kafka, content: Content) -> dict[int, int]:
     if offsets.stable.keys() != ends.keys() or any(offsets.stable[p] > ends[p] for p in ends):
         raise StackError(
             f"topic {content.topic!r} holds {offsets.stable} records per partition, the demo publishes {ends}: "
-            "something else was published to it; `make clean` forgets the demo's state"
+            "something else was published to it; `ratchet stack clean` forgets the demo's state"
         )
     return offsets.stable
 
@@ -103,7 +103,7 @@ def _send(producer: Producer, topic: str, batch: list[Message]) -> None:
         if (message.partition, message.offset) not in placed:
             raise StackError(
                 f"topic {topic!r}, partition {message.partition}: the record that belongs at offset {message.offset} "
-                "is elsewhere: somebody else publishes to it; `make clean` forgets the demo's state"
+                "is elsewhere: somebody else publishes to it; `ratchet stack clean` forgets the demo's state"
             )
 
 

@@ -9,3 +9,5 @@ IS_CHECKOUT = PACKAGE.parent.name == "include"
 """Whether ratchet runs from its source tree rather than from an installed wheel."""
 CHECKOUT = PACKAGE.parents[1] if IS_CHECKOUT else Path.cwd()
 """The source tree or, for an installed wheel, the working directory."""
+SOURCES = CHECKOUT if IS_CHECKOUT else CHECKOUT / "dags"
+"""The folder from which Spark's workers import transforms."""

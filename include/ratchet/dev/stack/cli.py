@@ -1,4 +1,4 @@
-"""The `ratchet stack` command: the embedded servers of this checkout."""
+"""The `ratchet stack` command: the embedded servers of this project."""
 
 from __future__ import annotations
 
@@ -9,15 +9,20 @@ import signal
 import typer
 from rich.console import Console
 
-stack_app = typer.Typer(no_args_is_help=True, help="The embedded servers of this checkout.")
+stack_app = typer.Typer(no_args_is_help=True, help="The embedded servers of this project.")
 
 
 @stack_app.command("up")
 def stack_up() -> None:
     """Start the servers and stay until Ctrl-C or `ratchet stack down`."""
-    from ratchet.dev.stack import CORES, Stack
+    from ratchet.dev.stack import CHECKOUT, CORES, Stack
     from ratchet.dev.stack.addresses import DEMO
+    from ratchet.dev.stack.jars import fetch
+    from ratchet.extras import require
 
+    require("demo", "`ratchet stack up`")
+    fetch(CHECKOUT, ["spark", "broker"], typer.echo)
+    (CHECKOUT / "dags").mkdir(exist_ok=True)
     # `ratchet stack down` sends SIGTERM: end as with Ctrl-C, also while the servers are starting.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     console = Console()
@@ -25,7 +30,7 @@ def stack_up() -> None:
     try:
         with Stack(DEMO, slices_at_once=CORES) as stack:
             console.print(f"Airflow: {stack.airflow_url} (no password)", soft_wrap=True, highlight=False)
-            console.print("the ratchet command of this checkout finds these servers by itself")
+            console.print("the ratchet command of this project finds these servers by itself")
             console.print("for other tools: ratchet stack env")
             signal.pause()
     except KeyboardInterrupt:
@@ -34,7 +39,7 @@ def stack_up() -> None:
 
 @stack_app.command("down")
 def stack_down() -> None:
-    """End the servers that `make demo` or `ratchet stack up` has started."""
+    """End the servers that `ratchet demo` or `ratchet stack up` has started."""
     from ratchet.dev.stack import down
     from ratchet.dev.stack.addresses import DEMO
 
@@ -49,7 +54,7 @@ def stack_env() -> None:
 
     found = published(DEMO)
     if found is None:
-        raise StackError("the servers of this checkout do not run; start them with `ratchet stack up`")
+        raise StackError("the servers of this project do not run; start them with `ratchet stack up`")
     for name, value in found.variables.items():
         typer.echo(f"export {name}={shlex.quote(value)}")
 

@@ -8,7 +8,7 @@ import socket
 import sys
 from pathlib import Path
 
-from ratchet.dev.stack.checkout import CHECKOUT, PACKAGE
+from ratchet.dev.stack.checkout import PACKAGE, SOURCES
 from ratchet.dev.stack.machine import BRIEF, CORES, LASTING
 from ratchet.dev.stack.ports import HOST
 from ratchet.dev.stack.server import Server
@@ -22,7 +22,7 @@ def spark_home() -> Path:
     """Where pyspark and its jars are."""
     found = importlib.util.find_spec("pyspark")
     if found is None or found.origin is None:
-        raise StackError("the package pyspark is not installed; run `make install`")
+        raise StackError("the package pyspark is not installed; install it")
     return Path(found.origin).parent
 
 
@@ -79,7 +79,7 @@ class SparkConnect:
             "PYSPARK_PYTHON": sys.executable,
             "PYSPARK_DRIVER_PYTHON": sys.executable,
             # Workers import transforms as the driver does.
-            "PYTHONPATH": os.pathsep.join(filter(None, (self._env.get("PYTHONPATH"), str(CHECKOUT)))),
+            "PYTHONPATH": os.pathsep.join(filter(None, (self._env.get("PYTHONPATH"), str(SOURCES)))),
         }
         return Server("connect", command, log, self.is_ready, env=env, cwd=self.home, seconds_to_start=120)
 

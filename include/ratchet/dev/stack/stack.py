@@ -19,7 +19,7 @@ import psutil
 from ratchet.dev.stack import prerequisites
 from ratchet.dev.stack.addresses import Addresses, publish, running, withdraw
 from ratchet.dev.stack.airflow import Airflow
-from ratchet.dev.stack.checkout import CHECKOUT
+from ratchet.dev.stack.checkout import CHECKOUT, SOURCES
 from ratchet.dev.stack.connect import SparkConnect
 from ratchet.dev.stack.kafka import KafkaBroker, Security, cluster_id
 from ratchet.dev.stack.machine import BRIEF
@@ -102,7 +102,7 @@ class Stack:
         self.supervisor.end_leftovers()
         # Step 2: the servers that need no other, side by side; those that take longest to start come first.
         ports, logs = Ports(self.home / "ports.json", self._say), self.home / "logs"
-        path = os.pathsep.join([self._env.get("PYTHONPATH", ""), str(CHECKOUT)]).strip(os.pathsep)
+        path = os.pathsep.join([self._env.get("PYTHONPATH", ""), str(SOURCES)]).strip(os.pathsep)
         env = {**self._env, "PYTHONPATH": path}
         spark: list[Server] = []
         if "connect" in self.servers:
@@ -239,7 +239,9 @@ class Stack:
             lock.close()
             process = running(self.home)
             who = f" (process {process.pid})" if process else ""
-            raise StackError(f"the servers of {self.home} run already{who}; end them with `make down`") from None
+            raise StackError(
+                f"the servers of {self.home} run already{who}; end them with `ratchet stack down`"
+            ) from None
         self._lock = lock
         # Those of a stack that was killed; its ports may be others' by now.
         withdraw(self.home)

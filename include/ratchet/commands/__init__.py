@@ -1,0 +1,4 @@
+"""Subcommands of the `ratchet` command.
+
+Imports: dev, errors, extras, spark, spec.
+"""

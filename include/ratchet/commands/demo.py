@@ -1,0 +1,15 @@
+"""`ratchet demo`: run the flights pipelines on the embedded servers."""
+
+from __future__ import annotations
+
+import typer
+
+
+def demo() -> None:
+    """Load 336,776 flights on embedded servers and check the result; stay until Ctrl-C, or exit if CI=true."""
+    from ratchet.extras import require
+
+    require("demo", "`ratchet demo`")
+    from ratchet.dev.demo.__main__ import main
+
+    raise typer.Exit(main())

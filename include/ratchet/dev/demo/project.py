@@ -1,0 +1,34 @@
+"""Writes the demo's project into a directory, for installations that have no checkout."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from ratchet.errors import StackError
+from ratchet.operate.draft import write
+from ratchet.operate.layout import DAG_FILE, Layout
+
+TEMPLATES = Path(__file__).with_name("templates")
+
+
+def create(directory: Path) -> None:
+    """Write the demo's specs, transform and DAG file, keeping those that an earlier demo wrote.
+
+    Raises:
+        StackError: The directory holds another project, whose Airflow would pick up the demo's DAGs.
+    """
+    dags = directory / "dags"
+    layout = Layout.in_folder(dags)
+    templates = {
+        layout.specs / "aircraft.py": "aircraft_spec",
+        layout.specs / "flights.py": "flights_spec",
+        layout.transforms / "flights.py": "flights_transform",
+    }
+    if all(path.exists() for path in templates):
+        return
+    if any(path not in templates and path.name not in (DAG_FILE, "__init__.py") for path in dags.rglob("*.py")):
+        raise StackError(f"{dags} belongs to another project. Run the demo in an empty directory.")
+    files = {
+        path: (TEMPLATES / f"{name}.template").read_text() for path, name in templates.items() if not path.exists()
+    }
+    write(layout.missing_files(with_transforms=True) | files)

@@ -1,0 +1,174 @@
+"""A user's project: where specs are found and written, and which DAGs its DAG file creates."""
+
+import json
+import os
+import runpy
+import sys
+
+import pytest
+from airflow.dag_processing.dagbag import DagBag
+from airflow.sdk.exceptions import AirflowFailException
+from typer.testing import CliRunner
+
+from ratchet import cli, command
+from ratchet.dev.demo import project as demo_project
+from ratchet.dev.stack import CHECKOUT, addresses
+from ratchet.errors import SettingsError, SpecError, StackError
+from ratchet.spark.archive import contents_for
+from ratchet.spec.loading import load_pipelines
+
+PACKAGES = ("pipelines", "jobs", "ratchet_pipelines", "ratchet_jobs", "acme", "rates")
+
+
+def spec(name, value='Json("id bigint")', more=""):
+    return (
+        "from ratchet import *\n"
+        f'PIPELINE = Pipeline(name="{name}", source=Topic("t", value={value}), '
+        f'sinks=[Append("{name}", columns="id bigint")], {more})\n'
+    )
+
+
+@pytest.fixture
+def write(tmp_path, monkeypatch):
+    """Work in an empty directory, without the checkout's packages; returns a function that writes files there."""
+
+    def imported():
+        return [name for name in sys.modules if name.partition(".")[0] in PACKAGES]
+
+    def write(files):
+        for name, text in files.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(text)
+
+    kept = {name: value for name, value in os.environ.items() if not name.startswith(("RATCHET_", "AIRFLOW"))}
+    monkeypatch.setattr(os, "environ", kept | {"HOME": str(tmp_path / "home")})
+    monkeypatch.setattr(sys, "path", [p for p in sys.path if p not in ("", str(CHECKOUT), str(CHECKOUT / "include"))])
+    monkeypatch.setattr(addresses, "DEMO", tmp_path / ".state")
+    monkeypatch.chdir(tmp_path)
+    for name in imported():
+        monkeypatch.delitem(sys.modules, name)
+    command.variables.cache_clear()
+    yield write
+    command.variables.cache_clear()
+    for name in imported():
+        del sys.modules[name]
+
+
+def init(name):
+    arguments = ["init", name, "--columns", "id bigint", "--transform", "--yes"]
+    return CliRunner().invoke(cli.app, arguments, catch_exceptions=False)
+
+
+def test_init_creates_a_project_beside_unrelated_packages(write, tmp_path):
+    write({"dags/pipelines/model.py": "PIPELINE = 1 / 0", "dags/jobs/orders.py": "# mine"})
+    assert "ratchet_dags.py" in init("orders").stdout
+    assert "ratchet_dags.py" not in init("refunds").stdout
+    assert load_pipelines()["refunds"].load_transform().__module__ == "ratchet_jobs.refunds"
+    assert (tmp_path / "dags/jobs/orders.py").read_text() == "# mine"
+    dags = {name: dag for name, dag in runpy.run_path("dags/ratchet_dags.py").items() if hasattr(dag, "dag_id")}
+    assert set(dags) == {"orders", "refunds", "ratchet_maintenance"}
+    assert dags["ratchet_maintenance"].is_paused_upon_creation is False
+
+
+def test_init_never_writes_into_site_packages(write, tmp_path):
+    write({"site-packages/pipelines/old.py": spec("old")})
+    sys.path.append(str(tmp_path / "site-packages"))
+    with pytest.raises(SettingsError, match="installed package"):
+        init("orders")
+    assert list(load_pipelines()) == ["old"]
+
+
+@pytest.mark.parametrize(
+    ("package", "directory", "environment"),
+    [
+        ("dags/ratchet_pipelines", ".", {}),
+        ("dags/ratchet_pipelines", "dags/ratchet_pipelines", {}),
+        ("dags/pipelines", ".", {}),
+        ("dags/acme/specs", ".", {"RATCHET_PIPELINES": "acme.specs"}),
+        ("my flows/ratchet_pipelines", ".", {"AIRFLOW__CORE__DAGS_FOLDER": "my flows"}),
+        ("home/100%/ratchet_pipelines", ".", {"AIRFLOW_HOME": "configured"}),
+        ("plain/dags/ratchet_pipelines", ".", {"AIRFLOW_HOME": "plain"}),
+    ],
+)
+def test_specs_and_schema_files_are_found_without_pythonpath(write, monkeypatch, package, directory, environment):
+    schema = {"type": "record", "name": "A", "fields": [{"name": "id", "type": "long"}]}
+    write(
+        {
+            "configured/airflow.cfg": "[core]\ndags_folder = ~/100%\n",
+            f"{package}/a.py": spec("a", 'Avro("id bigint", schema="schemas/a.avsc")'),
+            f"{package}/schemas/a.avsc": "\ufeff" + json.dumps(schema),
+            f"{package}/b.py": spec("b", 'Protobuf("id bigint", schema="b.proto", message="B")'),
+            f"{package}/b.proto": 'syntax = "proto3"; message B { int64 id = 1; }',
+        }
+    )
+    os.environ.update(environment)
+    monkeypatch.chdir(directory)
+    specs = load_pipelines()
+    assert list(specs) == ["a", "b"] and json.loads(specs["a"].source.value.schema) == schema
+
+
+def test_a_misspelled_package_is_an_error(write):
+    os.environ["RATCHET_PIPELINES"] = "acme.spces"
+    with pytest.raises(SpecError, match="RATCHET_PIPELINES names 'acme.spces'"):
+        load_pipelines()
+
+
+@pytest.mark.parametrize(
+    "broken",
+    ["1 / 0", spec("bad", more='schedule="daily"'), spec("bad", more='on_halt="no:such"'), spec("ratchet_maintenance")],
+)
+def test_an_invalid_spec_is_reported_and_other_dags_stay(write, broken):
+
+    init("orders")
+    write({"dags/ratchet_pipelines/bad.py": broken})
+    bag = DagBag(os.path.abspath("dags"))
+    assert bag.import_errors == {}
+    assert {"orders", "ratchet_maintenance", "ratchet_broken_specs"} <= set(bag.dags)
+    with pytest.raises(AirflowFailException, match="bad: |ratchet_maintenance: "):
+        bag.dags["ratchet_broken_specs"].get_task("report").execute({})
+
+
+def test_the_command_uses_the_connection_that_the_specs_name(write):
+    write({"dags/ratchet_pipelines/a.py": spec("a", more='ledger="books"')})
+    os.environ["AIRFLOW_CONN_BOOKS"] = "postgres://clerk@127.0.0.1:1/books"
+    assert command.ledger_url() == "postgresql://clerk@127.0.0.1:1/books"
+    init("b")
+    with pytest.raises(SettingsError, match=r"several ledger connections \(books, ratchet_ledger\)"):
+        command.ledger_url()
+    os.environ["RATCHET_KAFKA"] = "{}"
+    with pytest.raises(SettingsError, match="no ledger is named"):
+        command.ledger_url()
+
+
+def test_the_archive_follows_imports_and_leaves_airflow_out(write):
+    write(
+        {
+            "dags/ratchet_pipelines/a.py": spec("a", more='transform="acme.etl:run"'),
+            "dags/acme/etl.py": "from . import helper\nimport airflow, json",
+            "dags/acme/helper.py": "def late():\n    import rates",
+            "dags/rates.py": "import hypothesis",
+            "dags/jobs/dynamic.py": "",
+        }
+    )
+    specs = list(load_pipelines().values())
+    contents = contents_for(specs, ["jobs.dynamic"])
+    assert contents.packages == ["acme", "jobs", "ratchet_pipelines", "rates"]
+    assert {"hypothesis", "sortedcontainers", "psycopg-binary", "pandas"} <= set(contents.distributions)
+    assert not [name for name in contents.distributions if "airflow" in name or "spark" in name]
+    with pytest.raises(SettingsError, match="no module 'typo'"):
+        contents_for(specs, ["typo"])
+
+
+def test_the_demo_writes_the_checkouts_pipelines(write, tmp_path):
+    demo_project.create(tmp_path)
+    assert list(load_pipelines()) == ["aircraft", "flights"]
+    for original in ("include/pipelines/aircraft.py", "include/pipelines/flights.py", "jobs/flights.py"):
+        copy = tmp_path / f"dags/ratchet_{original.removeprefix('include/')}"
+        assert copy.read_text().replace("ratchet_jobs", "jobs") == (CHECKOUT / original).read_text()
+
+
+def test_the_demo_refuses_another_project(write, tmp_path):
+    write({"dags/nightly.py": ""})
+    with pytest.raises(StackError, match="empty directory"):
+        demo_project.create(tmp_path)
+    assert os.listdir("dags") == ["nightly.py"]
