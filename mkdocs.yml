@@ -41,6 +41,7 @@ nav:
       - tutorial.md
       - guide.md
   - How to:
+      - adopt.md
       - operations.md
       - runbook.md
       - server.md
@@ -50,6 +51,9 @@ nav:
       - monitoring.md
       - views.md
   - Reference:
+      - install.md
+      - versions.md
+      - compatibility.md
       - command.md
       - spec.md
       - formats.md

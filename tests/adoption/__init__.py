@@ -1,0 +1,1 @@
+"""ratchet installed from its wheel into other projects."""
