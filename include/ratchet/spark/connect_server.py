@@ -4,6 +4,8 @@ Spark's own class for such a server isolates sessions, so that each has Python w
 changes that. Here all sessions share them.
 """
 
+from typing import Any, cast
+
 from py4j.protocol import Py4JNetworkError
 from pyspark.sql import SparkSession
 
@@ -11,8 +13,7 @@ from pyspark.sql import SparkSession
 def main() -> None:
     """Listen as soon as a session is up, and serve until the JVM ends."""
     session = SparkSession.builder.getOrCreate()
-    java = session._jvm
-    assert java is not None
+    java = cast(Any, session._jvm)
     java.org.apache.spark.sql.connect.service.SparkConnectService.start(session._jsparkSession.sparkContext())
     # The Scala object has no static method for its server.
     service = getattr(getattr(java.org.apache.spark.sql.connect.service, "SparkConnectService$"), "MODULE$")

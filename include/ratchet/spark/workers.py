@@ -43,7 +43,7 @@ def main(arguments: list[str]) -> None:
     began = int(replaced[1]) if replaced else _now() - _age()
     for library in LIBRARIES:
         importlib.import_module(library)
-    worker = importlib.import_module(module)
+    worker: Any = importlib.import_module(module)
     worker.main = Fresh(module, worker.main, began, is_new=not replaced)
     # What the collector never visits stays shared between the forks.
     gc.freeze()
