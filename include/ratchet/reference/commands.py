@@ -80,4 +80,4 @@ def _default(param: Any) -> str:
         return "must be given"
     if isinstance(param.show_default, str):
         return param.show_default
-    return "–" if param.default is None or param.is_flag else f"`{param.default}`"
+    return "–" if param.default is None or getattr(param, "is_flag", False) else f"`{param.default}`"
