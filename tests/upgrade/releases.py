@@ -10,6 +10,12 @@ from pathlib import Path
 CHECKOUT = Path(__file__).resolve().parents[2]
 FORMAT_1 = "1ae4ff1"
 FORMAT_2 = "c728133"
+LOCAL_SPARK = {
+    "SPARK_LOCAL_IP": "127.0.0.1",
+    "PYSPARK_PYTHON": sys.executable,
+    "PYSPARK_SUBMIT_ARGS": "--master local[1] --conf spark.ui.enabled=false pyspark-shell",
+}
+"""The environment of a process that starts its own Spark driver."""
 
 
 def extract(commit: str, into: Path, *paths: str) -> Path:
@@ -25,6 +31,8 @@ def python(tree: Path, *arguments: str | Path, **environment: str) -> str:
     """Run Python with the packages of `tree` ahead of the installed ones, and return its standard output."""
     path = os.pathsep.join(map(str, (tree / "include", tree, CHECKOUT)))
     env = {**os.environ, "RATCHET_PIPELINES": "pipelines", "PYTHONPATH": path, **environment}
+    # Set by an earlier test's Spark Connect session; it would prevent a local driver.
+    env.pop("SPARK_CONNECT_MODE_ENABLED", None)
     result = subprocess.run([sys.executable, *arguments], cwd=tree, env=env, capture_output=True, text=True)
     assert result.returncode == 0, result.stdout[-3000:] + result.stderr[-6000:]
     return result.stdout
