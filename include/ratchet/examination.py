@@ -46,7 +46,7 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     from ratchet.spec.loading import load_pipeline, read_specs
 
     specs, unread = ([load_pipeline(name)], []) if name else _read(read_specs())
-    yield from surroundings.checks(unread)
+    yield from surroundings.checks(unread, specs)
     ledger = None
     try:
         ledger = stack.enter_context(Ledger(ledger_url(), name="ratchet doctor", waits=False, lock_seconds=5))
@@ -83,7 +83,8 @@ def _unnamed(code: str, error: SettingsError) -> Check:
 
 
 def _spark(url: str) -> Check:
-    from ratchet.operate.doctor.finding import Check, ok, warning
+    from ratchet.operate.doctor.finding import Check, Severity, ok, warning
+    from ratchet.operate.doctor.versions import check_version, release
 
     def look() -> Iterator[Finding]:
         import pyspark
@@ -95,9 +96,11 @@ def _spark(url: str) -> Check:
         where = url.partition(";")[0]
         if answer != 3:
             yield warning("spark", f"Spark at {where} counts {answer} rows of 3", "Start it anew.")
-        elif held != pyspark.__version__:
+        elif (supported := check_version("spark", "Spark", held)).severity is not Severity.OK:
+            yield supported
+        elif release(held)[:2] != release(pyspark.__version__)[:2]:
             said = f"Spark at {where} is {held}, the client here is {pyspark.__version__}"
-            yield warning("spark", said, "Run the same version on both sides; others are not tried.")
+            yield warning("spark", said, "Install pyspark-client, and pyspark if present, in the server's version.")
         else:
             yield ok("spark", f"Spark {held} at {where} answers")
 

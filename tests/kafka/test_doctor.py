@@ -223,7 +223,7 @@ def test_a_pooler_is_told_from_postgresql_itself(begun, ledger, scratch):
 
 @pytest.mark.parametrize(
     ("number", "severity"),
-    [(180004, "ok"), (180003, "warning"), (170010, "ok"), (160013, "warning"), (190000, "warning"), (150099, "fault")],
+    [(180004, "ok"), (180003, "warning"), (170010, "ok"), (160013, "warning"), (190000, "warning"), (140099, "fault")],
 )
 def test_versions_of_postgresql(number, severity):
     assert judged_version(number).severity == severity

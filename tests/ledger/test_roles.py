@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import ExitStack
 from datetime import timedelta
 from urllib.parse import quote, urlsplit
 from uuid import uuid4
@@ -16,6 +17,7 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.work import Run
+from ratchet.operate.doctor import database
 from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
 from ratchet.operate.prune import prune
@@ -24,6 +26,7 @@ from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
+from tests.oldest.postgres import as_superuser
 
 from .staging import SPEC, Log, prepare, start
 
@@ -75,14 +78,14 @@ class Roles:
 
 @pytest.fixture
 def roles(postgres, ledger_url):
-    with psycopg.connect(postgres.ledger_url, autocommit=True) as admin:
-        made = Roles(admin, ledger_url)
+    with psycopg.connect(as_superuser(postgres.ledger_url), autocommit=True) as admin:
+        made = Roles(admin, as_superuser(ledger_url))
         yield made
         admin.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(made.database)))
         for role in (made.owner, made.pipeline, made.reader):
             made.do("drop role {}", role)
         # The fixture drops it once more.
-        made.do("create database {}", made.database)
+        made.do("create database {} owner {}", made.database, urlsplit(ledger_url).username)
 
 
 @pytest.fixture
@@ -307,3 +310,11 @@ def test_a_table_of_another_line_that_cannot_be_granted_holds_up_nobody(roles):
     assert given.lacks == ("SELECT on archive.rows",) and "could not be given SELECT on archive.rows" in str(given)
     with Ledger(roles.url(roles.pipeline)) as ledger:
         assert transact(ledger, "one") == 1
+
+
+def test_doctor_counts_the_connections_of_other_roles(roles):
+    with Ledger(roles.url(roles.owner)) as ledger, ExitStack() as stack:
+        for _ in range(3):
+            stack.enter_context(psycopg.connect(roles.url(roles.reader)))
+        (finding,) = next(check for check in database.checks(ledger) if check.code == "connections").look()
+    assert int(finding.what.split()[0]) >= 4

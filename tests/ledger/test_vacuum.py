@@ -12,6 +12,7 @@ from ratchet.sinks import delta
 from ratchet.sinks.append import VACUUM
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Delta, Rows
+from tests.oldest.postgres import as_superuser
 from tests.until import until
 
 from .staging import SPEC
@@ -25,7 +26,7 @@ ANOTHER = 2
 
 @pytest.fixture
 def owner(ledger):
-    with psycopg.connect(ledger.url, autocommit=True) as conn:
+    with psycopg.connect(as_superuser(ledger.url), autocommit=True) as conn:
         conn.execute("alter system set autovacuum_naptime = 1")
         conn.execute("select pg_reload_conf()")
         yield conn

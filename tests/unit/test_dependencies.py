@@ -7,9 +7,14 @@ import tomllib
 from importlib.metadata import distribution
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
+from packaging.version import Version
 
 from ratchet import extras
+from ratchet.operate.doctor import topics
+from ratchet.operate.doctor.versions import SUPPORTED
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
@@ -62,8 +67,9 @@ def test_every_dependency_is_a_range_with_a_lower_bound():
         assert ">=" in operators and "==" not in operators, requirement
 
 
-def test_the_lock_satisfies_the_ranges():
-    pins = locked("requirements.txt")
+@pytest.mark.parametrize("lock", ["requirements.txt", "tests/oldest/requirements.txt"])
+def test_the_lock_satisfies_the_ranges(lock):
+    pins = locked(lock)
     assert set(DECLARED) <= set(dict(pins))
     assert [(name, pin) for name, pin in pins if name in DECLARED and pin not in DECLARED[name].specifier] == []
     assert dict(pins)["pyspark"] == dict(pins)["pyspark-client"]
@@ -71,3 +77,37 @@ def test_the_lock_satisfies_the_ranges():
 
 def test_all_includes_every_extra():
     assert EXTRAS["all"][0].extras == set(EXTRAS) - {"all"} == set(extras.MODULES)
+
+
+def test_the_oldest_lock_has_the_lower_bounds():
+    pins = dict(locked("tests/oldest/requirements.txt"))
+    for name, requirement in DECLARED.items():
+        (bound,) = (clause.version for clause in requirement.specifier if clause.operator == ">=")
+        assert Version(pins[name]) == Version(bound), f"{name}: run `python -m tests.oldest --lock`"
+
+
+@pytest.mark.parametrize(
+    ("product", "declared"),
+    [
+        ("Python", SpecifierSet(PROJECT["requires-python"])),
+        ("Airflow", DECLARED["apache-airflow"].specifier),
+        ("Spark", DECLARED["pyspark"].specifier),
+        ("Spark", DECLARED["pyspark-client"].specifier),
+        ("SQLAlchemy", DECLARED["sqlalchemy"].specifier),
+    ],
+)
+def test_the_ranges_are_the_supported_versions(product, declared):
+    bounds = {clause.operator: Version(clause.version) for clause in declared}
+    lower, upper = bounds[">="], bounds["<"]
+    assert f"{lower.major}.{lower.minor} to {upper.major}.{upper.minor - 1}" == str(SUPPORTED[product])
+
+
+def test_the_documented_table_has_the_supported_and_locked_versions():
+    lines = (ROOT / "docs" / "versions.md").read_text().splitlines()
+    rows = {cells[0]: cells[1:] for line in lines if (cells := line.strip("| ").split(" | "))}
+    assert {name: rows[name][0] for name in SUPPORTED} == {name: str(span) for name, span in SUPPORTED.items()}
+    assert rows["Kafka"][0] == "{}.{} or later".format(*topics.NEEDED)
+    oldest, newest = dict(locked("tests/oldest/requirements.txt")), dict(locked("requirements.txt"))
+    for product, package in {"Airflow": "apache-airflow", "Spark": "pyspark", "SQLAlchemy": "sqlalchemy"}.items():
+        assert rows[product][1:] == [oldest[package], newest[package]]
+    assert {f"`{extra}`" for extra in EXTRAS} <= set(rows)

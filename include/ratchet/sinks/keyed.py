@@ -9,7 +9,21 @@ from typing import Self
 
 import sqlalchemy as sa
 from pydantic import model_validator
-from sqlalchemy import CTE, Connection, FromClause, MetaData, Select, Table, and_, delete, func, insert, select
+from sqlalchemy import (
+    CTE,
+    DDL,
+    Connection,
+    FromClause,
+    MetaData,
+    Select,
+    Table,
+    and_,
+    delete,
+    event,
+    func,
+    insert,
+    select,
+)
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import insert as upsert
 
@@ -400,9 +414,11 @@ def _target(sink: Keyed) -> Table:
     """The same object each time, so that SQLAlchemy compiles a statement about it once."""
     schema, name = sink.table
     unique = sa.UniqueConstraint(*sink.key_names, name=f"{name}_key", postgresql_nulls_not_distinct=True)
-    # Room in each page, so that an update of a row does not touch the index.
     columns = map(sql_column, (*sink.state, TXID))
-    return Table(name, MetaData(), *columns, unique, schema=schema, postgresql_with={"fillfactor": 80})
+    table = Table(name, MetaData(), *columns, unique, schema=schema)
+    # Room in each page, so that an update of a row does not touch the index. SQLAlchemy 2.0 has no table option for it.
+    event.listen(table, "after_create", DDL("alter table %(fullname)s set (fillfactor = 80)"))
+    return table
 
 
 @cache

@@ -1,4 +1,4 @@
-<!-- Every Java library, pinned; jars.py downloads them into .jars/. -->
+<!-- Every Java library, pinned; jars.py downloads them into .jars/ and sets spark.series, such as 4.2. -->
 <ivy-module version="2.0" xmlns:m="http://ant.apache.org/ivy/maven">
   <info organisation="ratchet" module="jars"/>
   <configurations>
@@ -13,7 +13,7 @@
     <conf name="iceberg" description="a REST catalog of Iceberg tables, 22 MB, for `make test-all`"/>
   </configurations>
   <dependencies>
-    <dependency org="org.apache.spark" name="spark-sql-kafka-0-10_2.13" rev="4.2.0" conf="spark->default" transitive="false"/>
+    <dependency org="org.apache.spark" name="spark-sql-kafka-0-10_2.13" rev="${spark.series}.0" conf="spark->default" transitive="false"/>
     <dependency org="org.apache.spark" name="spark-token-provider-kafka-0-10_2.13" rev="4.0.0" conf="spark->default" transitive="false"/>
     <dependency org="org.apache.kafka" name="kafka-clients" rev="4.3.1" conf="spark->default" transitive="false"/>
     <dependency org="org.apache.commons" name="commons-pool2" rev="2.13.1" conf="spark->default" transitive="false"/>

@@ -30,8 +30,8 @@ def fetch(project: Path, configurations: Sequence[str], say: Callable[[str], Non
     Raises:
         StackError: Java is missing, or the download failed.
     """
-    folder, stamp = project / ".jars", f"pyspark {version('pyspark')}\n{IVY_FILE.read_text()}"
-    missing = [name for name in configurations if not _contains(folder / name / _STAMP, stamp)]
+    folder = project / ".jars"
+    missing = [name for name in configurations if not _contains(folder / name / _STAMP, _stamp(name))]
     if not missing:
         return
     folder.mkdir(parents=True, exist_ok=True)
@@ -39,9 +39,18 @@ def fetch(project: Path, configurations: Sequence[str], say: Callable[[str], Non
     with tempfile.TemporaryDirectory(prefix="download-", dir=folder) as temporary:
         _download(missing, Path(temporary))
         for name in missing:
-            Path(temporary, name, _STAMP).write_text(stamp)
+            Path(temporary, name, _STAMP).write_text(_stamp(name))
             shutil.rmtree(folder / name, ignore_errors=True)
             Path(temporary, name).rename(folder / name)
+
+
+def _spark_series() -> str:
+    """The Kafka connector uses Spark's internal classes, so it must come from the installed release series."""
+    return ".".join(version("pyspark").split(".")[:2])
+
+
+def _stamp(configuration: str) -> str:
+    return IVY_FILE.read_text() + (_spark_series() if configuration == "spark" else "")
 
 
 def _contains(file: Path, text: str) -> bool:
@@ -52,8 +61,9 @@ def _download(configurations: Sequence[str], target: Path) -> None:
     ivy = next(spark_home().glob("jars/ivy-*.jar"), None)
     if ivy is None:
         raise StackError("The installed pyspark has no jars. Install the package pyspark, not only pyspark-client.")
+    command = [str(java()), f"-Dspark.series={_spark_series()}", "-jar", str(ivy), "-ivy", str(IVY_FILE)]
     # Two installations that share an Ivy cache break each other's downloads.
-    command = [str(java()), "-jar", str(ivy), "-ivy", str(IVY_FILE), "-cache", str(target / "cache")]
+    command += ["-cache", str(target / "cache")]
     command += ["-confs", *configurations, "-retrieve", "[conf]/[artifact]-[revision](-[classifier]).[ext]"]
     result = subprocess.run(command, cwd=target, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if result.returncode:

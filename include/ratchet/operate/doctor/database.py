@@ -11,9 +11,10 @@ from sqlalchemy import text
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import BACKEND, Ledger, driver_of, is_direct
 from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
+from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.roles import lacking
 
-SUPPORTED = {16: 14, 17: 10, 18: 4}
+SECURITY_RELEASES = {15: 18, 16: 14, 17: 10, 18: 4}
 """{major version of PostgreSQL: the first minor one without known security defects}."""
 MUST_BE_ON = ("fsync", "full_page_writes", "synchronous_commit")
 SKEW_SECONDS = 2.0
@@ -45,16 +46,10 @@ def _version(ledger: Ledger) -> Iterator[Finding]:
 def judged_version(number: int) -> Finding:
     """Of a version as libpq has it, 180004 for 18.4."""
     code, (major, minor) = "ledger-version", divmod(number, 10_000)
-    said = f"PostgreSQL is {major}.{minor}"
-    tried = ", ".join(f"{of}.{first}" for of, first in SUPPORTED.items())
-    if major not in SUPPORTED:
-        newer = major > max(SUPPORTED)
-        if newer:
-            return warning(code, f"{said}, with which ratchet is not tried", f"Use one of {tried} or a later minor.")
-        return fault(code, f"{said}, for which ratchet is not made", f"Upgrade to one of {tried}, or a later minor.")
-    if minor < SUPPORTED[major]:
-        return warning(code, f"{said}, which has known security defects", f"Upgrade to {major}.{SUPPORTED[major]}.")
-    return ok(code, said)
+    finding = check_version(code, "PostgreSQL", f"{major}.{minor}")
+    if minor < (patched := SECURITY_RELEASES.get(major, 0)):
+        return warning(code, f"{finding.what}, which has known security defects", f"Upgrade to {major}.{patched}.")
+    return finding
 
 
 def _settings(ledger: Ledger) -> Iterator[Finding]:
@@ -87,9 +82,10 @@ def judged_settings(found: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def _connections(ledger: Ledger) -> Iterator[Finding]:
+    # An ordinary role sees the database and user of other roles' sessions, but not their backend_type.
     asked = text(
-        "select count(*) filter (where backend_type = 'client backend'), current_setting('max_connections')::int "
-        "from pg_stat_activity"
+        "select count(*), current_setting('max_connections')::int from pg_stat_activity "
+        "where coalesce(backend_type = 'client backend', datid is not null and usesysid is not null)"
     )
     with ledger.begin() as conn:
         used, most = conn.execute(asked).one()
@@ -149,7 +145,7 @@ def _pooler(ledger: Ledger) -> Iterator[Finding]:
     yield warning(
         "pooler",
         "a pooler is between: through it a waiting commit is not told of its turn, and looks every five seconds",
-        "Name a connection past it as `direct` in the extra of the ledger's Airflow connection, see docs/server.md.",
+        "Name a connection past it as `direct` in the extra of the ledger's Airflow connection.",
     )
 
 

@@ -64,6 +64,6 @@ def _maintenance(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
         yield ok("maintenance", "the line has not begun")
     elif found.unattended:
         why = f"{last}: lost work waits for the next run, and nothing is cleaned"
-        yield warning("maintenance", why, "Unpause the DAG maintenance, and look into the log of its last run.")
+        yield warning("maintenance", why, "Unpause the maintenance DAG, and look into the log of its last run.")
     else:
         yield ok("maintenance", last)

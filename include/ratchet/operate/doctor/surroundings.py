@@ -14,47 +14,70 @@ from urllib.request import Request, urlopen
 
 from packaging.requirements import Requirement
 
-from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
+from ratchet import extras
+from ratchet.errors import SettingsError
+from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
+from ratchet.operate.doctor.versions import check_version
 from ratchet.spec.pipeline import Pipeline
 
 PATIENCE = 10.0
 """Seconds for one answer of Airflow's API."""
-MAINTENANCE = "maintenance"
+MAINTENANCE_IDS = ("ratchet_maintenance", "maintenance")
+"""The id of the maintenance DAG in a user's project, and in the checkout."""
+_NO_DAG = "Check that ratchet's DAG file is deployed, run `ratchet validate`, and read the dag-processor's log."
 DEFAULT_POOL = "default_pool"
 """Airflow's, for tasks that name none."""
-AIRFLOW = "3.3.2"
-"""The version that ratchet is tried with; earlier ones of its line have known security defects."""
 
 
-def checks(faults: Iterable[str]) -> Iterator[Check]:
-    """Those of this installation; `faults` are the specs that cannot be read."""
+def checks(faults: Iterable[str], specs: Iterable[Pipeline] = ()) -> Iterator[Check]:
+    """Checks of this installation; `faults` describe unreadable specs, and `specs` are the readable ones."""
     yield Check("packages", _packages)
+    for spec in specs:
+        yield Check("packages", partial(_extras, spec), spec.name)
     yield Check("spec", partial(_specs, [*faults]))
 
 
 def _packages() -> Iterator[Finding]:
-    found = misfits(map(Requirement, requires("airflow-provider-ratchet") or ()))
-    if found:
-        said = ", ".join(found)
-        yield warning("packages", said, "Install the versions of requirements.txt; others are not tried.")
-    else:
-        yield ok("packages", "the installed packages are those that this version pins")
+    findings: list[Finding] = []
+    full, client = _installed("pyspark"), _installed("pyspark-client")
+    if full and client and full != client:
+        message = f"pyspark is {full} and pyspark-client is {client}, and they overwrite each other's files"
+        command = f"pip uninstall -y pyspark pyspark-client && pip install pyspark=={full} pyspark-client=={full}"
+        findings.append(fault("packages", message, f"Install both in the version of your Spark: `{command}`."))
+    if problems := misfits(map(Requirement, requires(extras.DISTRIBUTION) or ())):
+        remedy = f"Install versions in these ranges, or run `{extras.install_command()}`."
+        findings.append(warning("packages", ", ".join(problems), remedy))
+    yield from findings or [ok("packages", "the installed packages have supported versions")]
+
+
+def _extras(spec: Pipeline) -> Iterator[Finding]:
+    try:
+        extras.check_spec(spec)
+    except SettingsError as error:
+        yield fault("packages", str(error), "Run that command wherever ratchet is installed.")
+
+
+def _installed(package: str) -> str | None:
+    try:
+        return version(package)
+    except PackageNotFoundError:
+        return None
 
 
 def misfits(wanted: Iterable[Requirement]) -> list[str]:
-    """Packages that are installed in another version than wanted, or not at all."""
-    said: list[str] = []
-    for each in wanted:
-        if each.marker and not each.marker.evaluate():
+    """Describe packages that are missing or outside their range. The packages of an extra may be missing."""
+    problems: list[str] = []
+    for requirement in wanted:
+        name, marker = requirement.name, requirement.marker
+        if marker and not any(marker.evaluate({"extra": extra}) for extra in extras.MODULES):
             continue
-        try:
-            held = version(each.name)
-        except PackageNotFoundError:
-            said.append(f"{each.name} is not installed")
-            continue
-        if not each.specifier.contains(held, prereleases=True):
-            said.append(f"{each.name} is {held}, wanted is {each.specifier}")
-    return said
+        installed = _installed(name)
+        if installed is None:
+            if marker is None or marker.evaluate({"extra": ""}):
+                problems.append(f"{name} is not installed")
+        elif not requirement.specifier.contains(installed, prereleases=True):
+            problems.append(f"{name} is {installed}, wanted is {requirement.specifier}")
+    return problems
 
 
 def _specs(faults: list[str]) -> Iterator[Finding]:
@@ -86,7 +109,7 @@ def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
     needs = frozenset({"airflow"})
     yield Check("airflow-version", partial(_version, api), needs=needs)
     yield Check("imports", partial(_imports, api), needs=needs)
-    yield Check("dag", partial(_dag, api, MAINTENANCE), needs=needs)
+    yield Check("dag", partial(_maintenance_dag, api), needs=needs)
     for spec in specs:
         yield Check("dag", partial(_dag, api, spec.name), spec.name, needs)
         yield Check("pool", partial(_pool, api, spec), spec.name, needs)
@@ -119,12 +142,7 @@ def judged_health(url: str, found: Mapping[str, Mapping[str, Any]]) -> Iterator[
 
 
 def _version(api: Api) -> Iterator[Finding]:
-    held = api.get("version")["version"]
-    if held == AIRFLOW:
-        yield ok("airflow-version", f"Airflow is {held}")
-    else:
-        said = f"Airflow is {held}, and ratchet is tried with {AIRFLOW}"
-        yield warning("airflow-version", said, f"Run Airflow {AIRFLOW}.")
+    yield check_version("airflow-version", "Airflow", api.get("version")["version"])
 
 
 def _imports(api: Api) -> Iterator[Finding]:
@@ -139,10 +157,18 @@ def _imports(api: Api) -> Iterator[Finding]:
         yield ok("imports", "Airflow has imported every DAG file")
 
 
+def _maintenance_dag(api: Api) -> Iterator[Finding]:
+    candidates = [finding for name in MAINTENANCE_IDS for finding in _dag(api, name)]
+    # A fault means that there is no DAG with that id.
+    yield next((finding for finding in candidates if finding.severity is not Severity.FAULT), candidates[0])
+
+
 def _dag(api: Api, name: str) -> Iterator[Finding]:
     found = _allowed(api, f"dags/{quote(name)}", "dag")
     if isinstance(found, Finding):
         yield found
+    elif found.get("is_stale"):
+        yield fault("dag", f"no DAG file defines the DAG {name} any more", _NO_DAG)
     elif found["is_paused"]:
         yield warning("dag", f"the DAG {name} is paused: no run of it begins", f"Unpause {name} in Airflow.")
     else:
@@ -175,6 +201,6 @@ def _allowed(api: Api, path: str, code: str) -> Any:
             remedy = "Set RATCHET_AIRFLOW_TOKEN to a token of a user who may read DAGs and pools."
             return warning(code, f"not checked: Airflow refuses /{path} ({error.code})", remedy)
         if error.code == 404:
-            remedy = "Make the pool." if code == "pool" else "See broken_specs, and the dag-processor's log."
+            remedy = "Make the pool." if code == "pool" else _NO_DAG
             return fault(code, f"Airflow has nothing at /{path}", remedy)
         raise

@@ -1,0 +1,46 @@
+"""The supported versions. The table in docs/versions.md and the ranges in pyproject.toml must agree with them."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+
+from ratchet.operate.doctor.finding import Finding, fault, ok, warning
+
+
+@dataclass(frozen=True)
+class Range:
+    """Release series from `oldest` to `newest`, with all their patch releases."""
+
+    oldest: str
+    newest: str
+
+    def __str__(self) -> str:
+        return f"{self.oldest} to {self.newest}"
+
+
+SUPPORTED = {
+    "Python": Range("3.11", "3.13"),
+    "Airflow": Range("3.2", "3.3"),
+    "Spark": Range("4.0", "4.2"),
+    "SQLAlchemy": Range("2.0", "2.1"),
+    "PostgreSQL": Range("15", "18"),
+}
+
+
+def check_version(code: str, product: str, version: str) -> Finding:
+    """Return ok for a supported version, a fault for an older one, and a warning for a newer one."""
+    supported = SUPPORTED[product]
+    oldest, newest = release(supported.oldest), release(supported.newest)
+    series = release(version)[: len(oldest)]
+    message, remedy = f"{product} is {version}", f"Use {product} {supported}."
+    if series < oldest:
+        return fault(code, f"{message}, which is too old for ratchet", remedy)
+    if series > newest:
+        return warning(code, f"{message}, which ratchet has not been tested with", remedy)
+    return ok(code, message)
+
+
+def release(version: str) -> tuple[int, ...]:
+    """Return the numbers in a version, which may have a vendor's suffix, as in 4.0.1-amzn-0."""
+    return tuple(map(int, re.findall(r"\d+", version)))

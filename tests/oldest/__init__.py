@@ -1,0 +1,1 @@
+"""Runs tests on the oldest supported versions of the dependencies."""
