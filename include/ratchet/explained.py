@@ -109,11 +109,12 @@ EXPLAINED = (
     ),
     Explained(
         errors.NotMigrated,
-        "The ledger's schema, or a table of a sink, is missing or differs from the spec.",
+        "The ledger's schema, or a table of a sink, is missing or does not match this version or the spec.",
         _NOTHING,
         (
             "Run `ratchet migrate NAME --dry-run` to see what would be done, then without `--dry-run`.",
-            "Where it refuses, it names the ways on; docs/operations.md has a table of all changes of a spec.",
+            "If it refuses, follow its message; docs/operations.md lists the changes that a spec allows.",
+            "If the ledger is newer than this version, upgrade ratchet as docs/upgrade.md describes.",
         ),
     ),
     Explained(

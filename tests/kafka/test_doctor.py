@@ -127,7 +127,7 @@ def test_a_ledger_that_is_not_migrated_and_tables_that_do_not_fit(ledger, begun)
     assert "ratchet migrate seen" in str(found.remedy) and found.pipeline == "seen"
     with ledger.begin() as conn:
         conn.execute(text("update ratchet.alembic_version set version_num = 'older'"))
-    found = seen([*database.checks(ledger), *lines.checks(ledger, [wider])])
+    found = seen([*database.checks(ledger.unchecked()), *lines.checks(ledger, [wider])])
     assert found["ledger-schema"][0].error == "RAT-204"
     assert found["rights"][0].what == found["tables"][0].what == "not checked, since ledger-schema has a fault"
 

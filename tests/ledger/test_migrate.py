@@ -116,10 +116,13 @@ def test_a_dry_run_says_what_would_be_done_and_does_nothing(ledger_url):
 
 def test_a_ledger_that_another_version_has_made_is_not_touched_and_the_way_on_is_said(ledger, log):
     with ledger.begin() as conn:
+        conn.execute(text("update ratchet.alembic_version set version_num = '0001_0badc0de'"))
+    for use in (lambda: start(ledger, SPEC, log, "a"), lambda: migrate(ledger.url, [SPEC])):
+        with pytest.raises(NotMigrated, match="0001_0badc0de, which is not a known predecessor .* Use the build"):
+            use()
+    with ledger.unchecked().begin() as conn:
         conn.execute(text("update ratchet.alembic_version set version_num = '0001'"))
-    with pytest.raises(NotMigrated, match="schema is 0001, this version of ratchet needs 0001_.*; nothing was begun"):
-        start(ledger, SPEC, log, "a")
-    with pytest.raises(NotMigrated, match="schema is 0001, .*, and no migration leads there .*`make clean`"):
+    with pytest.raises(NotMigrated, match="that of format 1, but its tables are not"):
         migrate(ledger.url, [SPEC])
 
 

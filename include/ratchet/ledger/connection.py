@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
+from copy import copy
 from typing import Any, cast
 
 import psycopg
@@ -15,10 +16,17 @@ from sqlalchemy import (
     make_url,
     text,
 )
-from sqlalchemy.exc import ArgumentError, InternalError, OperationalError, PendingRollbackError, ProgrammingError
+from sqlalchemy.exc import (
+    ArgumentError,
+    DBAPIError,
+    InternalError,
+    OperationalError,
+    PendingRollbackError,
+    ProgrammingError,
+)
 
 from ratchet.errors import ConnectionsTaken, LedgerUnreachable, Locked, NotMigrated, OutcomeUnknown, SettingsError
-from ratchet.ledger import crowded
+from ratchet.ledger import crowded, migrations
 
 _UNDEFINED_TABLE = "42P01"
 _NOT_ALLOWED = "42501"
@@ -52,10 +60,12 @@ class Ledger:
     `url` is a libpq URL, `name` what PostgreSQL shows of its sessions. Connections are made when they are needed and
     answer within 10 s or not at all; where a limit on their number is reached, one is waited for, unless not `waits`.
     With `lock_seconds` no lock is waited for any longer, and Locked is raised.
+    A database transaction raises NotMigrated if the ledger has another schema revision than this version needs.
     """
 
     def __init__(self, url: str, name: str = "ratchet", *, waits: bool = True, lock_seconds: float = 0):
         self.url, self._lock_seconds = url, lock_seconds
+        self._guard = migrations.GUARD
         try:
             self.engine = create_engine(
                 make_url(url).set(drivername="postgresql+psycopg"),
@@ -70,6 +80,12 @@ class Ledger:
             raise SettingsError("the ledger's URL cannot be read; write postgresql://USER@HOST/DATABASE") from None
         if waits:
             event.listen(self.engine, "do_connect", crowded.connect)
+
+    def unchecked(self) -> Ledger:
+        """Return a Ledger on the same connections that accepts any schema revision."""
+        ledger = copy(self)
+        ledger._guard = ""
+        return ledger
 
     @contextmanager
     def begin(self, *, dry_run: bool = False) -> Generator[Connection]:
@@ -114,7 +130,7 @@ class Ledger:
         in_commit = False
         try:
             with engine.begin() as conn:
-                bound(conn, idle_seconds, "local", self._lock_seconds)
+                bound(conn, idle_seconds, "local", self._lock_seconds, self._guard)
                 yield conn
                 in_commit = not conn.invalidated
         except (OperationalError, InternalError) as error:
@@ -140,6 +156,10 @@ class Ledger:
                     f"{str(error.orig).splitlines()[0]} to role {self.engine.url.username}; as the owner, run "
                     "`ratchet migrate --pipeline-role …` for it, or use that role's connection"
                 ) from error
+            raise
+        except DBAPIError as error:
+            if isinstance(error.orig, psycopg.Error) and error.orig.sqlstate == migrations.WRONG_REVISION:
+                raise migrations.mismatch(error.orig.diag.message_primary) from None
             raise
 
     def _lost(self, why: str, in_commit: bool) -> LedgerUnreachable:
@@ -180,7 +200,7 @@ def be_quick(conn: Connection) -> None:
     _set(conn, "local", {_IDLE: f"{IDLE_SECONDS}s"})
 
 
-def bound(conn: Connection, idle_seconds: int, scope: str, lock_seconds: float = 0) -> None:
+def bound(conn: Connection, idle_seconds: int, scope: str, lock_seconds: float = 0, guard: str = "") -> None:
     """Say how long a writer may be idle, and that no limit of its role is for it: in this database transaction, since
     the session may be somebody else's after it, or in the session.
 
@@ -190,12 +210,13 @@ def bound(conn: Connection, idle_seconds: int, scope: str, lock_seconds: float =
     settings = {_IDLE: f"{idle_seconds}s", "statement_timeout": "0", "lock_timeout": f"{lock_seconds}s"}
     if driver_of(conn).info.server_version >= _HAS_TRANSACTION_TIMEOUT:
         settings["transaction_timeout"] = "0"
-    _set(conn, scope, {**settings, "datestyle": "ISO"})
+    _set(conn, scope, {**settings, "datestyle": "ISO"}, guard)
 
 
-def _set(conn: Connection, scope: str, settings: dict[str, str]) -> None:
+def _set(conn: Connection, scope: str, settings: dict[str, str], guard: str = "") -> None:
     # Several at once, and without parameters: the price of a round trip is paid by every database transaction.
-    conn.exec_driver_sql("; ".join(f"set {scope} {name} = '{value}'" for name, value in settings.items()))
+    statements = [f"set {scope} {name} = '{value}'" for name, value in settings.items()]
+    conn.exec_driver_sql("; ".join([*statements, guard] if guard else statements))
 
 
 BACKEND = "select pg_backend_pid()"

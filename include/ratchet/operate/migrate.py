@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -12,18 +13,20 @@ from alembic import command
 from alembic.config import Config
 from alembic.runtime.migration import MigrationContext
 from sqlalchemy import Connection, text
-from sqlalchemy.exc import DBAPIError, ProgrammingError, SQLAlchemyError
+from sqlalchemy.exc import DataError, DBAPIError, ProgrammingError, SQLAlchemyError
 from sqlalchemy.schema import CreateSchema
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.history import record_migration
-from ratchet.ledger.migrations import REVISION
+from ratchet.ledger.migrations import BASELINE, FORMAT_1, REVISION, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation
+from ratchet.operate.format1 import ledger as format1_ledger
+from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
-from ratchet.operate.roles import Granted, grant
+from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.sinks import catalog, indexes, tables
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
@@ -104,11 +107,13 @@ def migrate(
     and what breaks off there is gone on with by the next migration: NotMigrated. Raises Locked where somebody has a
     table locked at each of so many `tries`, SettingsError where a role is missing or cannot be given what it needs;
     then nothing is changed.
+
+    An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
-        change = partial(_migrate, specs=specs, pipeline_role=pipeline_role, reader_role=reader_role, who=who)
-        done = replace(patiently(ledger, change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
+        change = partial(_migrate, specs=specs, pipeline_role=pipeline_role, reader_role=reader_role, who=who, say=say)
+        done = replace(patiently(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         if done.indexes and not dry_run:
             refused = {each.pipeline for each in done.refused}
             _build_indexes(ledger, [spec for spec in specs if spec.name not in refused], say)
@@ -118,28 +123,30 @@ def migrate(
 
 
 def _migrate(
-    conn: Connection, specs: list[Pipeline], pipeline_role: str | None, reader_role: str | None, who: str
+    conn: Connection,
+    specs: list[Pipeline],
+    pipeline_role: str | None,
+    reader_role: str | None,
+    who: str,
+    say: Callable[[str], None],
 ) -> Migrated:
     conn.execute(text("select pg_advisory_xact_lock(:lock)"), {"lock": _LOCK})
+    before = _revision(conn)
+    if not migrations.can_upgrade(before):
+        raise migrations.mismatch(before)
+    # Without this, a long statement of a killed migration keeps its locks. Some server platforms reject the setting.
+    with suppress(DataError), conn.begin_nested():
+        conn.execute(text("set local client_connection_check_interval = '1s'"))
     for schema in (SCHEMA, STAGE_SCHEMA, DELTA_SCHEMA):
         conn.execute(CreateSchema(schema, if_not_exists=True))
-    before = _revision(conn)
-    config = Config()
-    config.set_main_option("script_location", str(Path(migrations.__file__).parent))
-    config.attributes["connection"] = conn
-    if before not in (None, REVISION):
-        raise NotMigrated(
-            f"the ledger's schema is {before}, this version of ratchet has {REVISION}, and no migration leads there "
-            "from what another version has made; nothing was changed; use that version, or give this one a database of "
-            "its own (what the demo has stored is forgotten by `make clean`)"
-        )
-    command.upgrade(config, "head")
+    if before != REVISION:
+        _upgrade(conn, before, who, say)
     made: list[Made] = []
     refused: list[Refused] = []
     for spec in specs:
         try:
             with conn.begin_nested():
-                made += _bring(conn, spec, who)
+                made += _bring(conn, spec, who, say)
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:
             # Statements about names are the driver's own, and so is what they say.
             cause = getattr(error, "orig", None) or error
@@ -147,8 +154,34 @@ def _migrate(
                 # A lock that somebody else has, or a connection that is lost.
                 raise
             refused.append(Refused(spec.name, str(cause).splitlines()[0]))
+    if refused and before == FORMAT_1:
+        reasons = "; ".join(f"{each.pipeline}: {each.why}" for each in refused)
+        raise NotMigrated(f"{reasons}. Nothing was changed, and the ledger is still in format 1")
+    for pipeline, table in format1_sinks.pending(conn):
+        say(f"{pipeline}: {table} stays readable in format 1 until you migrate a spec that declares it")
     granted = grant(conn, specs, pipeline_role, reader_role)
     return Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
+
+
+def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:
+    """Apply the revisions after `before`, in the caller's database transaction."""
+    config = Config()
+    config.set_main_option("script_location", str(Path(migrations.__file__).parent).replace("%", "%%"))
+    config.attributes["connection"] = conn
+    if before is None:
+        command.upgrade(config, REVISION)
+        return
+    check_owner(conn, "upgrades its schema")
+    # Waits for the transactions that have passed migrations.GUARD. Later ones wait here, and see the new revision.
+    conn.execute(text("lock table ratchet.alembic_version"))
+    if before == FORMAT_1:
+        format1_ledger.convert(conn, partial(command.upgrade, config, BASELINE), say)
+    pending = REVISIONS[REVISIONS.index(BASELINE if before == FORMAT_1 else before) + 1 :]
+    for number, revision in enumerate(pending, 1):
+        say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
+        command.upgrade(config, revision)
+    if before == FORMAT_1:
+        format1_ledger.abort_unfinished(conn, who, say)
 
 
 def differences(conn: Connection, spec: Pipeline) -> list[Made]:
@@ -164,6 +197,7 @@ def differences(conn: Connection, spec: Pipeline) -> list[Made]:
     hidden = unseen(conn, spec)
     found: list[Made] = []
     for sink in sinks:
+        format1_sinks.check_converted(conn, spec.name, sink)
         try:
             with conn.begin_nested():
                 found.append(tables.differences(conn, spec.name, sink))
@@ -188,11 +222,16 @@ def has_ledger(conn: Connection) -> bool:
     return _revision(conn) is not None
 
 
-def _bring(conn: Connection, spec: Pipeline, who: str) -> list[Made]:
+def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None]) -> list[Made]:
     """Bring a pipeline's tables to its spec; its history has how those that were there have changed."""
     sinks = [sink for _, sink in _declared([spec])]
     before = _columns(conn, sinks)
-    made = [tables.create(conn, spec.name, sink) for sink in sinks]
+    made = [
+        format1_sinks.convert(conn, spec.name, sink, say)
+        if format1_sinks.is_pending(conn, spec.name, sink)
+        else tables.create(conn, spec.name, sink)
+        for sink in sinks
+    ]
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}
     if changed:

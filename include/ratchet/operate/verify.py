@@ -16,6 +16,7 @@ from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
+from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.votes import work_of
@@ -72,6 +73,7 @@ def verify(ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: 
         ]
         checks += _destinations(conn, line)
         for sink in sinks_of(spec):
+            check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")
             checks.append(_txids(conn, sink, line, since))
             checks += _sink(conn, sink, line, since, keys_since, say)

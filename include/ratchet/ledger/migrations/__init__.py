@@ -1,24 +1,66 @@
-"""The ledger schema, by alembic; run through `ratchet migrate`."""
+"""The ledger's schema revisions, which `ratchet migrate` applies with Alembic.
+
+Files in `versions` never change once they are on the main branch. To change the schema, add `NNNN_name.py`, whose
+`revision` is its file name without the suffix. A revision must not commit: the whole upgrade is one transaction.
+"""
 
 from __future__ import annotations
 
-from hashlib import sha256
 from pathlib import Path
 
 from sqlalchemy import Connection, text
 
 from ratchet.errors import NotMigrated
 
-_SQL = Path(__file__).parent / "versions" / "0001_ledger.sql"
-REVISION = f"0001_{sha256(_SQL.read_bytes()).hexdigest()[:8]}"
-"""The schema that this version needs; its SQL is changed in place until the first release, so its hash is part."""
+FORMAT_1 = "0001"
+"""The revision of a format 1 ledger, which `ratchet.operate.format1` converts to BASELINE."""
+BASELINE = "0001_eacc16a9"
+"""The revision that `0001_ledger.py` creates: format 2."""
+
+_FILES = sorted(Path(__file__).with_name("versions").glob("[0-9][0-9][0-9][0-9]_*.py"))
+REVISIONS = (BASELINE, *(file.stem for file in _FILES[1:]))
+"""All revisions, oldest first. They come from file names so that tasks need not import Alembic."""
+REVISION = REVISIONS[-1]
+"""The revision that this version needs."""
+
+WRONG_REVISION = "RT204"
+"""The SQLSTATE that GUARD raises. The error's message is the ledger's revision."""
+GUARD = f"""do $$ declare actual text; begin
+if has_schema_privilege(to_regnamespace('ratchet'), 'usage') then
+    if has_table_privilege(to_regclass('ratchet.alembic_version'), 'select') then
+        select version_num into actual from ratchet.alembic_version;
+        if actual <> '{REVISION}' then raise sqlstate '{WRONG_REVISION}' using message = actual; end if;
+    end if;
+end if; end $$"""  # noqa: S608 (constants only)
+"""Starts every database transaction, and fails if the ledger has another revision.
+
+Its lock on the version table makes an upgrade wait for the transaction. A missing ledger or privilege is left for the
+following statements to report.
+"""
 
 
 def check(conn: Connection) -> None:
-    """NotMigrated if the ledger has another schema than this version needs; quick enough for every begin."""
+    """Raise NotMigrated unless the ledger exists and has the revision that this version needs."""
     found = conn.execute(text("select version_num from ratchet.alembic_version")).scalar_one_or_none()
     if found != REVISION:
-        raise NotMigrated(
-            f"the ledger's schema is {found}, this version of ratchet needs {REVISION}; nothing was begun; run "
-            "`ratchet migrate` of the newer of the two, and let every process have that version"
-        )
+        raise mismatch(found)
+
+
+def can_upgrade(revision: str | None) -> bool:
+    """Return whether migrations lead from `revision` to REVISION. None stands for an empty database."""
+    return revision in (None, FORMAT_1, *REVISIONS)
+
+
+def mismatch(revision: str | None) -> NotMigrated:
+    """Return the error for a ledger at another revision than REVISION."""
+    number = (revision or "")[:4]
+    if can_upgrade(revision):
+        relation, remedy = "older than", "Run `ratchet migrate` as the ledger's owner"
+    elif number.isdigit() and number > REVISION[:4]:
+        relation, remedy = "newer than", "Upgrade ratchet here to the version that migrated the ledger"
+    else:
+        relation, remedy = "not a known predecessor of", "Use the build of ratchet that last migrated the ledger"
+    return NotMigrated(
+        f"the ledger's schema is {revision}, which is {relation} {REVISION}, the schema of this version of ratchet; "
+        f"nothing was changed. {remedy}"
+    )

@@ -5,9 +5,7 @@ from pathlib import Path
 from alembic import op
 from sqlalchemy import column, table
 
-from ratchet.ledger.migrations import REVISION
-
-revision = REVISION
+revision = "0001_eacc16a9"
 down_revision = None
 
 LEGAL_MOVES = [

@@ -1,0 +1,125 @@
+"""Released migrations are frozen, and a new revision file is all that a schema change needs."""
+
+import os
+import shutil
+import subprocess
+import sys
+from hashlib import sha256
+from pathlib import Path
+
+import psycopg
+import pytest
+from alembic.script import ScriptDirectory
+
+from ratchet.errors import NotMigrated
+from ratchet.ledger import migrations
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.work import Run
+from ratchet.operate.migrate import migrate
+from ratchet.protocol.claims import settle
+from ratchet.protocol.commit import commit
+from ratchet.protocol.compact import compact
+from tests.ledger.running import here
+from tests.ledger.staging import SPEC, Log, a_try, prepare, start
+from tests.until import until
+from tests.upgrade import releases
+
+from .conftest import Database
+from .test_conversion import CATALOG, data
+
+MIGRATIONS = Path(migrations.__file__).parent
+FROZEN = {
+    "0001_ledger.py": "7149e803ac735d6fd31a5686031200d6efdc3ef53edda7f910b020933c41bd26",
+    "0001_ledger.sql": "eacc16a92116d25a6201df588c3bdcf687f6f5807303b3173aa0e84c5c3eada3",
+}
+EXTRA_REVISION = f"""
+from alembic import op
+
+revision = "9999_note"
+down_revision = "{migrations.REVISION}"
+
+def upgrade():
+    op.execute("alter table ratchet.pipelines add note text default 'new'")
+    op.execute("select pg_sleep(current_setting('test.seconds', true)::int)")
+"""
+
+
+@pytest.fixture(scope="module")
+def newer(tmp_path_factory):
+    """A source tree with one more revision than this one, and the spec RICH."""
+    tree = tmp_path_factory.mktemp("newer")
+    package = shutil.copytree(MIGRATIONS.parents[1], tree / "include/ratchet", ignore=shutil.ignore_patterns("web"))
+    (package / "ledger/migrations/versions/9999_note.py").write_text(EXTRA_REVISION)
+    specs = tree / "include/pipelines"
+    specs.mkdir()
+    (specs / "__init__.py").touch()
+    (specs / "rich.py").write_text("from tests.upgrade.format1.scenario import RICH as PIPELINE")
+    return tree
+
+
+def start_migration(tree, url, **environment):
+    environment |= {"RATCHET_LEDGER_URL": url, "RATCHET_PIPELINES": "pipelines"}
+    environment["PYTHONPATH"] = os.pathsep.join(map(str, (tree / "include", releases.CHECKOUT)))
+    command = [sys.executable, "-m", "ratchet", "migrate"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    return subprocess.Popen(command, cwd=tree, env=os.environ | environment, text=True, **pipes)
+
+
+def test_migration_files_never_change():
+    files = [file for file in (MIGRATIONS / "versions").iterdir() if file.is_file()]
+    hashes = {file.name: sha256(file.read_bytes()).hexdigest() for file in files}
+    assert hashes == FROZEN, "never edit a migration: add a revision, and add its hash to FROZEN"
+
+
+def test_file_names_give_the_revisions_in_the_order_of_alembic():
+    newest_first = [script.revision for script in ScriptDirectory(str(MIGRATIONS)).walk_revisions()]
+    assert tuple(reversed(newest_first)) == migrations.REVISIONS
+
+
+def test_a_new_revision_waits_for_open_transactions_and_then_locks_out_the_older_version(newer, ledger_url):
+    migrate(ledger_url, [SPEC])
+    database = Database(ledger_url)
+    with Ledger(ledger_url) as ledger:
+        prepared, opened = (start(ledger, SPEC, Log(), run) for run in "ab")
+        prepare(ledger, SPEC, prepared)
+        before = database.query("table ratchet.transactions", None)
+        with ledger.snapshot():
+            process = start_migration(newer, ledger_url)
+            assert "is locked by session" in process.stderr.readline()
+        out, err = process.communicate()
+        assert process.returncode == 0 and f"upgraded from {migrations.REVISION} to 9999_note" in out
+        assert "applying revision 9999_note (1 of 1)" in err
+        assert database.query("select note from ratchet.pipelines", None) == [("new",)]
+        for task in (
+            lambda: start(ledger, SPEC, Log(), "c"),
+            lambda: a_try(ledger, opened),
+            lambda: commit(ledger, SPEC, prepared.claim),
+            lambda: settle(ledger, SPEC, Run("dag", "a"), succeeded=False),
+            lambda: compact(ledger, SPEC),
+        ):
+            with pytest.raises(NotMigrated, match="9999_note, which is newer .*Upgrade ratchet"):
+                task()
+    environment = {"RATCHET_LEDGER_URL": ledger_url, "RATCHET_PIPELINES": "tests.ledger.pipelines"}
+    for command in ("migrate", "void line 1 --reason x", "prune line --reason x", "drop line --reason x --yes"):
+        status, _, err = here(command.split(), environment)
+        assert status and "RAT-204" in err and "9999_note, which is newer" in err, command
+    assert database.query("table ratchet.transactions", None) == before
+
+
+@pytest.mark.all
+def test_a_killed_migration_changes_nothing_and_can_be_repeated(newer, old):
+    catalog, before = old.query(CATALOG), data(old)
+    sleeping = "select from pg_stat_activity where wait_event = 'PgSleep' and datname = current_database()"
+    with psycopg.connect(old.admin_url, autocommit=True) as conn:
+        with start_migration(newer, old.url(), PGOPTIONS="-c test.seconds=3600") as process:
+            try:
+                until("the migration reaches the extra revision", lambda: conn.execute(sleeping).rowcount)
+            finally:
+                process.kill()
+        until("the server ends the killed client's statement", lambda: not conn.execute(sleeping).rowcount)
+    assert (old.query(CATALOG), data(old)) == (catalog, before)
+    out, err = start_migration(newer, old.url()).communicate()
+    assert "upgraded from 0001 to 9999_note" in out, err
+    # The history has gained the migration's own events.
+    assert set(data(old)) > set(before)
+    assert "ok    history" in releases.python(newer, "-m", "ratchet", "verify", "rich", RATCHET_LEDGER_URL=old.url())
