@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from time import monotonic
 
 from rich.console import Console
@@ -60,5 +60,6 @@ class Told:
 def progress(what: str, parts: int | None = None) -> Iterator[Told]:
     """Tell of a work while the block does it; of so many `parts`, if they can be counted."""
     told = Told(Console(stderr=True), what, parts)
-    with told.bar:
+    # Older versions of rich print an empty line when a disabled bar stops.
+    with nullcontext() if told.bar.disable else told.bar:
         yield told

@@ -61,11 +61,11 @@ def run_tests(arguments: list[str]) -> None:
         sys.exit(f"The oldest supported Python is {PYTHON}. Put python{PYTHON} on PATH.")
     copy_working_tree()
     os.chdir(COPY)
-    for name in ("PYTHONPATH", "VIRTUAL_ENV"):
+    for name in ("PYTHONPATH", "PYTHONDONTWRITEBYTECODE", "VIRTUAL_ENV"):
         os.environ.pop(name, None)
     subprocess.run(["make", "-s", f"PYTHON={python}", "install", ".jars/store/.installed"], check=True)
     os.environ["RATCHET_POSTGRES_BIN"] = str(postgres.link_programs(COPY / ".postgres"))
-    command = [str(COPY / ".venv" / "bin" / "python"), "-m", "pytest", "-p", "tests.oldest.plugin"]
+    command = [str(COPY / ".venv" / "bin" / "python"), "-m", "pytest", "-p", "tests.oldest.plugin", "--quick"]
     os.execv(command[0], [*command, "-o", "testpaths=tests/ledger tests/acceptance", *arguments])
 
 

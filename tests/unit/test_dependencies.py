@@ -99,7 +99,8 @@ def test_the_oldest_lock_has_the_lower_bounds():
 def test_the_ranges_are_the_supported_versions(product, declared):
     bounds = {clause.operator: Version(clause.version) for clause in declared}
     lower, upper = bounds[">="], bounds["<"]
-    assert f"{lower.major}.{lower.minor} to {upper.major}.{upper.minor - 1}" == str(SUPPORTED[product])
+    assert lower == Version(SUPPORTED[product].oldest)
+    assert f"{upper.major}.{upper.minor - 1}" == SUPPORTED[product].newest
 
 
 def test_the_documented_table_has_the_supported_and_locked_versions():

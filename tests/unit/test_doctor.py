@@ -16,8 +16,8 @@ from tests.unit.test_extras import DELTA, pipeline
 @pytest.mark.parametrize(
     ("product", "version", "severity"),
     [
-        ("Airflow", "3.1.8", "fault"),
-        ("Airflow", "3.2.0", "ok"),
+        ("Airflow", "3.2.1", "fault"),
+        ("Airflow", "3.2.2", "ok"),
         ("Airflow", "3.3.9+vendor.1", "ok"),
         ("Airflow", "3.10.0", "warning"),
         ("Spark", "3.5.7", "fault"),

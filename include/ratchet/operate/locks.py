@@ -62,6 +62,9 @@ def _holders(ledger: Ledger) -> str:
         found = conn.execute(asked).all()
     said = [
         f"session {row.pid} ({row.application_name or row.usename}, {row.state}, since {utc(row.xact_start)})"
+        if row.state
+        # PostgreSQL hides the state of other roles' sessions from an ordinary role.
+        else f"session {row.pid} ({row.application_name or row.usename})"
         for row in found
     ]
     return " and ".join(said) or "a session that has ended meanwhile"

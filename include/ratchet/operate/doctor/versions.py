@@ -10,7 +10,7 @@ from ratchet.operate.doctor.finding import Finding, fault, ok, warning
 
 @dataclass(frozen=True)
 class Range:
-    """Release series from `oldest` to `newest`, with all their patch releases."""
+    """Versions from `oldest` to the last patch release of `newest`."""
 
     oldest: str
     newest: str
@@ -21,7 +21,7 @@ class Range:
 
 SUPPORTED = {
     "Python": Range("3.11", "3.13"),
-    "Airflow": Range("3.2", "3.3"),
+    "Airflow": Range("3.2.2", "3.3"),
     "Spark": Range("4.0", "4.2"),
     "SQLAlchemy": Range("2.0", "2.1"),
     "PostgreSQL": Range("15", "18"),
@@ -32,11 +32,10 @@ def check_version(code: str, product: str, version: str) -> Finding:
     """Return ok for a supported version, a fault for an older one, and a warning for a newer one."""
     supported = SUPPORTED[product]
     oldest, newest = release(supported.oldest), release(supported.newest)
-    series = release(version)[: len(oldest)]
     message, remedy = f"{product} is {version}", f"Use {product} {supported}."
-    if series < oldest:
+    if release(version) < oldest:
         return fault(code, f"{message}, which is too old for ratchet", remedy)
-    if series > newest:
+    if release(version)[: len(newest)] > newest:
         return warning(code, f"{message}, which ratchet has not been tested with", remedy)
     return ok(code, message)
 
