@@ -229,7 +229,8 @@ class Grown:
         """Every row that readers see, in all columns that the sink has ever had."""
         with self.ledger.begin() as conn:
             rows = conn.execute(text(f"select * from {sink.name}")).mappings().all()  # noqa: S608
-        return sorted(_line({name: row[name] for name in self._columns(sink)}) for row in rows)
+        columns = self._columns(sink)
+        return sorted(_line({name: row[name] for name in columns}) for row in rows)
 
     def wanted(self, sink: DeclaredSink) -> list[str]:
         """Every row that readers must see, folded from what each transaction has given."""

@@ -43,13 +43,13 @@ GROUPS = [
 
 @pytest.fixture(scope="module")
 def histories(postgres) -> dict[str, tuple[str, Grown]]:
-    """{plan hash: the database of a line with such a spec and a history, and that line}; made once."""
+    """{plan hash and change: the database of a line with such a spec and a history, and that line}; made once."""
     return {}
 
 
 @pytest.fixture
-def grown(postgres, histories) -> Iterator[Callable[[Pipeline], Grown]]:
-    """A line with that spec and a history, in a database of its own."""
+def grown(postgres, histories) -> Iterator[Callable[..., Grown]]:
+    """A line with that spec and a history, optionally after one change, in a database of its own."""
     copies: list[str] = []
     with psycopg.connect(postgres.ledger_url, autocommit=True) as admin, ExitStack() as opened:
 
@@ -58,18 +58,27 @@ def grown(postgres, histories) -> Iterator[Callable[[Pipeline], Grown]]:
             admin.execute(sql.SQL("create database {} template {}").format(sql.Identifier(name), like))
             return name
 
-        def of(spec: Pipeline) -> Grown:
-            if spec.plan_hash not in histories:
-                name = database()
+        def history(spec: Pipeline, change: Change | None) -> tuple[str, Grown]:
+            key = f"{spec.plan_hash} {change and change.name}"
+            if key not in histories:
+                template, line = deepcopy(history(spec, None)) if change else (None, None)
+                name = database(template)
                 with Ledger(postgres.database_url(name)) as ledger:
-                    made = grow(ledger, spec)
-                made.ledger = None
-                histories[spec.plan_hash] = name, made
-            template, made = histories[spec.plan_hash]
+                    if change:
+                        line.ledger = ledger
+                        change_to(line, change)
+                        line.leave()
+                    else:
+                        line = grow(ledger, spec)
+                line.ledger = None
+                histories[key] = name, line
+            return histories[key]
+
+        def of(spec: Pipeline, change: Change | None = None) -> Grown:
+            template, line = deepcopy(history(spec, change))
             copies.append(database(template))
-            mine = deepcopy(made)
-            mine.ledger = opened.enter_context(Ledger(postgres.database_url(copies[-1])))
-            return mine
+            line.ledger = opened.enter_context(Ledger(postgres.database_url(copies[-1])))
+            return line
 
         yield of
         opened.close()
@@ -180,9 +189,7 @@ LEFT = (
 @pytest.mark.all
 @pytest.mark.parametrize(("first", "second"), PAIRS, ids=str)
 def test_of_any_two_changes_of_one_sink_the_second_is_carried_out_or_refused(grown, first, second):
-    line = grown(first.spec)
-    change_to(line, first)
-    line.leave()
+    line = grown(first.spec, first)
     before, spec = line.spec, second.of(line.spec)
     try:
         line.migrated(spec)
