@@ -47,11 +47,10 @@ def split(nodeids: Iterable[str], count: int) -> list[list[str]]:
     # Fault tests mostly wait, so every part gets some to run beside the tests that need the processors.
     faults = groups.pop(FAULTS, [])
     parts = [faults[index::count] for index in range(count)]
-    shares: list[list[str]] = []
     for package, number in SHARES.items():
         modules = _grouped(groups.pop(package, []), module_of)
-        shares += _fill([[] for _ in range(number)], modules.values())
-    return _fill(parts, [*shares, *groups.values()])
+        _fill(sorted(parts, key=cost)[:number], modules.values())
+    return _fill(parts, groups.values())
 
 
 def parse_part(text: str) -> tuple[int, int]:
