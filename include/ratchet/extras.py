@@ -54,6 +54,8 @@ def install_command(extras: Sequence[str] = ()) -> str:
         source = json.loads(record)
         url = source["url"]
         if vcs := source.get("vcs_info"):
+            # pip 23 rejects a git URL without a host.
+            url = url.replace("file:///", "file://localhost/", 1)
             # The commit, not the branch: adding an extra must not upgrade ratchet.
             url = f"{vcs['vcs']}+{url}@{vcs['commit_id']}"
         if subdirectory := source.get("subdirectory"):

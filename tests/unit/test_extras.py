@@ -73,6 +73,11 @@ def test_the_command_keeps_pyspark_equal_to_its_client(plain_install):
             "pip",
             "pip install 'airflow-provider-ratchet[delta] @ git+https://example.org/r@abc#subdirectory=lib'",
         ),
+        (
+            {"url": "file:///src", "vcs_info": {"vcs": "git", "commit_id": "abc"}},
+            "pip",
+            "pip install 'airflow-provider-ratchet[delta] @ git+file://localhost/src@abc'",
+        ),
         (None, "pip", "pip install '/path/to/ratchet[delta]'"),
     ],
 )

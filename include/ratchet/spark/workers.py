@@ -45,6 +45,9 @@ def main(arguments: list[str]) -> None:
         importlib.import_module(library)
     worker: Any = importlib.import_module(module)
     worker.main = Fresh(module, worker.main, began, is_new=not replaced)
+    if "worker_main" in vars(daemon):
+        # Older versions of the daemon bind the function on import.
+        vars(daemon)["worker_main"] = worker.main
     # What the collector never visits stays shared between the forks.
     gc.freeze()
     if replaced:

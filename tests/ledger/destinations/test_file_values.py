@@ -83,6 +83,7 @@ def test_parquet_has_values_of_every_type(files):
 @pytest.mark.parametrize("form", ["csv", "json"])
 def test_text_is_read_back_as_it_was_by_the_format_of_the_same_columns(files, form):
     given, held = typed(files, form, infinite=False)
+    columns = f"{COLUMNS}, place bigint from _offset"
     if form == "csv":
         (header, _) = held.split(b"\n", 1)
         assert next(csv.reader([header.decode()])) == [
@@ -91,13 +92,14 @@ def test_text_is_read_back_as_it_was_by_the_format_of_the_same_columns(files, fo
             *given.schema.names[-3:],
             "_txid",
         ]
-        declared, values = Csv(COLUMNS, rows="lines", header=True), [held]
+        declared, values = Csv(columns, rows="lines", header=True), [held]
     else:
-        declared, values = Json(COLUMNS), held.splitlines()
+        declared, values = Json(columns), held.splitlines()
         assert all(json.loads(line)["_txid"] == 1 for line in values)
     decoded = declared.decoder(Use()).decode(pa.array(values, pa.binary()))
     assert set(decoded.errors.to_pylist()) == {None}
-    check(pa.Table.from_batches([decoded.columns]), given)
+    # Rows are in the order of the table's pages, which depends on the PostgreSQL version.
+    check(pa.Table.from_batches([decoded.columns]).sort_by("place"), given)
 
 
 @pytest.mark.parametrize("form", ["csv", "json"])
@@ -137,7 +139,7 @@ def test_files_are_divided_by_columns_that_they_then_lack(bare, log, tmp_path, f
     held = [(row["b"], row["d"], row["t"]) for row in found]
     expected = [of(row) for row in found]
     assert held == [(row["b"], row["d"] and str(row["d"]), str(row["t"]).lower()) for row in expected]
-    first = pq.read_table(files.data / files.seen()[0])
+    first = pq.ParquetFile(files.data / files.seen()[0]).read()
     assert first.column_names == ["a", "_source", "_partition", "_offset", "_n", "_txid"]
 
 
