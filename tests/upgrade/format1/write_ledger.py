@@ -3,9 +3,6 @@
 import sys
 from functools import partial
 
-from sqlalchemy import Select
-from sqlalchemy.dialects import postgresql
-
 
 def main(owner_url, pipeline_url, pipeline_role, reader_role):
     from ratchet.claims import settle
@@ -64,13 +61,5 @@ def main(owner_url, pipeline_url, pipeline_role, reader_role):
     ledger.close()
 
 
-def support_sqlalchemy_2_0():
-    if not hasattr(postgresql, "distinct_on"):
-        # The old code uses the SQLAlchemy 2.1 spelling of DISTINCT ON.
-        postgresql.distinct_on = lambda *columns: columns
-        Select.ext = lambda query, columns: query.distinct(*columns)
-
-
 if __name__ == "__main__":
-    support_sqlalchemy_2_0()
     main(*sys.argv[1:])
