@@ -38,6 +38,8 @@ def spec_of(**given) -> Pipeline:
     )
 
 
+# Airflow warns about any DAG that has access_control.
+@pytest.mark.filterwarnings("ignore:The airflow.security.permissions module is deprecated")
 def test_airflow_is_given_what_the_spec_says():
     tasks = {
         "owner": "payments",
