@@ -103,3 +103,10 @@ def _plan(conn: psycopg.Connection, txid: int) -> dict:
 
 def _read(plan: dict) -> int:
     return plan["Shared Hit Blocks"] + plan["Shared Read Blocks"]
+
+
+def test_tables_are_created_with_their_storage_parameters(ledger):
+    with psycopg.connect(ledger.url) as conn:
+        options = dict(conn.execute("select relname, reloptions from pg_class where relkind = 'r'").fetchall())
+    assert options["public.rows"] == [f"{name}={value}" for name, value in VACUUM.items()]
+    assert options["latest"] == ["fillfactor=80"]

@@ -15,6 +15,7 @@ from ratchet.sinks import delta
 from ratchet.sinks.copied import Copied, target_table
 from ratchet.sinks.kept import Kept
 from ratchet.sinks.port import Sink
+from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import sink_columns
@@ -144,7 +145,7 @@ def _index(table: str, names: list[str]) -> str:
 def _delta(sink: Append) -> Table:
     """The same object each time, so that SQLAlchemy compiles a statement about it once."""
     table = delta.table(sink.home, sink).to_metadata(MetaData())
-    table.dialect_options["postgresql"]["with"] = VACUUM
+    with_storage_parameters(table, VACUUM)
     # Block ranges suffice: rows of one transaction lie together. A revision's lie among those of later ones, so a range
     # keeps several intervals. VACUUM summarizes them: of the requests that `autosummarize` makes PostgreSQL keeps 256
     # and drops the others, and whoever works one off ends the VACUUM of the same table.

@@ -11,7 +11,6 @@ import sqlalchemy as sa
 from pydantic import model_validator
 from sqlalchemy import (
     CTE,
-    DDL,
     Connection,
     FromClause,
     MetaData,
@@ -19,7 +18,6 @@ from sqlalchemy import (
     Table,
     and_,
     delete,
-    event,
     func,
     insert,
     select,
@@ -33,6 +31,7 @@ from ratchet.sinks import delta, exchanged
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.keys import count_rows, has_null, key_hash, record_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
+from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import TXID, as_hashed, sql_column, sql_name
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination, To, listed, misfit_of_keys
@@ -416,9 +415,8 @@ def _target(sink: Keyed) -> Table:
     unique = sa.UniqueConstraint(*sink.key_names, name=f"{name}_key", postgresql_nulls_not_distinct=True)
     columns = map(sql_column, (*sink.state, TXID))
     table = Table(name, MetaData(), *columns, unique, schema=schema)
-    # Room in each page, so that an update of a row does not touch the index. SQLAlchemy 2.0 has no table option for it.
-    event.listen(table, "after_create", DDL("alter table %(fullname)s set (fillfactor = 80)"))
-    return table
+    # Room in each page, so that an update of a row does not touch the index.
+    return with_storage_parameters(table, {"fillfactor": 80})
 
 
 @cache

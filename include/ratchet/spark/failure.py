@@ -62,6 +62,7 @@ _OF_THE_ENGINE = frozenset(
         "NO_ACTIVE_SESSION",
         "OPERATION_CANCELED",
         "RESPONSE_ALREADY_RECEIVED",
+        "RETRIES_EXCEEDED",
         "SPARK_JOB_CANCELLED",
         "UNABLE_TO_ACQUIRE_MEMORY",
     }
@@ -181,7 +182,10 @@ def said(error: Exception, private: bool = False, package: str = "") -> str:
     return f"{_CALLED_FROM.sub('', _text(error)) if placed else _text(error)}{placed}"
 
 
-def _text(error: Exception) -> str:
+def _text(error: BaseException) -> str:
+    if isinstance(error, PySparkException) and error.getCondition() == "RETRIES_EXCEEDED":
+        # Spark 4.0 wraps the error of the last attempt.
+        error = error.__cause__ or error
     text = str(error).partition("JVM stacktrace:")[0]
     grpc_s = _GRPC_DETAILS.search(text)
     if grpc_s:

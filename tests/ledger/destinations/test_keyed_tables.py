@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import psycopg
 import pytest
 from deltalake import DeltaTable, TableFeatures
 
@@ -9,6 +10,7 @@ from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow
+from tests.oldest.postgres import as_superuser
 
 from .keyed_places import KINDS, Keyed, Place, row
 
@@ -54,7 +56,9 @@ def keyed(request, bare, elsewhere, log, tmp_path) -> Keyed:
     ],
 )
 def test_a_table_in_which_rows_of_keys_do_not_give_way_is_refused(in_table, elsewhere, there, said):
-    elsewhere.ask(f"create table latest_there ({COLUMNS}); {there}")
+    elsewhere.ask(f"create table latest_there ({COLUMNS})")
+    with psycopg.connect(as_superuser(elsewhere.url)) as conn:
+        conn.execute(there)
     with pytest.raises(DestinationRefused, match=said):
         in_table.run("a", {0: row("x"), 1: row("y")})
     assert in_table.there() == ([("y", 7, None)] if "insert into" in there else [])
