@@ -167,7 +167,7 @@ def test_an_error_names_the_field(changes, field):
         (lambda: Append("t"), "Append.columns"),
         (lambda: Append("T", columns="id int"), "not a legal table name"),
         (lambda: Append("a.b.c", columns="id int"), "not a legal table name"),
-        (lambda: Append("public.t", columns="id int"), "'public.t' is the table 't'; leave public out"),
+        (lambda: Table("public.t", database="d"), "'public.t' is the table 't'; leave public out"),
         (lambda: Append('x"; drop table y; --', columns="id int"), "not a legal table name"),
         (lambda: Append("t", columns='id int, "x" int'), "not a legal column name"),
         (lambda: Append("t" * 52, columns="id int"), "has 59 characters and may have 58, because"),

@@ -38,7 +38,7 @@ def of_pipeline(conn: Connection, spec: Pipeline) -> dict[tuple[str, str], dict[
 
 def _differs(stored: dict[str, Any], wanted: dict[str, Any]) -> str | None:
     """In which way deltas that were written with one meaning do not fold to what the other says, in a line."""
-    for name in ("kind", "key", "order"):
+    for name in ("kind", "prefix", "key", "order"):
         if stored.get(name) != wanted.get(name) and not _may_be_null_now(stored.get(name), wanted.get(name)):
             return f"its {name} was {_said(stored.get(name))} and is {_said(wanted.get(name))} in the spec"
     lost = _lost(stored, wanted)

@@ -224,7 +224,9 @@ class Sink(DeclaredSink, ABC, frozen=True):
         And what readers see of it, by which those who have no spec know whose the table is.
         """
         shows = "view" if self.is_view else "own" if self.brings_table else "table"
-        return {"kind": self.kind, "shows": shows}
+        # The ledger records results by sink name, so `orders` and `public.orders` are not interchangeable.
+        prefix = {"prefix": "public"} if self.name.startswith("public.") else {}
+        return {"kind": self.kind, "shows": shows, **prefix}
 
     @property
     def key_columns(self) -> tuple[Column, ...]:

@@ -65,14 +65,18 @@ def sink_columns(ddl: str) -> str:
 
 
 def table_name(name: str) -> str:
+    """Check the name of a destination's table. It is part of an address, so each table has only one."""
+    if sink_name(name).startswith("public."):
+        raise ValueError(f"{name!r} is the table {name.removeprefix('public.')!r}; leave public out")
+    return name
+
+
+def sink_name(name: str) -> str:
     """Check the name of a sink's table."""
     if not TABLE.fullmatch(name):
         raise ValueError(
             f"{name!r} is not a legal table name; use table or schema.table, a to z, 0 to 9 and _, a letter first"
         )
-    if name.startswith("public."):
-        # By its sink's name the ledger finds what was written into a table.
-        raise ValueError(f"{name!r} is the table {name.removeprefix('public.')!r}; leave public out")
     whole = name if "." in name else f"public.{name}"
     if len(whole) > LONGEST_NAME - LONGEST_ENDING:
         raise ValueError(

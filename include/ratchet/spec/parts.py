@@ -10,7 +10,7 @@ from typing import Annotated, Self, cast
 from pydantic import BeforeValidator, Field, field_validator, model_validator
 
 from ratchet.spec.columns import IDENTIFIER, Column
-from ratchet.spec.declaration import Declaration, table_name
+from ratchet.spec.declaration import Declaration, sink_name
 from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.source import Topic
 from ratchet.spec.types import WIDER
@@ -42,7 +42,7 @@ class DeclaredSink(Declaration, ABC, frozen=True):
     """What columns were called, as `{"customer": "client"}`: `migrate` renames what is there instead of adding an empty
     column. Once that is done it may be left out.
     """
-    _check_name = field_validator("name")(table_name)
+    _check_name = field_validator("name")(sink_name)
 
     @property
     def table(self) -> tuple[str, str]:
