@@ -20,7 +20,7 @@ from ratchet.errors import NotMigrated
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.history import record_migration
-from ratchet.ledger.migrations import BASELINE, FORMAT_1, REVISION, REVISIONS
+from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation
 from ratchet.operate.format1 import ledger as format1_ledger
@@ -139,7 +139,7 @@ def _migrate(
         conn.execute(text("set local client_connection_check_interval = '1s'"))
     for schema in (SCHEMA, STAGE_SCHEMA, DELTA_SCHEMA):
         conn.execute(CreateSchema(schema, if_not_exists=True))
-    if before != REVISION:
+    if before != HEAD:
         _upgrade(conn, before, who, say)
     made: list[Made] = []
     refused: list[Refused] = []
@@ -169,7 +169,7 @@ def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str]
     config.set_main_option("script_location", str(Path(migrations.__file__).parent).replace("%", "%%"))
     config.attributes["connection"] = conn
     if before is None:
-        command.upgrade(config, REVISION)
+        command.upgrade(config, HEAD)
         return
     check_owner(conn, "upgrades its schema")
     # Waits for the transactions that have passed migrations.GUARD. Later ones wait here, and see the new revision.

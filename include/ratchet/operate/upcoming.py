@@ -8,7 +8,7 @@ from datetime import datetime
 
 from ratchet.errors import BrokerUnreachable, LedgerUnreachable, Locked, NotMigrated, RatchetError, SpecError
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.migrations import REVISION
+from ratchet.ledger.migrations import HEAD
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, Run, counted, name_of
 from ratchet.operate.migrate import differences, has_ledger, unseen
@@ -183,7 +183,7 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
         )
         try:
             made = differences(conn, spec)
-            ledger_lacks = [] if has_ledger(conn) else [f"ledger: created at {REVISION}"]
+            ledger_lacks = [] if has_ledger(conn) else [f"ledger: created at {HEAD}"]
         except NotMigrated as error:
             return Tables((), str(error), hidden)
     return Tables((*ledger_lacks, *(str(each) for each in made if each.is_change)), None, hidden)

@@ -9,7 +9,7 @@ import pytest
 from ratchet import Append, Upsert
 from ratchet.errors import Halted, NotMigrated, SettingsError
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.migrations import FORMAT_1, REVISION
+from ratchet.ledger.migrations import FORMAT_1, HEAD
 from ratchet.ledger.work import Run
 from ratchet.operate import release, replay
 from ratchet.operate.actions import retry
@@ -98,7 +98,7 @@ def commit_one(database, spec, make):
 def test_data_is_kept_and_the_catalog_equals_a_new_one(old, ledger_url, as_owner):
     before = data(old)
     result = migrate(old.url() if as_owner else old.admin_url, SPECS)
-    assert (result.before, result.after) == (FORMAT_1, REVISION)
+    assert (result.before, result.after) == (FORMAT_1, HEAD)
     assert data(old) == before
     assert faults(old, *SPECS) == []
     new = Database(ledger_url).hand_to_owner()
@@ -147,7 +147,7 @@ def test_commands_ask_for_the_migration_and_then_read_old_transactions(old, monk
 
     before = old.query(CATALOG), data(old)
     status, out, err = ratchet("migrate rich --dry-run")
-    assert status == 0 and f"upgraded from 0001 to {REVISION}" in out
+    assert status == 0 and f"upgraded from 0001 to {HEAD}" in out
     assert "rich_rows: copied 44 rows" in err and "transaction 7 is PREPARED" in err
     for command in ("status rich", "void rich 7 --reason x"):
         status, _, err = ratchet(command)

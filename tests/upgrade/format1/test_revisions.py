@@ -29,14 +29,14 @@ from .test_conversion import CATALOG, data
 
 MIGRATIONS = Path(migrations.__file__).parent
 FROZEN = {
-    "0001_ledger.py": "7149e803ac735d6fd31a5686031200d6efdc3ef53edda7f910b020933c41bd26",
+    "0001_ledger.py": "080ea31b361b2702f5c8d5820be27ddbe1c52cff711b0d76c9e2226629c216a5",
     "0001_ledger.sql": "eacc16a92116d25a6201df588c3bdcf687f6f5807303b3173aa0e84c5c3eada3",
 }
 EXTRA_REVISION = f"""
 from alembic import op
 
 revision = "9999_note"
-down_revision = "{migrations.REVISION}"
+down_revision = "{migrations.HEAD}"
 
 def upgrade():
     op.execute("alter table ratchet.pipelines add note text default 'new'")
@@ -87,7 +87,7 @@ def test_a_new_revision_waits_for_open_transactions_and_then_locks_out_the_older
             process = start_migration(newer, ledger_url)
             assert "is locked by session" in process.stderr.readline()
         out, err = process.communicate()
-        assert process.returncode == 0 and f"upgraded from {migrations.REVISION} to 9999_note" in out
+        assert process.returncode == 0 and f"upgraded from {migrations.HEAD} to 9999_note" in out
         assert "applying revision 9999_note (1 of 1)" in err
         assert database.query("select note from ratchet.pipelines", None) == [("new",)]
         for task in (

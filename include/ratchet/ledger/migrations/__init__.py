@@ -16,11 +16,13 @@ FORMAT_1 = "0001"
 """The revision of a format 1 ledger, which `ratchet.operate.format1` converts to BASELINE."""
 BASELINE = "0001_eacc16a9"
 """The revision that `0001_ledger.py` creates: format 2."""
+REVISION = BASELINE
+"""The name under which that frozen file imports it."""
 
 _FILES = sorted(Path(__file__).with_name("versions").glob("[0-9][0-9][0-9][0-9]_*.py"))
 REVISIONS = (BASELINE, *(file.stem for file in _FILES[1:]))
 """All revisions, oldest first. They come from file names so that tasks need not import Alembic."""
-REVISION = REVISIONS[-1]
+HEAD = REVISIONS[-1]
 """The revision that this version needs."""
 
 WRONG_REVISION = "RT204"
@@ -29,7 +31,7 @@ GUARD = f"""do $$ declare actual text; begin
 if has_schema_privilege(to_regnamespace('ratchet'), 'usage') then
     if has_table_privilege(to_regclass('ratchet.alembic_version'), 'select') then
         select version_num into actual from ratchet.alembic_version;
-        if actual <> '{REVISION}' then raise sqlstate '{WRONG_REVISION}' using message = actual; end if;
+        if actual <> '{HEAD}' then raise sqlstate '{WRONG_REVISION}' using message = actual; end if;
     end if;
 end if; end $$"""  # noqa: S608 (constants only)
 """Starts every database transaction, and fails if the ledger has another revision.
@@ -42,25 +44,25 @@ following statements to report.
 def check(conn: Connection) -> None:
     """Raise NotMigrated unless the ledger exists and has the revision that this version needs."""
     found = conn.execute(text("select version_num from ratchet.alembic_version")).scalar_one_or_none()
-    if found != REVISION:
+    if found != HEAD:
         raise mismatch(found)
 
 
 def can_upgrade(revision: str | None) -> bool:
-    """Return whether migrations lead from `revision` to REVISION. None stands for an empty database."""
+    """Return whether migrations lead from `revision` to HEAD. None stands for an empty database."""
     return revision in (None, FORMAT_1, *REVISIONS)
 
 
 def mismatch(revision: str | None) -> NotMigrated:
-    """Return the error for a ledger at another revision than REVISION."""
+    """Return the error for a ledger at another revision than HEAD."""
     number = (revision or "")[:4]
     if can_upgrade(revision):
         relation, remedy = "older than", "Run `ratchet migrate` as the ledger's owner"
-    elif number.isdigit() and number > REVISION[:4]:
+    elif number.isdigit() and number > HEAD[:4]:
         relation, remedy = "newer than", "Upgrade ratchet here to the version that migrated the ledger"
     else:
         relation, remedy = "not a known predecessor of", "Use the build of ratchet that last migrated the ledger"
     return NotMigrated(
-        f"the ledger's schema is {revision}, which is {relation} {REVISION}, the schema of this version of ratchet; "
+        f"the ledger's schema is {revision}, which is {relation} {HEAD}, the schema of this version of ratchet; "
         f"nothing was changed. {remedy}"
     )

@@ -100,7 +100,7 @@ def _connections(ledger: Ledger) -> Iterator[Finding]:
 def _schema(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         migrations.check(conn)
-    yield ok("ledger-schema", f"the ledger's schema is {migrations.REVISION}")
+    yield ok("ledger-schema", f"the ledger's schema is {migrations.HEAD}")
 
 
 def _rights(ledger: Ledger) -> Iterator[Finding]:
