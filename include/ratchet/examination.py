@@ -53,7 +53,7 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     except SettingsError as error:
         yield _unnamed("ledger", error)
     if ledger:
-        yield from database.checks(ledger)
+        yield from database.checks(ledger.unchecked())
         yield from lines.checks(ledger, specs)
         yield from destinations.checks(ledger, specs, opener)
     try:
