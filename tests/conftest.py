@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import gc
+import os
 import shutil
 import tempfile
 import warnings
@@ -36,6 +37,12 @@ MEMORY, ROOM = Path("/dev/shm"), 4 * 2**30
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    # The command falls back to Airflow's connections, and no test may reach the developer's own servers that way.
+    for name in [name for name in os.environ if name.startswith("AIRFLOW")]:
+        del os.environ[name]
+    home = tempfile.TemporaryDirectory(prefix="ratchet-airflow-")
+    config.add_cleanup(home.cleanup)
+    os.environ["AIRFLOW_HOME"] = home.name
     # With the default threshold, garbage collection takes a fifth of the time.
     gc.set_threshold(10_000)
     settings.register_profile(
