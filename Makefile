@@ -109,10 +109,12 @@ reference: install  ## the files of docs that are made from the code: commands, 
 site: install  ## the docs as pages in .state/site, every link checked
 	@NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict && echo "open .state/site/index.html"
 
-lock:  ## update requirements.txt from pyproject.toml
+LOCK = $(UV) compile --universal --python-version 3.11 --generate-hashes --no-header --quiet pyproject.toml
+lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 	@test -x .venv/bin/uv || $(MAKE) .venv/.installed
-	@$(UV) compile pyproject.toml --all-extras --group dev --universal --python-version 3.11 --generate-hashes --no-header \
-	  --quiet -o requirements.txt
+	@$(LOCK) --all-extras --group dev -o requirements.txt
+	@$(LOCK) tests/adoption/requirements.in --extra spark --no-annotate -o tests/adoption/requirements.txt
+	@$(PY) -m tests.oldest --lock
 
 # Nothing is resolved here, so no upstream release can change the result: --no-deps installs exactly the lock, and
 # --no-build-isolation builds source distributions with the locked setuptools.

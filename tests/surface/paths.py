@@ -18,6 +18,7 @@ EXTENSION_MODULES = (
 
 PATHS = (
     # Documentation and configuration files
+    "ratchet.airflow.dags:create_dags",
     "ratchet.airflow.executor:LocalExecutor",
     "ratchet.cli:main",
     "ratchet.ledger.history:verify",
