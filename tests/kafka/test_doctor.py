@@ -163,6 +163,7 @@ def role(ledger):
     with Ledger(url) as limited:
         yield name, limited
     with ledger.begin() as conn:
+        conn.execute(text(f"grant {name} to current_user"))
         conn.execute(text(f"drop owned by {name}"))
         conn.execute(text(f"drop role {name}"))
 

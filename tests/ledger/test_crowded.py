@@ -43,6 +43,7 @@ def limited(ledger: Ledger) -> Iterator[str]:
         migrate(ledger.url, [SPEC], role)
         url = ledger.engine.url.set(drivername="postgresql", username=role, password="x")
         yield url.render_as_string(hide_password=False)
+        conn.execute(sql.SQL("grant {} to current_user").format(name))
         conn.execute(sql.SQL("drop owned by {}").format(name))
         conn.execute(sql.SQL("drop role {}").format(name))
 

@@ -88,6 +88,7 @@ def role(ledger: Ledger):
     yield name
     with ledger.begin() as conn:
         conn.execute(text(ENDS))
+        conn.execute(text(f"grant {name} to current_user"))
         conn.execute(text(f"drop owned by {name}"))
         conn.execute(text(f"drop role {name}"))
 

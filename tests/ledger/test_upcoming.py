@@ -232,6 +232,7 @@ def test_a_role_that_may_not_migrate_sees_what_a_migration_would_do(ledger, log)
             assert refused == upcoming(ledger, OTHER, log.offsets).tables.refused and refused
     finally:
         with ledger.begin() as conn:
+            conn.execute(text(f"grant {role} to current_user"))
             conn.execute(text(f"drop owned by {role}"))
             conn.execute(text(f"drop role {role}"))
 
@@ -271,6 +272,7 @@ def test_a_role_that_may_not_see_a_table_is_told_the_rest_and_which_grant_is_mis
             assert upcoming(limited, wider, log.offsets).tables == every
     finally:
         with ledger.begin() as conn:
+            conn.execute(text(f'grant "{role}" to current_user'))
             conn.execute(text(f'drop owned by "{role}"'))
             conn.execute(text(f'drop role "{role}"'))
 

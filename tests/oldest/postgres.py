@@ -24,7 +24,8 @@ for argument; do
 done
 {programs}/initdb "$@" -U postgres
 {programs}/postgres --single -D "$data" -c exit_on_error=on postgres <<SQL
-create role {user} login createdb createrole replication password '$password' in role pg_signal_backend
+create role {user} login createdb createrole replication password '$password'
+grant pg_signal_backend, pg_checkpoint to {user}
 grant set on parameter session_replication_role to {user}
 SQL
 """

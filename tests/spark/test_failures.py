@@ -309,6 +309,7 @@ def test_more_tasks_than_postgresql_gives_connections_are_done_one_after_the_oth
             until("a task is refused", lambda: running.done() or refused in log.read_text())
             holder.close()
             rig.check(spec, work, running.result(timeout=60))
+        conn.execute(f"grant {name} to current_user")
         conn.execute(f"drop owned by {name}")
         conn.execute(f"drop role {name}")
 
