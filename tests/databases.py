@@ -14,6 +14,7 @@ from psycopg import sql
 from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
 from ratchet.spec.pipeline import Pipeline
+from tests.oldest.postgres import as_superuser
 
 T = TypeVar("T")
 
@@ -82,6 +83,10 @@ class Databases:
         wanted = sql.SQL(statement).format(*map(sql.Identifier, names))
         try:
             self._admin.execute(wanted)
+        except psycopg.errors.InsufficientPrivilege:
+            # In `make test-oldest`, the owner cannot drop a database while a superuser's session is still in it.
+            with psycopg.connect(as_superuser(self._postgres.ledger_url), autocommit=True) as conn:
+                conn.execute(wanted)
         except psycopg.OperationalError:
             # Of a server that a test has killed: nothing was done by a connection that was cut before.
             if not self._admin.broken:

@@ -165,7 +165,8 @@ def is_of_the_engine(error: Exception) -> bool:
     if isinstance(error, PythonException):
         return _last_raised(error)[0] == "MemoryError"
     condition = error.getCondition() if isinstance(error, PySparkException) else None
-    if condition is None:
+    # Spark 4.0 reports a missing condition as an empty string.
+    if not condition:
         return not isinstance(error, _OF_THE_QUERY)
     return condition.partition(".")[0] in _OF_THE_ENGINE
 
