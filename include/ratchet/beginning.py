@@ -168,7 +168,7 @@ def _tables(spec: Pipeline) -> list[str]:
     from ratchet.operate.migrate import migrate
 
     try:
-        done = migrate(ledger_url(), [spec], dry_run=True, tries=3)
+        done = migrate(ledger_url(), [spec], dry_run=True, tries=3, no_upgrade="Run `ratchet migrate`.")
     except RatchetError as error:
         return [f"its tables are not as they should be: {error}"]
     told = [str(each).removeprefix(f"{spec.name}: ") for each in done.sinks]

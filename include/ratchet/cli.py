@@ -95,9 +95,20 @@ def migrate(
         if not specs and not faults:
             typer.echo(none_found(), err=True)
     refused: RatchetError | None = None
+    # After an upgrade, neither version could run a pipeline whose spec this one cannot read.
+    no_upgrade = f"Correct these specs first, or name the pipelines to migrate: {'; '.join(faults)}" if faults else None
     try:
         with progress("migrating") as told:
-            done = run(ledger_url(), specs, pipeline_role, reader_role, say=told.say, who=who(), dry_run=dry_run)
+            done = run(
+                ledger_url(),
+                specs,
+                pipeline_role,
+                reader_role,
+                say=told.say,
+                who=who(),
+                dry_run=dry_run,
+                no_upgrade=no_upgrade,
+            )
     except PartlyMigrated as error:
         done, refused = error.done, error
     print_done(done, lines_of(done), as_json)

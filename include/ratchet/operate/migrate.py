@@ -97,6 +97,7 @@ def migrate(
     who: str = "ratchet migrate",
     dry_run: bool = False,
     tries: int | None = None,
+    no_upgrade: str | None = None,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -109,9 +110,14 @@ def migrate(
     then nothing is changed.
 
     An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
+    With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
+        if no_upgrade:
+            with ledger.unchecked().snapshot() as conn:
+                if _revision(conn) in (FORMAT_1, *REVISIONS[:-1]):
+                    raise NotMigrated(f"The ledger needs a schema upgrade, and nothing was changed. {no_upgrade}")
         change = partial(_migrate, specs=specs, pipeline_role=pipeline_role, reader_role=reader_role, who=who, say=say)
         done = replace(patiently(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         if done.indexes and not dry_run:

@@ -167,6 +167,16 @@ def test_commands_ask_for_the_migration_and_then_read_old_transactions(old, monk
         assert expected in out, out + err
 
 
+def test_an_unreadable_spec_or_a_respelled_sink_stops_the_conversion(old, monkeypatch):
+    monkeypatch.setattr("ratchet.spec.loading.read_specs", lambda: ({"rich": RICH}, ["typed: cannot be imported"]))
+    status, _, err = here(["migrate"], {"RATCHET_LEDGER_URL": old.url(), "COLUMNS": "300"})
+    assert status and "typed: cannot be imported" in err
+    sinks = [sink.model_copy(update={"name": f"public.{sink.name}"}) for sink in RICH.sinks]
+    with pytest.raises(NotMigrated, match="was written under the name 'rich_"):
+        migrate(old.url(), [RICH.model_copy(update={"sinks": sinks})])
+    assert old.query("select 1 from ratchet.alembic_version where version_num = '0001'")
+
+
 def test_a_pipeline_without_its_spec_is_converted_later_or_dropped(old):
     before, messages = data(old), []
     migrate(old.url(), [], say=messages.append)

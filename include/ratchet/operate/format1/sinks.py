@@ -57,6 +57,11 @@ def convert(conn: Connection, pipeline: str, sink: Sink, say: Callable[[str], No
     """
     say(f"{pipeline}: {sink.name}: converting from format 1")
     schema, name = sink.table
+    # The ledger records results by sink name, and a table in schema public has two.
+    other = name if "." in sink.name else f"public.{name}"
+    written = "select 1 from ratchet.transactions where pipeline = {} and applied ? {} limit 1"
+    if schema == "public" and execute(conn, written, pipeline, other).fetchone():
+        raise NotMigrated(f"sink {sink.name!r} was written under the name {other!r}. Use that name in the spec")
     target = update(targets).where(targets.c.schema == schema, targets.c.name == name)
     conn.execute(target.values(pipeline=pipeline, fold=sink.meaning))
     visible, deltas = catalog.columns(conn, sink.table), catalog.columns(conn, sink.home)
