@@ -80,7 +80,10 @@ def variables() -> Mapping[str, str]:
 
 def uses_airflow() -> bool:
     """Whether Airflow's connections name the servers, because neither the environment nor an embedded stack does."""
-    return not any(name in variables() for name in _DATA_SERVERS) and settings.is_configured()
+    from ratchet.dev.stack.addresses import DEMO
+
+    # A command meant for a stack that has stopped must not reach production instead.
+    return not any(name in variables() for name in _DATA_SERVERS) and not DEMO.exists() and settings.is_configured()
 
 
 def ledger_url() -> str:
@@ -91,7 +94,8 @@ def ledger_url() -> str:
     if not url:
         raise SettingsError(
             "no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE, or start the embedded "
-            "servers with `ratchet stack up`, or set AIRFLOW_HOME to use Airflow's connections"
+            "servers with `ratchet stack up`, or, in a project without them, "
+            "set AIRFLOW_HOME to use Airflow's connections"
         )
     return url
 

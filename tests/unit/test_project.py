@@ -17,6 +17,8 @@ from ratchet.errors import SettingsError, SpecError, StackError
 from ratchet.spark.archive import contents_for
 from ratchet.spec.loading import load_pipelines
 
+pytestmark = pytest.mark.filterwarnings("ignore:GitWildMatchPattern:DeprecationWarning")  # raised inside Airflow
+
 PACKAGES = ("pipelines", "jobs", "ratchet_pipelines", "ratchet_jobs", "acme", "rates")
 
 
@@ -59,7 +61,9 @@ def init(name):
     return CliRunner().invoke(cli.app, arguments, catch_exceptions=False)
 
 
-def test_init_creates_a_project_beside_unrelated_packages(write, tmp_path):
+@pytest.mark.parametrize("importable", [False, True])
+def test_init_creates_a_project_beside_unrelated_packages(write, tmp_path, importable):
+    sys.path += [str(tmp_path / "dags")] if importable else []
     write({"dags/pipelines/model.py": "PIPELINE = 1 / 0", "dags/jobs/orders.py": "# mine"})
     assert "ratchet_dags.py" in init("orders").stdout
     assert "ratchet_dags.py" not in init("refunds").stdout
@@ -83,6 +87,7 @@ def test_init_never_writes_into_site_packages(write, tmp_path):
     [
         ("dags/ratchet_pipelines", ".", {}),
         ("dags/ratchet_pipelines", "dags/ratchet_pipelines", {}),
+        ("dags/ratchet_pipelines", "configured", {}),
         ("dags/pipelines", ".", {}),
         ("dags/acme/specs", ".", {"RATCHET_PIPELINES": "acme.specs"}),
         ("my flows/ratchet_pipelines", ".", {"AIRFLOW__CORE__DAGS_FOLDER": "my flows"}),
@@ -94,6 +99,7 @@ def test_specs_and_schema_files_are_found_without_pythonpath(write, monkeypatch,
     schema = {"type": "record", "name": "A", "fields": [{"name": "id", "type": "long"}]}
     write(
         {
+            ".git/HEAD": "",
             "configured/airflow.cfg": "[core]\ndags_folder = ~/100%\n",
             f"{package}/a.py": spec("a", 'Avro("id bigint", schema="schemas/a.avsc")'),
             f"{package}/schemas/a.avsc": "\ufeff" + json.dumps(schema),
@@ -140,6 +146,16 @@ def test_the_command_uses_the_connection_that_the_specs_name(write):
         command.ledger_url()
 
 
+@pytest.mark.parametrize(
+    ("file", "message"), [("dags/ratchet_pipelines/a.py", "a spec is invalid"), (".state/lock", "no ledger is named")]
+)
+def test_the_command_does_not_guess_a_connection_for_an_invalid_spec_or_a_stopped_stack(write, file, message):
+    write({file: "1 / 0"})
+    os.environ["AIRFLOW_CONN_RATCHET_LEDGER"] = "postgres://clerk@127.0.0.1:1/production"
+    with pytest.raises(SettingsError, match=message):
+        command.ledger_url()
+
+
 def test_the_archive_follows_imports_and_leaves_airflow_out(write):
     write(
         {
@@ -148,11 +164,14 @@ def test_the_archive_follows_imports_and_leaves_airflow_out(write):
             "dags/acme/helper.py": "def late():\n    import rates",
             "dags/rates.py": "import hypothesis",
             "dags/jobs/dynamic.py": "",
+            "dags/acme/rates.csv": "",
+            "dags/acme/.env": "",
         }
     )
     specs = list(load_pipelines().values())
     contents = contents_for(specs, ["jobs.dynamic"])
     assert contents.packages == ["acme", "jobs", "ratchet_pipelines", "rates"]
+    assert contents.data_files == ["acme/rates.csv"]
     assert {"hypothesis", "sortedcontainers", "psycopg-binary", "pandas"} <= set(contents.distributions)
     assert not [name for name in contents.distributions if "airflow" in name or "spark" in name]
     with pytest.raises(SettingsError, match="no module 'typo'"):

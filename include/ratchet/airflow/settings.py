@@ -29,9 +29,15 @@ def connection_id(field: Literal["ledger", "kafka", "spark"]) -> str:
     """Return the connection id that all specs have in this field.
 
     Raises:
-        SettingsError: The specs differ, so a command could act on the wrong server.
+        SettingsError: The specs differ or cannot be read, so a command could act on the wrong server.
     """
-    ids = sorted({getattr(spec, field) for spec in read_specs()[0].values()})
+    specs, problems = read_specs()
+    if problems:
+        raise SettingsError(
+            f"The {field} connection is unknown while a spec is invalid ({problems[0]}). "
+            f"Correct it, or set {_VARIABLES}."
+        )
+    ids = sorted({getattr(spec, field) for spec in specs.values()})
     if len(ids) > 1:
         raise SettingsError(f"The specs use several {field} connections ({', '.join(ids)}). Set {_VARIABLES}.")
     return ids[0] if ids else Pipeline.model_fields[field].default

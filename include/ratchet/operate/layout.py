@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import re
+import os
 from dataclasses import dataclass
 from pathlib import Path
 
 from ratchet.errors import SettingsError
 from ratchet.spec import project
+from ratchet.spec.loading import read_specs
 
 TRANSFORMS = "ratchet_jobs"
 DAG_FILE = "ratchet_dags.py"
@@ -17,7 +18,6 @@ from ratchet.airflow.dags import create_dags
 
 globals().update(create_dags())
 '''
-_CREATES_DAGS = re.compile(rb"\bratchet\.airflow\.(dags|factory)\b")
 
 
 @dataclass(frozen=True)
@@ -42,6 +42,8 @@ class Layout:
             SettingsError: The spec package is an installed one, which the next installation would overwrite.
         """
         package, dags = project.spec_package(), project.dags_folder()
+        if package == project.CHECKOUT_SPECS and _is_unrelated(package):
+            return cls.in_folder(dags)
         parts = package.split(".")
         specs = next(iter(project.folders_of(package)), dags.joinpath(*parts))
         if project.is_installed(specs):
@@ -64,8 +66,12 @@ class Layout:
             if not folder.exists():
                 files[folder / "__init__.py"] = f'"""{description}"""\n'
                 files[folder / ".airflowignore"] = "*.py\n"
-        if self.dags is not None:
-            sources = (file.read_bytes() for file in self.dags.rglob("*.py") if file.is_file())
-            if not any(map(_CREATES_DAGS.search, sources)):
-                files[self.dags / DAG_FILE] = _DAG_SOURCE
+        if self.dags is not None and not project.mentions([self.dags], rb"\bratchet\.airflow\.(dags|factory)\b"):
+            files[self.dags / DAG_FILE] = _DAG_SOURCE
         return files
+
+
+def _is_unrelated(package: str) -> bool:
+    """Whether a package was taken for the spec package only because it uses the name PIPELINE for something else."""
+    is_ours = project.mentions(project.folders_of(package), rb"\bratchet\b|defines PIPELINE")
+    return not (os.environ.get(project.VARIABLE) or is_ours or read_specs()[0])

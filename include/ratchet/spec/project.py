@@ -25,16 +25,26 @@ def airflow_config() -> Path:
     return _expand(os.environ.get("AIRFLOW_CONFIG") or str(_airflow_home() / "airflow.cfg"))
 
 
+def root() -> Path:
+    """Return the project directory, which is the working directory unless that is inside a project."""
+    here = Path.cwd()
+    for folder in (here, *here.parents):
+        # Code is imported from there, so a stray /tmp/dags must not count.
+        is_project = folder == here or any(os.path.exists(folder / marker) for marker in (".git", ".state/demo"))
+        if os.path.isdir(folder / "dags") and (is_project or here.is_relative_to(folder / "dags")):
+            return folder
+    return here
+
+
 def dags_folder() -> Path:
     """Return the current project's DAGs folder, which may not exist yet.
 
-    A `dags` folder in or above the working directory comes first, then the folder of the Airflow that the environment
+    The `dags` folder of the project directory comes first, then the folder of the Airflow that the environment
     names. Airflow itself is not imported: that takes seconds, and Spark's executors do not have it.
     """
-    here = Path.cwd()
-    for folder in (here / "dags", here, *here.parents):
-        if folder.name == "dags" and os.path.isdir(folder):
-            return folder
+    here = root()
+    if os.path.isdir(here / "dags"):
+        return here / "dags"
     if configured := os.environ.get("AIRFLOW__CORE__DAGS_FOLDER"):
         return _expand(configured)
     if os.environ.get("AIRFLOW_HOME") or os.environ.get("AIRFLOW_CONFIG"):
@@ -58,9 +68,9 @@ def spec_package() -> str:
     if os.path.isdir(dags / top):
         add_to_path(dags)
     elif not os.environ.get(VARIABLE):
-        if _mentions([dags / CHECKOUT_SPECS], rb"(from|import) ratchet\b"):
+        if mentions([dags / CHECKOUT_SPECS], rb"(from|import) ratchet\b"):
             add_to_path(dags)
-        if _mentions(folders_of(CHECKOUT_SPECS), rb"\bPIPELINE\b"):
+        if mentions(folders_of(CHECKOUT_SPECS), rb"\bPIPELINE\b"):
             return CHECKOUT_SPECS
     return name
 
@@ -103,7 +113,8 @@ def schema_file(name: str) -> tuple[Path, list[Path]]:
     raise ValueError(f"package {package} has no file {name!r}")
 
 
-def _mentions(folders: list[Path], pattern: bytes) -> bool:
+def mentions(folders: list[Path], pattern: bytes) -> bool:
+    """Whether any Python file in the folders matches a regular expression."""
     files = (file for folder in folders if os.path.isdir(folder) for file in folder.rglob("*.py"))
     return any(os.access(file, os.R_OK) and re.search(pattern, file.read_bytes()) for file in files)
 
