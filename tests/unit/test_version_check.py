@@ -9,9 +9,9 @@ import sys
 import pytest
 from pyspark import cloudpickle
 
+from ratchet import Append, Json, Pipeline, Topic
 from ratchet.dev.stack.checkout import PACKAGE
 from ratchet.spark.version_check import IN_ARCHIVE, checked
-from ratchet.spec.loading import load_pipeline
 
 
 @pytest.fixture
@@ -38,14 +38,16 @@ def test_a_missing_ratchet_names_the_archive_command(executor, tmp_path):
     assert re.search("cannot import ratchet .*`ratchet archive`", executor(checked(iter)))
 
 
-def test_an_archive_with_an_old_transform_is_refused(executor, tmp_path, monkeypatch):
-    monkeypatch.delenv("RATCHET_PIPELINES", raising=False)
-    task = checked(iter, load_pipeline("flights"))
+@pytest.mark.parametrize("changed", ["billing", "tax_rates"])
+def test_an_archive_with_an_old_transform_or_helper_is_refused(executor, tmp_path, monkeypatch, changed):
+    (tmp_path / "billing.py").write_text("import json, pyarrow\nfrom tax_rates import VAT")
+    (tmp_path / "tax_rates.py").write_text("VAT = 19")
+    monkeypatch.syspath_prepend(tmp_path)
+    source, sink = Topic("t", value=Json("id int")), Append("bills", columns="id int")
+    task = checked(iter, Pipeline(name="bills", source=source, transform="billing:run", sinks=[sink]))
     assert executor(task, **{IN_ARCHIVE: "1"}) == "[1, 2]"
-    (tmp_path / "jobs").mkdir()
-    for name in ("__init__.py", "flights.py"):
-        (tmp_path / "jobs" / name).touch()
-    assert "archive lacks the current jobs.flights" in executor(task, **{IN_ARCHIVE: "1"})
+    (tmp_path / f"{changed}.py").write_text("VAT = 16")
+    assert f"archive lacks the current {changed}" in executor(task, **{IN_ARCHIVE: "1"})
 
 
 def test_every_function_sent_to_executors_is_checked():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import json
 import os
 import re
@@ -104,6 +105,9 @@ class SubmitJob:
             shipped = _is_yarn(self._target)
             where["env_vars"] = {SECRETS_FILE: secrets.name if shipped else extra["secrets-file"]}
             where["files"] = str(secrets) if shipped else None
+        if "durable" in inspect.signature(SparkSubmitOperator.__init__).parameters:
+            # A saved driver id survives a clear and would answer for another try. Older providers save none.
+            where["durable"] = False
         return SparkSubmitOperator(
             task_id="submit",
             conn_id=self._target.connection,
@@ -113,8 +117,6 @@ class SubmitJob:
             jars=extra.get("jars") or os.environ.get(SPARK_JARS),
             py_files=extra.get("py-files"),
             conf=conf,
-            # A saved driver id survives a clear and would answer for another try.
-            durable=False,
             **where,
         )
 

@@ -27,6 +27,8 @@ def archive(
         raise SettingsError(none_found())
     contents = contents_for(list(specs.values()), include or ())
     typer.echo(f"packing {', '.join(['ratchet', *contents.packages])} and {len(contents.distributions)} dependencies")
+    for name in contents.data_files:
+        typer.echo(f"  with data file {name}")
     try:
         write(contents, file)
     except OSError as error:

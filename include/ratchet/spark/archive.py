@@ -47,6 +47,11 @@ class Contents:
     """Top-level packages and modules that are copied from their source folders."""
     distributions: dict[str, metadata.Distribution]
 
+    @property
+    def data_files(self) -> list[str]:
+        """The files of `packages` that are not Python code, which the user may not want on executors."""
+        return sorted(name for name, file in _package_files(self.packages) if file.suffix not in (".py", ".pyc"))
+
 
 def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Contents:
     """Follow the imports of the specs and their transforms, and the requirements of what they import.
@@ -69,7 +74,7 @@ def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Cont
     while pending:
         module = pending.pop()
         top = module.partition(".")[0]
-        if module in seen or top in ("ratchet", "airflow", "pyspark", "py4j") or top in sys.stdlib_module_names:
+        if module in seen or top in code.PROVIDED:
             continue
         seen.add(module)
         paths = _paths_of(top)
@@ -134,7 +139,11 @@ def _files(contents: Contents) -> Iterator[tuple[str, Path]]:
                 yield str(file), Path(file.locate())
                 if file.suffix == ".py":
                     yield cache_from_source(str(file)), Path(cache_from_source(str(file.locate())))
-    for package in ("ratchet", *contents.packages):
+    yield from _package_files(["ratchet", *contents.packages])
+
+
+def _package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
+    for package in packages:
         for path in _paths_of(package):
             yield from _tree(package if path.is_dir() else path.name, path)
 

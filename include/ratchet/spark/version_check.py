@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator
 import pyarrow as pa
 from pyspark import cloudpickle
 
-from ratchet.spec.code import library_hash
+from ratchet.spec.code import library_hash, local_modules, source_hash
 from ratchet.spec.pipeline import Pipeline
 
 RELOADS = "RATCHET_WORKER_RELOADS"
@@ -25,15 +25,15 @@ def checked(
     """Wrap a function for `mapInArrow` so that it raises OtherCode on an executor with different code.
 
     Spark pickles the wrapper by value, and the task is unpickled only after the check. The check therefore also works
-    on executors too old to have it. With `spec`, an archive must hold the same transform as the driver.
+    on executors too old to have it. With `spec`, an archive must hold the driver's transform and its imports.
     """
     payload, expected = cloudpickle.dumps(task), library_hash()
     module = spec.transform.partition(":")[0] if spec and isinstance(spec.transform, str) else None
-    transform_hash = spec.transform_hash if spec else None
+    sources = {name: source_hash(name) for name in sorted(local_modules(module))} if module else {}
 
     def run(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         try:
-            from ratchet.errors import OtherCode, SpecError
+            from ratchet.errors import OtherCode
             from ratchet.spec import code
         except ImportError as error:
             raise ImportError(f"A Spark executor cannot import ratchet ({error}). {_REMEDY}") from None
@@ -42,15 +42,9 @@ def checked(
         if code.library_hash() != expected:
             hashes = f"executor {code.library_hash()[:12]}, driver {expected[:12]}"
             raise OtherCode(f"A Spark executor has a different version of ratchet ({hashes}). {_REMEDY}")
-        if module and IN_ARCHIVE in os.environ:
-            try:
-                archived = code.hash_of(module)
-            except SpecError:
-                archived = None
-            if archived != transform_hash:
-                raise OtherCode(
-                    f"The executors' archive lacks the current {module}. Rebuild it with `ratchet archive`."
-                )
+        for name, digest in sources.items() if IN_ARCHIVE in os.environ else ():
+            if code.source_hash(name) != digest:
+                raise OtherCode(f"The executors' archive lacks the current {name}. Rebuild it with `ratchet archive`.")
         yield from pickle.loads(payload)(iter(batches))
 
     return run

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import sys
 from collections.abc import Iterator
 from functools import lru_cache
 from hashlib import sha256
@@ -11,7 +12,10 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from ratchet.errors import SpecError
+from ratchet.spec.project import is_installed
 
+PROVIDED = frozenset({"ratchet", "airflow", "pyspark", "py4j", *sys.stdlib_module_names})
+"""Top-level packages that are never the user's code."""
 Found = dict[str, ModuleSpec | None]
 """What was found of each name, while one hash is made."""
 
@@ -40,9 +44,31 @@ def imports_of(module: str) -> set[str]:
     """The names that a module imports, and its parent packages; nothing is imported."""
     names = set(_with_parents(module))
     file = _file(module, {})
-    if file is not None:
+    if file is not None and file.is_file():
         names |= _imports(file.read_bytes(), module if file.stem == "__init__" else module.rpartition(".")[0])
     return names
+
+
+def local_modules(module: str) -> set[str]:
+    """A module and all that it imports, directly or not, from its own package and from code that is not installed."""
+    own, known = module.partition(".")[0], Found()
+    pending, names = [module], set[str]()
+    while pending:
+        name = pending.pop()
+        top = name.partition(".")[0]
+        if name in names or top in PROVIDED:
+            continue
+        file = _file(name, known)
+        if file is not None and (top == own or not is_installed(file)):
+            names.add(name)
+            pending += imports_of(name)
+    return names
+
+
+def source_hash(module: str) -> str | None:
+    """A hash of one module's file; None if it has none."""
+    file = _file(module, {})
+    return sha256(file.read_bytes()).hexdigest() if file and file.is_file() else None
 
 
 def _digests(module: str) -> Iterator[bytes]:

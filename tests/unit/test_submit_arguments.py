@@ -1,0 +1,33 @@
+"""The arguments that ratchet gives the Spark provider's operator."""
+
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from ratchet.airflow.connections import SparkTarget
+from ratchet.airflow.submit import SubmitJob, check
+from ratchet.errors import SettingsError
+from ratchet.ledger.work import SliceToken
+from ratchet.spark.servers import Servers
+
+EXTRA = {"archive": "/no/such.tar.gz", "conf": {"spark.archives": "models.zip"}}
+
+
+def operator(master):
+    target, token = SparkTarget("spark", False, master, EXTRA), SliceToken("orders", 1, 1, 0, 1)
+    return SubmitJob(target, token, SimpleNamespace(url=""), Servers({}), None)._compose(Path("secrets.json"))
+
+
+def test_a_cluster_gets_the_archive_beside_the_users_own_and_a_local_master_does_not():
+    cluster = operator("spark://localhost")
+    assert cluster._archives == "/no/such.tar.gz#ratchet-env,models.zip"
+    assert cluster.conf["spark.pyspark.driver.python"] == sys.executable
+    assert not getattr(cluster, "durable", False)
+    assert operator("local[2]").conf == EXTRA["conf"]
+
+
+def test_a_missing_archive_is_reported_before_the_job_starts():
+    with pytest.raises(SettingsError, match="/no/such.tar.gz does not exist"):
+        check(SparkTarget("spark", False, "spark://localhost", EXTRA))
