@@ -94,6 +94,7 @@ class Deployment:
         log = self.stack.home / "logs" / f"{name}.log"
         if name.startswith("worker"):
             command = [*command, "--pid", str(log.with_suffix(".pid"))]
+            ready = partial(_has_logged, log, f"{name} ready")
         return Server(name, command, log, ready, env=self.shell.env, cwd=self.stack.home, seconds_to_start=240)
 
     def _database(self) -> dict[str, str]:
@@ -136,6 +137,10 @@ def _is_java(process: psutil.Process) -> bool:
     with suppress(psutil.NoSuchProcess):
         return process.name() == "java"
     return False
+
+
+def _has_logged(log: Path, text: str) -> bool:
+    return text in log.read_text(errors="replace")
 
 
 def _listens(port: int) -> bool:
