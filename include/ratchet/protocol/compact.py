@@ -101,12 +101,14 @@ def old_until(conn: Connection, line: Line, after: int, age: timedelta) -> int:
     """
     c, p = transactions.c, prunes.c
     since = func.clock_timestamp() - age
-    left = select(func.min(c.txid)).where(
+    left = select(c.txid).where(
         c.pipeline == line.pipeline,
         c.revision == 0,
         c.txid > after,
         c.state.not_in([State.COMMITTED, State.VOIDED]) | (func.coalesce(c.committed_at, c.opened_at) > since),
     )
+    # Without statistics, PostgreSQL 15 reads every row for min().
+    left = left.order_by(c.txid).limit(1)
     gone = select(func.min(p.first_txid)).where(
         p.pipeline == line.pipeline, p.last_txid > after, p.committed_before > since
     )
