@@ -35,6 +35,8 @@ def owner(ledger):
 
 
 def test_after_a_bulk_load_a_transaction_is_found_wherever_its_rows_stand(owner, ledger):
+    if owner.info.server_version < 180_000:
+        pytest.skip("setting statistics with pg_restore_attribute_stats needs PostgreSQL 18")
     # A fifth of a table, which PostgreSQL would wait for otherwise, is more than comes within hours. That it is large
     # is all that it is told; the statistics of the rows are made with the same VACUUM.
     owner.execute("update pg_class set reltuples = 1e8, relpages = 1e6 where oid = %s::regclass", [_name()])

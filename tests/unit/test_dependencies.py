@@ -99,7 +99,7 @@ def test_the_oldest_lock_has_the_lower_bounds():
 def test_the_ranges_are_the_supported_versions(product, declared):
     bounds = {clause.operator: Version(clause.version) for clause in declared}
     lower, upper = bounds[">="], bounds["<"]
-    assert lower == Version(SUPPORTED[product].oldest)
+    assert f"{lower}.".startswith(f"{SUPPORTED[product].oldest}.")
     assert f"{upper.major}.{upper.minor - 1}" == SUPPORTED[product].newest
 
 

@@ -75,7 +75,7 @@ def last(
     for name in by:
         values = rows.column(name)
         if values.null_count:
-            # Nulls come first. The option for that differs between the supported versions of pyarrow.
+            # Nulls come first. The option for that differs between versions of pyarrow.
             ranked[f"valid {name}"] = pc.is_valid(values)
         if pa.types.is_floating(values.type):
             ranked[f"nan {name}"] = pc.fill_null(pc.is_nan(values), False)
