@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from ratchet.spec.pipeline import Pipeline
 
 DISTRIBUTION = "airflow-provider-ratchet"
-MODULES = {
+MODULES: dict[str, tuple[str, ...]] = {
     "delta": ("deltalake",),
     "iceberg": ("pyiceberg", "pyiceberg_core"),
     "protobuf": ("grpc_tools",),

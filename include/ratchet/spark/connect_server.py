@@ -12,8 +12,9 @@ from pyspark.sql import SparkSession
 
 def main() -> None:
     """Listen as soon as a session is up, and serve until the JVM ends."""
-    session = SparkSession.builder.getOrCreate()
-    java = cast(Any, session._jvm)
+    # Calls into the JVM have no static types.
+    session = cast(Any, SparkSession.builder.getOrCreate())
+    java = session._jvm
     java.org.apache.spark.sql.connect.service.SparkConnectService.start(session._jsparkSession.sparkContext())
     # The Scala object has no static method for its server.
     service = getattr(getattr(java.org.apache.spark.sql.connect.service, "SparkConnectService$"), "MODULE$")

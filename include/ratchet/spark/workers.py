@@ -19,7 +19,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, cast
 
 from pyspark import daemon
 
@@ -47,7 +47,7 @@ def main(arguments: list[str]) -> None:
     worker.main = Fresh(module, worker.main, began, is_new=not replaced)
     if "worker_main" in vars(daemon):
         # Older versions of the daemon bind the function on import.
-        vars(daemon)["worker_main"] = worker.main
+        cast(Any, daemon).worker_main = worker.main
     # What the collector never visits stays shared between the forks.
     gc.freeze()
     if replaced:
