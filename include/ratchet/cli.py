@@ -124,12 +124,13 @@ def validate() -> None:
     """Check every spec, and that its transform and what it names besides can be imported, without any server."""
     from ratchet.extras import check_spec
     from ratchet.spec.loading import load_pipelines, none_found
+    from ratchet.spec.project import folders_of, spec_package
     from ratchet.spec.reference import load
     from ratchet.transforms.kinds import kind_of
 
     specs = load_pipelines()
-    if not specs:
-        typer.echo(none_found(), err=True)
+    if not folders_of(spec_package()):
+        raise SpecError(none_found())
     for spec in specs.values():
         check_spec(spec)
         for field, reference in spec.references:

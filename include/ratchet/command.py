@@ -74,7 +74,7 @@ def variables() -> Mapping[str, str]:
     found = published(DEMO)
     if found is None:
         return os.environ
-    typer.echo("using the stack of this checkout", err=True)
+    typer.echo("using the stack of this project", err=True)
     return {**os.environ, **found.variables}
 
 
@@ -91,6 +91,11 @@ def ledger_url() -> str:
     if uses_airflow():
         return settings.connections().ledger_url(settings.connection_id("ledger"))
     url = variables().get("RATCHET_LEDGER_URL")
+    if not url and (others := [name for name in _DATA_SERVERS[1:] if name in os.environ]):
+        raise SettingsError(
+            f"no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE. While {others[0]} is set, "
+            "neither the embedded servers nor Airflow's connections are used."
+        )
     if not url:
         raise SettingsError(
             "no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE, or start the embedded "

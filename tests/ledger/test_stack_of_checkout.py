@@ -15,7 +15,7 @@ from ratchet import cli, command
 from ratchet.dev.stack import Stack, addresses
 from ratchet.errors import LedgerUnreachable, SettingsError
 
-LINE = "using the stack of this checkout\n"
+LINE = "using the stack of this project\n"
 NOWHERE = "postgresql://nobody@127.0.0.1:1/none"
 
 

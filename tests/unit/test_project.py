@@ -113,6 +113,11 @@ def test_specs_and_schema_files_are_found_without_pythonpath(write, monkeypatch,
     assert list(specs) == ["a", "b"] and json.loads(specs["a"].source.value.schema) == schema
 
 
+def test_validate_fails_outside_a_project(write):
+    with pytest.raises(SpecError, match="No pipelines were found in .*dags/ratchet_pipelines"):
+        cli.validate()
+
+
 def test_a_misspelled_package_is_an_error(write):
     os.environ["RATCHET_PIPELINES"] = "acme.spces"
     with pytest.raises(SpecError, match="RATCHET_PIPELINES names 'acme.spces'"):
@@ -142,7 +147,7 @@ def test_the_command_uses_the_connection_that_the_specs_name(write):
     with pytest.raises(SettingsError, match=r"several ledger connections \(books, ratchet_ledger\)"):
         command.ledger_url()
     os.environ["RATCHET_KAFKA"] = "{}"
-    with pytest.raises(SettingsError, match="no ledger is named"):
+    with pytest.raises(SettingsError, match="While RATCHET_KAFKA is set"):
         command.ledger_url()
 
 
