@@ -78,13 +78,14 @@ def load_pipeline(name: str) -> Pipeline:
 def modules() -> list[str]:
     """The modules that may define a pipeline; none of them is imported."""
     name = project.spec_package()
-    folders = project.folders_of(name)
-    if not folders and name != project.SPECS:
+    if not project.folders_of(name):
+        if name == project.SPECS:
+            return []
         raise SpecError(
             f"{project.VARIABLE} names {name!r}, but there is no such package. "
             f"Put it into {project.dags_folder()}, or correct the variable."
         )
-    return [f"{name}.{found.name}" for found in pkgutil.iter_modules(map(str, folders))]
+    return [f"{name}.{found.name}" for found in pkgutil.iter_modules(importlib.import_module(name).__path__)]
 
 
 def _read(where: str) -> Pipeline | None:

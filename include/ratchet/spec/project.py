@@ -84,6 +84,8 @@ def add_to_path(folder: Path) -> None:
 
 def folders_of(package: str) -> list[Path]:
     """Return a package's folders without importing it; none if there is no such package."""
+    if package in sys.modules:
+        return [Path(folder) for folder in getattr(sys.modules[package], "__path__", ())]
     try:
         spec = find_spec(package)
     except (ImportError, ValueError):
