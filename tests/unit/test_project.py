@@ -74,6 +74,12 @@ def test_init_creates_a_project_beside_unrelated_packages(write, tmp_path, impor
     assert dags["ratchet_maintenance"].is_paused_upon_creation is False
 
 
+def test_an_empty_directory_inside_a_project_is_a_new_project(write, monkeypatch):
+    write({".git/HEAD": "", "dags/nightly.py": "", "trial/.envrc": ""})
+    monkeypatch.chdir("trial")
+    assert "trial/dags/ratchet_pipelines/orders.py" in init("orders").stdout
+
+
 def test_init_never_writes_into_site_packages(write, tmp_path):
     write({"site-packages/pipelines/old.py": spec("old")})
     sys.path.append(str(tmp_path / "site-packages"))

@@ -28,6 +28,9 @@ def airflow_config() -> Path:
 def root() -> Path:
     """Return the project directory, which is the working directory unless that is inside a project."""
     here = Path.cwd()
+    if not any(here.glob("[!.]*")) and "dags" not in here.parts:
+        # An empty directory starts a new project, even inside another one.
+        return here
     for folder in (here, *here.parents):
         # Code is imported from there, so a stray /tmp/dags must not count.
         is_project = folder == here or any(os.path.exists(folder / marker) for marker in (".git", ".state/demo"))
