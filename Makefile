@@ -103,8 +103,9 @@ screenshot: install  ## the pictures of the docs, from a demo that runs (needs c
 page: install  ## the Transactions page anew from include/ratchet/page/web (Node.js 20 or later)
 	@cd include/ratchet/page/web && npm ci --no-audit --no-fund && npm run build
 
-reference: install  ## the files of docs that are made from the code: commands, their JSON, specs, error codes, metrics
+reference: install  ## regenerate the reference pages: commands, JSON schemas, spec, errors, metrics, tests by invariant
 	@$(PY) -m ratchet.reference
+	@$(PY) -m tests.invariants
 
 site: install  ## the docs as pages in .state/site, every link checked
 	@NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict && echo "open .state/site/index.html"

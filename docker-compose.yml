@@ -1,4 +1,4 @@
-# All servers on one machine, behind its loopback; docs/server.md says how to use this and what to put into .env.
+# All servers on one machine, bound to loopback. See docs/operations/deploy.md for usage and the .env file.
 name: ratchet
 
 x-ratchet: &ratchet
@@ -22,21 +22,21 @@ x-airflow: &airflow
     AIRFLOW__CORE__PARALLELISM: "8"
     AIRFLOW__CORE__EXECUTION_API_SERVER_URL: http://api-server:8080/execution/
     AIRFLOW__CORE__SIMPLE_AUTH_MANAGER_USERS: admin:admin
-    AIRFLOW__CORE__FERNET_KEY: ${AIRFLOW_FERNET_KEY:?set it in .env, see docs/server.md}
-    AIRFLOW__API__SECRET_KEY: ${AIRFLOW_API_SECRET:?set it in .env, see docs/server.md}
-    AIRFLOW__API_AUTH__JWT_SECRET: ${AIRFLOW_JWT_SECRET:?set it in .env, see docs/server.md}
+    AIRFLOW__CORE__FERNET_KEY: ${AIRFLOW_FERNET_KEY:?set it in .env, see docs/operations/deploy.md}
+    AIRFLOW__API__SECRET_KEY: ${AIRFLOW_API_SECRET:?set it in .env, see docs/operations/deploy.md}
+    AIRFLOW__API_AUTH__JWT_SECRET: ${AIRFLOW_JWT_SECRET:?set it in .env, see docs/operations/deploy.md}
     AIRFLOW__API__BASE_URL: http://localhost:${AIRFLOW_PORT:-8080}
-    AIRFLOW__DATABASE__SQL_ALCHEMY_CONN: postgresql+psycopg2://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/server.md}@postgres:5432/airflow
-    AIRFLOW__DATABASE__SQL_ALCHEMY_CONN_ASYNC: postgresql+asyncpg://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/server.md}@postgres:5432/airflow
+    AIRFLOW__DATABASE__SQL_ALCHEMY_CONN: postgresql+psycopg2://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}@postgres:5432/airflow
+    AIRFLOW__DATABASE__SQL_ALCHEMY_CONN_ASYNC: postgresql+asyncpg://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}@postgres:5432/airflow
     AIRFLOW__SCHEDULER__SCHEDULER_IDLE_SLEEP_TIME: "0.25"
     AIRFLOW__USAGE_DATA_COLLECTION__ENABLED: "False"
     AIRFLOW_CONN_RATCHET_LEDGER: >-
       {"conn_type": "postgres", "host": "postgres", "port": 5432, "schema": "ratchet", "login": "ratchet_pipeline",
-      "password": "${RATCHET_PIPELINE_PASSWORD:?set it in .env, see docs/server.md}"}
+      "password": "${RATCHET_PIPELINE_PASSWORD:?set it in .env, see docs/operations/deploy.md}"}
     AIRFLOW_CONN_RATCHET_KAFKA: '{"conn_type": "kafka", "extra": {"bootstrap.servers": "kafka:9092"}}'
     AIRFLOW_CONN_RATCHET_SPARK: >-
       {"conn_type": "spark_connect", "host": "sc://spark", "port": 15002, "extra": {"use_ssl": "true"},
-      "password": "${SPARK_TOKEN:?set it in .env, see docs/server.md}"}
+      "password": "${SPARK_TOKEN:?set it in .env, see docs/operations/deploy.md}"}
     # What gRPC, which speaks to Spark, trusts.
     GRPC_DEFAULT_SSL_ROOTS_FILE_PATH: /opt/certificate/spark.crt
     PYSPARK_PYTHON: /opt/ratchet/.venv/bin/python
@@ -58,11 +58,11 @@ services:
     image: postgres:18.4-bookworm
     restart: unless-stopped
     environment:
-      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it in .env, see docs/server.md}
-      AIRFLOW_DB_PASSWORD: ${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/server.md}
-      RATCHET_OWNER_PASSWORD: ${RATCHET_OWNER_PASSWORD:?set it in .env, see docs/server.md}
-      RATCHET_PIPELINE_PASSWORD: ${RATCHET_PIPELINE_PASSWORD:?set it in .env, see docs/server.md}
-      RATCHET_READER_PASSWORD: ${RATCHET_READER_PASSWORD:?set it in .env, see docs/server.md}
+      POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it in .env, see docs/operations/deploy.md}
+      AIRFLOW_DB_PASSWORD: ${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}
+      RATCHET_OWNER_PASSWORD: ${RATCHET_OWNER_PASSWORD:?set it in .env, see docs/operations/deploy.md}
+      RATCHET_PIPELINE_PASSWORD: ${RATCHET_PIPELINE_PASSWORD:?set it in .env, see docs/operations/deploy.md}
+      RATCHET_READER_PASSWORD: ${RATCHET_READER_PASSWORD:?set it in .env, see docs/operations/deploy.md}
     configs:
       - source: roles
         target: /docker-entrypoint-initdb.d/roles.sql
@@ -81,7 +81,7 @@ services:
     image: apache/kafka:4.3.1
     restart: unless-stopped
     environment:
-      CLUSTER_ID: ${KAFKA_CLUSTER_ID:?set it in .env, see docs/server.md}
+      CLUSTER_ID: ${KAFKA_CLUSTER_ID:?set it in .env, see docs/operations/deploy.md}
       KAFKA_NODE_ID: "1"
       KAFKA_PROCESS_ROLES: broker,controller
       KAFKA_LISTENERS: INTERNAL://:9092,HOST://:29092,CONTROLLER://:9093
@@ -131,7 +131,7 @@ services:
     environment:
       PYSPARK_PYTHON: /opt/ratchet/.venv/bin/python
       PYSPARK_DRIVER_PYTHON: /opt/ratchet/.venv/bin/python
-      SPARK_CONNECT_AUTHENTICATE_TOKEN: ${SPARK_TOKEN:?set it in .env, see docs/server.md}
+      SPARK_CONNECT_AUTHENTICATE_TOKEN: ${SPARK_TOKEN:?set it in .env, see docs/operations/deploy.md}
     command:
       - bash
       - -ec
@@ -162,7 +162,7 @@ services:
     restart: "no"
     environment:
       <<: *airflow-environment
-      RATCHET_LEDGER_URL: postgresql://ratchet_owner:${RATCHET_OWNER_PASSWORD:?set it in .env, see docs/server.md}@postgres:5432/ratchet
+      RATCHET_LEDGER_URL: postgresql://ratchet_owner:${RATCHET_OWNER_PASSWORD:?set it in .env, see docs/operations/deploy.md}@postgres:5432/ratchet
     command:
       - bash
       - -ec

@@ -37,35 +37,50 @@ validation:
   anchors: warn
 nav:
   - index.md
-  - Tutorial:
+  - Getting started:
       - tutorial.md
-      - guide.md
-  - How to:
       - adopt.md
-      - operations.md
-      - runbook.md
-      - server.md
-      - upgrade.md
-      - move.md
-      - size.md
-      - monitoring.md
-      - views.md
-  - Reference:
+      - concepts.md
       - install.md
-      - versions.md
-      - compatibility.md
-      - command.md
-      - spec.md
-      - formats.md
-      - destinations.md
-      - page.md
-      - errors.md
-      - metrics.md
-      - bad-input.md
+      - comparison.md
+  - Guides:
+      - guides/pipelines.md
+      - guides/transforms.md
+      - guides/formats.md
+      - guides/debezium.md
+      - guides/destinations.md
+      - guides/schema-changes.md
+      - guides/querying.md
+      - guides/extending.md
+  - Operations:
+      - operations/deploy.md
+      - operations/monitoring.md
+      - operations/ui.md
+      - operations/runbook.md
+      - operations/replay.md
+      - operations/retention.md
+      - operations/upgrade.md
+  - Reference:
+      - reference/commands.md
+      - reference/spec.md
+      - reference/types.md
+      - reference/scheduling.md
+      - reference/connections.md
+      - reference/destinations.md
+      - reference/errors.md
+      - reference/checks.md
+      - reference/bad-input.md
+      - reference/metrics.md
+      - reference/http-api.md
+      - reference/extension-api.md
+      - reference/ledger.md
+      - reference/versions.md
+      - reference/compatibility.md
       - glossary.md
-  - Explanation:
-      - beside.md
+  - Design and evidence:
+      - architecture.md
       - protocol.md
-      - proof.md
       - decisions.md
       - performance.md
+      - proof.md
+      - reference/invariant-tests.md

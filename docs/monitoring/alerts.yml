@@ -1,4 +1,4 @@
-# Rules for Prometheus over what `ratchet exporter` measures; docs/monitoring.md says what to do about each.
+# Prometheus rules for the metrics of `ratchet exporter`. See docs/operations/monitoring.md for the responses.
 groups:
   - name: ratchet
     rules:

@@ -10,11 +10,11 @@ from pydantic import TypeAdapter
 from ratchet.command import FAULTS
 
 EXITS = {
-    0: "done; `doctor` found no more than warnings",
-    1: "refused or failed; the line on stderr has an [error code](errors.md) and says why; nothing was changed unless "
-    "it says that the outcome is unknown",
-    2: "the command was used wrongly",
-    FAULTS: "`verify` or `doctor` found a fault, or `columns` a difference",
+    0: "Success, including a `doctor` run with only warnings",
+    1: "The command failed or was rejected, and printed an [error code](errors.md) and the reason to standard error; "
+    "nothing changed unless the output says otherwise",
+    2: "Invalid usage",
+    FAULTS: "`verify` or `doctor` found a fault, or `columns` found a difference",
 }
 """{exit status: its meaning}."""
 

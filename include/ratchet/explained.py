@@ -1,4 +1,4 @@
-"""Each error code explained: what it means, what is changed, and what to do; `ratchet explain` and docs/errors.md."""
+"""The meaning, effect and remedy of each error code, for `ratchet explain` and docs/reference/errors.md."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ EXPLAINED = (
         _NOTHING,
         (
             "Set what the message names.",
-            "Of a Kafka connection, docs/server.md lists the properties that are taken.",
+            "For a Kafka connection, docs/reference/connections.md lists the supported properties.",
         ),
     ),
     Explained(
@@ -113,8 +113,8 @@ EXPLAINED = (
         _NOTHING,
         (
             "Run `ratchet migrate NAME --dry-run` to see what would be done, then without `--dry-run`.",
-            "If it refuses, follow its message; docs/operations.md lists the changes that a spec allows.",
-            "If the ledger is newer than this version, upgrade ratchet as docs/upgrade.md describes.",
+            "If it refuses, follow its message; docs/guides/schema-changes.md lists the supported changes.",
+            "If the ledger is newer than this version, upgrade ratchet as docs/operations/upgrade.md describes.",
         ),
     ),
     Explained(
@@ -152,7 +152,7 @@ EXPLAINED = (
         _NOTHING,
         (
             "Read a topic with `cleanup.policy=delete`, whose missing offsets are losses.",
-            "Or say `compacted=True` to read the last value of each key; docs/guide.md says what is promised then.",
+            "Or set `compacted=True` to read the last value of each key; docs/guides/pipelines.md has the guarantees.",
         ),
     ),
     Explained(
@@ -391,13 +391,14 @@ def explained(code: str) -> Explained:
 
 
 def document() -> str:
-    """The page docs/errors.md."""
+    """The page docs/reference/errors.md."""
     lines = [
         "# Error codes",
         "",
-        "Each error that ratchet raises on purpose has a code, which stays the same when its message is worded anew.",
-        "The command prints it before the message, a task's log behind it, and the history of a transaction keeps it.",
-        "`ratchet explain RAT-306` prints what this page says of one code.",
+        "Each ratchet error has a code, which stays the same even if the wording of its message changes.",
+        "The code appears in command output, task logs and the transaction's history.",
+        "This page is generated from the source, and `ratchet explain RAT-306` prints one of its entries.",
+        "The [runbook](../operations/runbook.md) has the full recovery procedures.",
     ]
     area = ""
     for one in EXPLAINED:
@@ -406,6 +407,6 @@ def document() -> str:
             lines += ["", f"## {AREAS[area]}"]
         lines += ["", f"### {one.code} {one.error.__name__}", "", f"{one.error.__doc__}", ""]
         lines += [f"- When: {one.when}", f"- Changed: {one.changed}."]
-        lines += [f"- Tried again by Airflow: {'yes' if one.retried else 'no'}.", ""]
+        lines += [f"- Retried by Airflow: {'yes' if one.retried else 'no'}.", ""]
         lines += [f"{number}. {step}" for number, step in enumerate(one.steps, 1)]
     return "\n".join(lines) + "\n"

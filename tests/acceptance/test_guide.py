@@ -1,4 +1,4 @@
-"""docs/guide.md, followed to the letter."""
+"""docs/guides/pipelines.md, followed to the letter."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ pytestmark = pytest.mark.timeout(600)
 @pytest.mark.all
 def test_the_guide_works_as_it_is_written(scratch: Path):
     with followed(scratch / "guide", scratch / "guide-stack") as place:
-        said = place.run("guide.md", 560)
+        said = place.run("guides/pipelines.md", 560)
 
     assert re.search(r"^1 passed", said["4"], re.MULTILINE)
     assert "orders: orders → jobs.orders:transform over pyspark.sql.DataFrame → orders, turnover" in said["5"]

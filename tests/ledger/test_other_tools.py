@@ -1,4 +1,4 @@
-"""What docs/views.md says of other tools over our views and states: what PostgreSQL refuses them, and what it gives."""
+"""Checks docs/guides/querying.md: the operations that PostgreSQL allows and rejects on sink views and tables."""
 
 from __future__ import annotations
 

@@ -196,7 +196,7 @@ def test_deletions_go_along_and_may_be_made(rig):
 
 def test_the_guide_s_statements_do_what_it_says(session):
     """Its block of code, as it stands there."""
-    text = section(ROOT / "docs" / "guide.md", "## Transforms in SQL")
+    text = section(ROOT / "docs" / "guides" / "transforms.md", "## Transforms in SQL")
     (block,) = re.findall(r"```python elsewhere\n(.*?)```", text, re.DOTALL)
     made: dict = {}
     exec(block, made)  # noqa: S102 - it is the guide's

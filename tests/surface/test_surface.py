@@ -31,7 +31,7 @@ def describe(tree: Path, into: Path) -> Path:
 def test_nothing_public_was_removed_or_restricted(tmp_path: Path) -> None:
     current = describe(CHECKOUT, tmp_path)
     problems = [line for name in SECTIONS for line in incompatibilities(read(file_of(name)), read(current / name))]
-    assert not problems, "\n".join(["Incompatible changes (see docs/compatibility.md):", *problems])
+    assert not problems, "\n".join(["Incompatible changes (see docs/reference/compatibility.md):", *problems])
     assert set(PATHS) <= read(current / "imports").keys()
 
 

@@ -24,7 +24,7 @@ from ratchet.dev.stack.prerequisites import JAVAS
 ROOT = Path(__file__).parents[2]
 TEXT = (ROOT / "docker-compose.yml").read_text()
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-GUIDE = (ROOT / "docs" / "server.md").read_text()
+GUIDE = (ROOT / "docs" / "operations" / "deploy.md").read_text()
 VARIABLE = re.compile(r"\$\{(\w+)(?::([?-])([^}]*))?\}")
 
 
@@ -45,7 +45,7 @@ def strings(of, path=()):
 def env(tmp_path_factory) -> dict[str, str]:
     """The .env that the guide's commands write."""
     commands = re.search(r"```sh\n(umask 077\n.*?)```", GUIDE, re.DOTALL)
-    assert commands, "docs/server.md does not say how to make .env"
+    assert commands, "docs/operations/deploy.md does not say how to make .env"
     where = tmp_path_factory.mktemp("server")
     subprocess.run(["bash", "-euc", commands[1]], cwd=where, check=True)
     assert (where / ".env").stat().st_mode & 0o777 == 0o600

@@ -78,7 +78,7 @@ def test_airflow_is_given_what_the_spec_says():
 
 
 def test_the_example_of_the_docs_is_what_airflow_takes(monkeypatch, tmp_path):
-    found = [(file, text) for _, file, text in blocks(ROOT / "docs" / "operations.md")]
+    found = [(file, text) for _, file, text in blocks(ROOT / "docs" / "guides" / "pipelines.md")]
     (tmp_path / "alerts.py").write_text(dict(found)["alerts.py"])
     monkeypatch.syspath_prepend(tmp_path)
     (example,) = [text for _, text in found if text.startswith("airflow = {")]
@@ -91,7 +91,8 @@ def test_the_example_of_the_docs_is_what_airflow_takes(monkeypatch, tmp_path):
 
 def test_the_example_of_a_notice_has_the_halt_in_its_templates():
     said: dict = {}
-    (example,) = [text for _, file, text in blocks(ROOT / "docs" / "operations.md") if file == "halts.py"]
+    page = ROOT / "docs" / "operations" / "monitoring.md"
+    (example,) = [text for _, file, text in blocks(page) if file == "halts.py"]
     exec(example, said)
     halt = Halt("orders", 7, datetime(2026, 1, 1, tzinfo=UTC), 3, "column b is gone", "RAT-501", "orders", "first")
     said["mail"].render_template_fields({"halt": halt})

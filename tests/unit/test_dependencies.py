@@ -104,7 +104,7 @@ def test_the_ranges_are_the_supported_versions(product, declared):
 
 
 def test_the_documented_table_has_the_supported_and_locked_versions():
-    lines = (ROOT / "docs" / "versions.md").read_text().splitlines()
+    lines = (ROOT / "docs" / "reference" / "versions.md").read_text().splitlines()
     rows = {cells[0]: cells[1:] for line in lines if (cells := line.strip("| ").split(" | "))}
     assert {name: rows[name][0] for name in SUPPORTED} == {name: str(span) for name, span in SUPPORTED.items()}
     assert rows["Kafka"][0] == "{}.{} or later".format(*topics.NEEDED)

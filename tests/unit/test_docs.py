@@ -20,11 +20,13 @@ from ratchet.protocol import commit as commit_module
 from ratchet.sinks.checksum import batch_checksum, row_hash
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.pipeline import Pipeline
+from tests import invariants
 from tests.unit.test_checksum import batch_of
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").glob("*.md"))]
+DOCS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
 PROTOCOL = ROOT / "docs" / "protocol.md"
+LEDGER = ROOT / "docs" / "reference" / "ledger.md"
 FENCE = re.compile(r"^```(\w+)(?: (\S+))?\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 
@@ -70,19 +72,13 @@ def defined_tests() -> set[str]:
     return {test.name for test in every_test()}
 
 
-def invariants_of(test: ast.FunctionDef | ast.AsyncFunctionDef) -> set[str]:
-    """What a test's `@pytest.mark.invariant("I3", "I5")` names."""
-    marks = [mark for mark in test.decorator_list if ast.unparse(mark).startswith("pytest.mark.invariant(")]
-    return {ast.literal_eval(name) for mark in marks if isinstance(mark, ast.Call) for name in mark.args}
-
-
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_every_test_that_is_named_exists(path):
     named = set(re.findall(r"`(test_\w+)`", path.read_text()))
     assert named - defined_tests() == set()
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_every_link_leads_somewhere(path):
     for target in re.findall(r"\]\(([^)\s]+)\)", path.read_text()):
         if re.match(r"https?://", target):
@@ -94,14 +90,14 @@ def test_every_link_leads_somewhere(path):
         assert not anchor or anchor in {re.sub(r"[^\w -]", "", h).lower().replace(" ", "-") for h in headings}, target
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_every_folder_that_a_table_names_exists(path):
     cells = {cells[0] for cells in rows(path.read_text())}
     named = {folder for cell in cells for folder in re.findall(r"`([\w/]+/[\w/]*)`", cell)}
     assert [folder for folder in sorted(named) if not (ROOT / folder).is_dir()] == []
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_each_line_is_one_sentence(path):
     for number, line in prose(path):
         said = re.sub(r"^\s*(- |\d+\. )", "", re.sub(r"`[^`]*`", "code", line))
@@ -110,7 +106,7 @@ def test_each_line_is_one_sentence(path):
         assert said in ("code", "") or said.endswith((".", ":", "?")), where
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_every_make_target_that_is_named_exists(path):
     makefile = (ROOT / "Makefile").read_text()
     targets = {name for line in re.findall(r"^([a-z][\w -]*):(?!=)", makefile, re.MULTILINE) for name in line.split()}
@@ -119,7 +115,7 @@ def test_every_make_target_that_is_named_exists(path):
     assert named - targets == set()
 
 
-@pytest.mark.parametrize("path", DOCS, ids=lambda p: p.name)
+@pytest.mark.parametrize("path", DOCS, ids=lambda p: str(p.relative_to(ROOT)))
 def test_the_code_in_the_docs_is_valid_and_its_specs_are_accepted(path):
     for language, file, text in blocks(path):
         if language != "python":
@@ -151,7 +147,7 @@ def test_the_diagram_and_the_table_of_states_are_the_legal_moves():
 
 
 def test_the_protocol_lists_every_table_of_the_ledger():
-    listed = {cells[0].strip("`") for cells in rows(section(PROTOCOL, "## The ledger"))}
+    listed = {cells[0].strip("`") for cells in rows(section(LEDGER, "## Ledger tables"))}
     assert listed == {table.name for table in metadata.tables.values()}
 
 
@@ -165,7 +161,7 @@ def test_the_protocol_has_the_commits_steps():
 
 def test_the_test_vectors_of_the_row_checksum():
     makers = {"date": date.fromisoformat, "timestamp": datetime.fromisoformat, "decimal": Decimal}
-    vectors = [cells for cells in rows(section(PROTOCOL, "## The checksum of a vote")) if len(cells) == 3]
+    vectors = [cells for cells in rows(section(LEDGER, "## Row checksum")) if len(cells) == 3]
     assert len(vectors) > 10
     for ddl, said, expected in ([cell.strip("`") for cell in cells] for cells in vectors):
         if not re.fullmatch(r"[0-9a-f]{16}", expected):
@@ -180,7 +176,7 @@ def test_the_test_vectors_of_the_row_checksum():
 
 
 def test_the_codes_of_findings_are_those_of_the_code():
-    text = section(ROOT / "docs" / "operations.md", "## Examine everything")
+    text = section(ROOT / "docs" / "reference" / "checks.md", "## ratchet doctor")
     assert {code.strip("`"): meaning for code, meaning in rows(text)} == CODES
 
 
@@ -188,15 +184,8 @@ def test_every_invariant_is_named_with_what_holds_it():
     text = section(PROTOCOL, "## Invariants")
     listed = [cells[0] for cells in rows(text)]
     assert listed == [f"I{n}" for n in range(1, 13)]
-    held = set(re.findall(r"^(I\d+), ", text, re.MULTILINE))
-    open_ = set(re.findall(r"^- (I\d+): ", text, re.MULTILINE))
-    assert held | open_ == set(listed), "each has its tests, or is said to have none"
+    assert set(invariants.marked_tests()) == set(listed)
 
 
 def test_the_tests_listed_for_each_invariant_are_those_that_carry_its_marker():
-    text = section(PROTOCOL, "### The tests that hold them")
-    paragraphs = re.findall(r"^(I\d+), .*:\n((?:- `test_\w+`\n)+)", text, re.MULTILINE)
-    listed = {(name, test) for name, tests in paragraphs for test in re.findall(r"`(test_\w+)`", tests)}
-    marked = {(name, test.name) for test in every_test() for name in invariants_of(test)}
-    assert sorted(listed - marked) == [], "listed in docs/protocol.md, and without the marker"
-    assert sorted(marked - listed) == [], "marked, and not listed in docs/protocol.md"
+    assert invariants.PAGE.read_text() == invariants.document(), "The page is out of date. Run make reference."

@@ -36,7 +36,7 @@ def test_what_a_remedy_names_is_there(one):
         for command, rest in re.findall(r"`ratchet ([a-z-]+)([^`]*)`", step):
             options = {name for param in commands[command].params for name in param.opts}
             assert options >= set(re.findall(r"--[a-z-]+", rest)), step
-        for page in re.findall(r"docs/[a-z-]+\.md", step):
+        for page in re.findall(r"docs/[a-z/-]+\.md", step):
             assert (DOCS.parent / page).exists(), step
 
 

@@ -13,6 +13,8 @@ import pytest
 
 from tests.unit.test_docs import FENCE, ROOT
 
+PAGES = [path.relative_to(ROOT / "docs") for path in sorted((ROOT / "docs").rglob("*.md"))]
+
 
 @pytest.fixture
 def site(tmp_path: Path) -> Path:
@@ -31,21 +33,21 @@ def build(site: Path) -> subprocess.CompletedProcess[str]:
 def test_every_page_is_in_the_site(site: Path):
     done = build(site)
     assert done.returncode == 0, done.stderr
-    assert {p.stem for p in (site / "pages").glob("*.html")} >= {p.stem for p in (ROOT / "docs").glob("*.md")}
+    assert [page for page in PAGES if not (site / "pages" / page.with_suffix(".html")).exists()] == []
 
 
 def test_every_code_block_is_one_and_every_heading_has_its_place(site: Path):
     assert build(site).returncode == 0
-    for page in (ROOT / "docs").glob("*.md"):
-        made = (site / "pages" / f"{page.stem}.html").read_text()
-        assert "```" not in made, page.name
-        text = FENCE.sub("", page.read_text())
-        assert len(re.findall(r"<h[2-6] ", made)) >= len(re.findall(r"^##+ ", text, re.MULTILINE)), page.name
+    for page in PAGES:
+        made = (site / "pages" / page.with_suffix(".html")).read_text()
+        assert "```" not in made, page
+        text = FENCE.sub("", (ROOT / "docs" / page).read_text())
+        assert len(re.findall(r"<h[2-6] ", made)) >= len(re.findall(r"^##+ ", text, re.MULTILINE)), page
 
 
 @pytest.mark.parametrize("target", ["nowhere.md", "glossary.md#nothing-of-this-name"])
 def test_a_link_that_leads_nowhere_is_named(site: Path, target: str):
-    with (site / "docs" / "views.md").open("a") as page:
+    with (site / "docs" / "index.md").open("a") as page:
         page.write(f"\nSee [there]({target}).\n")
     done = build(site)
     assert done.returncode != 0 and target in done.stderr

@@ -28,7 +28,8 @@ def test_the_dashboard_and_the_rules_use_metrics_that_there_are():
 
 def test_every_rule_is_in_the_docs():
     alerts = re.findall(r"- alert: (\w+)", (MONITORING / "alerts.yml").read_text())
-    listed = [name for cells in rows((ROOT / "docs" / "monitoring.md").read_text()) for name in cells[0].split(", ")]
+    page = ROOT / "docs" / "operations" / "monitoring.md"
+    listed = [name for cells in rows(page.read_text()) for name in cells[0].split(", ")]
     assert alerts == listed
 
 

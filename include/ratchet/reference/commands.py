@@ -1,4 +1,4 @@
-"""The page docs/command.md: every command with its arguments and options, as the parser has them."""
+"""The page docs/reference/commands.md: every command with its arguments and options, as the parser has them."""
 
 from __future__ import annotations
 
@@ -16,9 +16,10 @@ from ratchet.reference.prose import row, sentences, table
 _HEAD = (
     "# Commands",
     "",
-    "Every command of `ratchet`, with its arguments, options and defaults; made from the code.",
-    "[Operations](operations.md#what-you-do-with-the-command) says when to use which, and how the servers are named.",
-    "`ratchet COMMAND --help` prints what this page says of one command.",
+    "This page is generated from the source, and `ratchet COMMAND --help` prints the same text for one command.",
+    "See [Connections](connections.md#command-line) for how commands find the servers, "
+    "[Checks and command output](checks.md) for their results, "
+    "and the [runbook](../operations/runbook.md) for when to use them.",
     "",
 )
 _WORDS: dict[Any, str] = {int: "INTEGER", float: "NUMBER", Path: "FILE"}
@@ -31,14 +32,14 @@ def every_command() -> dict[str, TyperCommand]:
 
 
 def document() -> str:
-    """docs/command.md."""
+    """docs/reference/commands.md."""
     commands = every_command()
-    lines = [*_HEAD, *table("command", "does")]
+    lines = [*_HEAD, *table("Command", "Description")]
     lines += [
         row(f"[`{name}`](#ratchet-{name.replace(' ', '-')})", sentences(command.help)[0])
         for name, command in commands.items()
     ]
-    lines += ["", "## Exit status", "", *table("status", "means")]
+    lines += ["", "## Exit status", "", *table("Status", "Meaning")]
     lines += [row(str(status), means) for status, means in EXITS.items()]
     for name, command in commands.items():
         lines += ["", f"## ratchet {name}", "", *sentences(command.help), "", *_usage(name, command)]
@@ -62,7 +63,7 @@ def _usage(name: str, command: TyperCommand) -> list[str]:
     parts = ["ratchet", name, *needed, *(f"[{word}]" for word in left), *(["[OPTIONS]"] if optional else [])]
     lines = ["```sh elsewhere", " ".join(parts), "```"]
     if params:
-        lines += ["", *table("argument or option", "default", "meaning")]
+        lines += ["", *table("Argument or option", "Default", "Description")]
         lines += [row(f"`{_typed(param)}`", _default(param), param.help) for param in params]
     return lines
 
@@ -77,7 +78,7 @@ def _typed(param: Any) -> str:
 
 def _default(param: Any) -> str:
     if param.required:
-        return "must be given"
+        return "Required"
     if isinstance(param.show_default, str):
         return param.show_default
     return "–" if param.default is None or getattr(param, "is_flag", False) else f"`{param.default}`"

@@ -1,4 +1,4 @@
-"""The page docs/spec.md: every field of a spec, with its type, its default and its docstring."""
+"""The page docs/reference/spec.md: every field of a spec, with its type, its default and its docstring."""
 
 from __future__ import annotations
 
@@ -50,32 +50,31 @@ SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "Transforms in SQL": (Sql,),
     "Source": (Topic,),
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium),
-    "When runs start": (Arrivals,),
+    "Scheduling": (Arrivals,),
     "Sinks": (Append, Upsert, Accumulate),
     "Destinations": (Table, KafkaTopic, DeltaLake, Files, Iceberg),
     "Gates": (MaxDeadLetters, MaxChange, Condition),
 }
 _HEAD = (
-    "# Spec",
+    "# Spec fields",
     "",
-    "Every field of a pipeline's spec, with its type and its default; made from the code.",
-    "The [guide](guide.md) writes a spec step by step.",
-    "It also has the [types of columns](guide.md#columns-and-their-types).",
-    "[Bad input](bad-input.md#the-spec) has the error for each field that is wrong.",
+    "This page is generated from the source and lists every spec field with its type and default.",
+    "See also [Build a pipeline](../guides/pipelines.md), the [column types](types.md) "
+    "and the [limits on names and sizes](bad-input.md#spec-limits).",
     "",
-    "A spec is a module of the [spec package](install.md#where-ratchet-looks-for-specs), "
-    "named after its pipeline, whose `PIPELINE` is a `Pipeline(…)`.",
-    "All names are imported from `ratchet`.",
-    "A field without a default must be given.",
+    "A spec is a module in the [spec package](../install.md#where-ratchet-looks-for-specs) "
+    "that is named after its pipeline and defines `PIPELINE = Pipeline(…)`.",
+    "Import all of these classes from `ratchet`.",
+    "Fields without a default are required, and fields are keyword-only unless listed as positional.",
 )
 _AIRFLOW = (
     "",
     "## Arguments for Airflow",
     "",
-    "`Pipeline(airflow={…})` takes these, with Airflow's names and Airflow's meanings.",
-    "A function, notifier or deadline is named by text, `module:name`.",
-    "An argument that is not given is not passed, so Airflow's own default holds; the tasks have the defaults below.",
-    "[Operations](operations.md#what-a-spec-passes-to-airflow) has an example.",
+    "`Pipeline(airflow={…})` accepts the following arguments, which have the same names and meanings as in Airflow.",
+    "Refer to a callback, notifier or deadline with a `module:name` string.",
+    "Omitted DAG arguments keep Airflow's defaults, and tasks use the defaults below.",
+    "[Build a pipeline](../guides/pipelines.md#set-retries-pools-and-callbacks) has an example.",
 )
 _LINKS = {
     DeclaredSink: "[sink](#sinks)",
@@ -97,16 +96,16 @@ _LIMITS = ((Ge, "ge", "at least {}"), (Gt, "gt", "more than {}"), (Le, "le", "at
 
 
 def document() -> str:
-    """docs/spec.md."""
+    """docs/reference/spec.md."""
     lines = [*_HEAD]
     for heading, kinds in SECTIONS.items():
         lines += ["", f"## {heading}"]
         for kind in kinds:
             lines += ["", f"### {kind.__name__}", "", *sentences(inspect.getdoc(kind)), *_by_place(kind)]
             lines += ["", *_fields(kind)]
-    lines += [*_AIRFLOW, "", "### Of the DAG", "", *_passed(DagArguments)]
-    lines += ["", "### Of every task", "", "They stand in `default_args`.", "", *_passed(TaskArguments)]
-    lines += ["", "### Not passed", "", *table("argument", "instead")]
+    lines += [*_AIRFLOW, "", "### DAG arguments", "", *_passed(DagArguments)]
+    lines += ["", "### Task arguments", "", "Put these in `default_args`.", "", *_passed(TaskArguments)]
+    lines += ["", "### Unsupported arguments", "", *table("Argument", "Reason or alternative")]
     lines += [row(f"`{name}`", said) for name, said in {**DagArguments.instead, **TaskArguments.instead}.items()]
     return "\n".join(lines) + "\n"
 
@@ -134,18 +133,18 @@ def _said(kind: type[BaseModel]) -> Iterator[tuple[str, str]]:
 
 def _by_place(kind: type[Declaration]) -> list[str]:
     names = [f"`{name}`" for name in kind.positional()]
-    return [f"By place: {', '.join(names)}; all others are named."] if names else []
+    return [f"Positional arguments: {', '.join(names)}."] if names else []
 
 
 def _fields(kind: type[Declaration]) -> Iterator[str]:
     said = meanings(kind)
-    yield from table("field", "type", "default", "meaning")
+    yield from table("Field", "Type", "Default", "Description")
     for name, field in shown(kind).items():
         yield row(f"`{name}`", _type_of(field), _default(field), said[name])
 
 
 def _passed(kind: type[BaseModel]) -> Iterator[str]:
-    yield from table("argument", "type", "default")
+    yield from table("Argument", "Type", "Default")
     for name, field in kind.model_fields.items():
         yield row(f"`{name}`", _type_of(field), _default(field))
 

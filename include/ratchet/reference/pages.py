@@ -12,9 +12,9 @@ from ratchet.telemetry import measures
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
 PAGES: Mapping[str, Callable[[], str]] = {
-    "command.md": commands.document,
-    "spec.md": fields.document,
-    "errors.md": explained.document,
-    "metrics.md": measures.document,
+    "reference/commands.md": commands.document,
+    "reference/spec.md": fields.document,
+    "reference/errors.md": explained.document,
+    "reference/metrics.md": measures.document,
     **{f"schemas/{command}.json": partial(answers.document, command) for command in sorted(answers.answers())},
 }

@@ -18,7 +18,7 @@ class Sql(Declaration, frozen=True):
     """Statements in Spark's SQL, which make rows of each record by itself.
 
     `Sql(orders="select id, amount * 2 as amount from records where amount > 0")`; a name with a dot is a key of a dict,
-    `Sql({"shop.orders": "…"})`. The [guide](guide.md#transforms-in-sql) says what a statement may do.
+    `Sql({"shop.orders": "…"})`. The [guide](../guides/transforms.md#transforms-in-sql) says what a statement may do.
     """
 
     statements: Annotated[dict[str, str], Field(min_length=1, kw_only=False)]

@@ -156,14 +156,14 @@ def points(statuses: Iterable[Status], lags: Iterable[Lag]) -> Iterator[Point]:
 
 
 def document() -> str:
-    """docs/metrics.md."""
+    """docs/reference/metrics.md."""
     lines = [
         "# Metrics",
         "",
-        "What `ratchet exporter` measures; made from the code.",
-        "How it is run, and the alerts and the dashboard that use it, are in [monitoring](monitoring.md).",
+        "This page is generated from the source and lists the metrics that `ratchet exporter` publishes.",
+        "[Monitoring](../operations/monitoring.md) covers the exporter, the alerts and the dashboard.",
         "",
-        "| in Prometheus | in OpenTelemetry | unit | labels | value |",
+        "| Prometheus name | OpenTelemetry name | Unit | Labels | Value |",
         "| --- | --- | --- | --- | --- |",
     ]
     for m in MEASURES.values():

@@ -1,4 +1,4 @@
-"""The supported versions. The table in docs/versions.md and the ranges in pyproject.toml must agree with them."""
+"""The supported versions. docs/reference/versions.md and the ranges in pyproject.toml must agree with them."""
 
 from __future__ import annotations
 
