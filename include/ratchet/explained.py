@@ -161,8 +161,8 @@ EXPLAINED = (
         "nothing; the line stands still",
         (
             "Find out whether the topic was deleted and made again, or a broker has lost records.",
-            "Run `ratchet accept-loss NAME --dry-run`, which names the offsets on both sides.",
-            "Run it with `--reason`: the line goes on with every new record, in a source of its own.",
+            "Run `ratchet accept-loss NAME --dry-run --reason …`, which names the offsets on both sides.",
+            "Run it without `--dry-run`: the line goes on with every new record, in a source of its own.",
             "Of a replay nothing: its records are gone, so it is given up at once, and the old result stays.",
         ),
     ),
@@ -181,8 +181,8 @@ EXPLAINED = (
         "nothing; the line stands still",
         (
             "Bring the records back, if a copy is there, into another topic with a pipeline of its own.",
-            "Run `ratchet accept-loss NAME --dry-run`, which names the offsets.",
-            "Run it with `--reason`: the line goes on behind them.",
+            "Run `ratchet accept-loss NAME --dry-run --reason …`, which names the offsets.",
+            "Run it without `--dry-run`: the line goes on behind them.",
             "Raise the topic's retention, or run the pipeline more often.",
         ),
     ),
@@ -192,7 +192,7 @@ EXPLAINED = (
         _SLICE,
         (
             "Restore the partition's data from another replica: a new leader has another copy.",
-            "Where no copy is whole, have the offsets deleted in Kafka, then `ratchet accept-loss NAME`.",
+            "Where no copy is whole, have the offsets deleted in Kafka, then `ratchet accept-loss NAME --reason …`.",
         ),
     ),
     Explained(
@@ -217,7 +217,7 @@ EXPLAINED = (
         "nothing; the line stands still, or the slice has no vote",
         (
             "Rows of keys whose deletions are gone would stay for ever: find out whether keys are deleted at all.",
-            "If that is accepted, run `ratchet accept-loss NAME` with `--reason`: the line goes on, and the time "
+            "If that is accepted, run `ratchet accept-loss NAME --reason …`: the line goes on, and the time "
             "counts anew.",
             "Else let a new pipeline with new tables read the topic from the beginning.",
             "Run the pipeline more often, or raise the topic's `delete.retention.ms`.",
@@ -348,7 +348,7 @@ EXPLAINED = (
         (
             "See that the server runs, and that the host of the connection that the message names is reached.",
             "Wait: tasks are tried again, and the maintenance sends what is missing; nothing has to be cleared.",
-            "Where it is gone for long, `ratchet detach NAME DESTINATION` lets the line go on without it.",
+            "Where it is gone for long, `ratchet detach NAME DESTINATION --reason …` lets the line go on without it.",
         ),
     ),
     Explained(
@@ -357,7 +357,7 @@ EXPLAINED = (
         "what is committed stays so; the destination has nothing of the step; the line commits nothing more",
         (
             "Correct there what the message names; the next run, or the maintenance, sends the rows.",
-            "Else `ratchet detach NAME DESTINATION` lets the line go on without it.",
+            "Else `ratchet detach NAME DESTINATION --reason …` lets the line go on without it.",
         ),
     ),
     Explained(
@@ -367,8 +367,8 @@ EXPLAINED = (
         "what is committed stays so; the destination has got nothing; the line commits nothing more",
         (
             "Find out who has written there: the destination's mark names the pipeline.",
-            "`ratchet detach NAME DESTINATION` lets the line go on meanwhile.",
-            "`ratchet attach NAME DESTINATION --anew` puts all rows of the ledger in place of what is there; "
+            "`ratchet detach NAME DESTINATION --reason …` lets the line go on meanwhile.",
+            "`ratchet attach NAME DESTINATION --anew --reason …` replaces its rows with the sink's; "
             "`--from-here` leaves what is there, and sends what is committed from then on.",
         ),
     ),
