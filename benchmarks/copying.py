@@ -12,7 +12,8 @@ from psycopg import sql
 
 from benchmarks.backlog import COLUMNS
 from ratchet.formats.json import Json
-from ratchet.formats.port import Use, decoder_of
+from ratchet.formats.port import Use
+from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks.binary import encoder_of
 from ratchet.source.columnar import ColumnarSource

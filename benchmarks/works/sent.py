@@ -23,7 +23,8 @@ from benchmarks.streaming import Sink
 from ratchet import Append, DeltaLake, Files, Iceberg, Json, KafkaTopic
 from ratchet.destinations.port import Destination
 from ratchet.errors import StageMismatch
-from ratchet.formats.port import Use, decoder_of
+from ratchet.formats.port import Use
+from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol.follow import Open
 from ratchet.source.columnar import ColumnarSource

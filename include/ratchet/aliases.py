@@ -17,6 +17,7 @@ ALIASES: dict[str, str | dict[str, str]] = {
     "ratchet.commit": "ratchet.protocol.commit",
     "ratchet.errors": {"StagingFailed": "ratchet.errors:WritingFailed"},
     "ratchet.failures": "ratchet.protocol.failures",
+    "ratchet.formats.port": {"decoder_of": "ratchet.formats.unwrapping"},
     "ratchet.history": "ratchet.ledger.history",
     "ratchet.ledger": {"Ledger": "ratchet.ledger.connection"},
     "ratchet.pipeline": {

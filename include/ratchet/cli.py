@@ -123,6 +123,7 @@ def migrate(
 def validate() -> None:
     """Check every spec, and that its transform and what it names besides can be imported, without any server."""
     from ratchet.extras import check_spec
+    from ratchet.operate.spec_warnings import warnings_of
     from ratchet.spec.loading import load_pipelines, none_found
     from ratchet.spec.project import folders_of, spec_package
     from ratchet.spec.reference import load
@@ -138,6 +139,8 @@ def validate() -> None:
         kind = kind_of(spec)
         by = f"{spec.transform} over {kind}" if isinstance(spec.transform, str) else str(kind)
         typer.echo(f"{spec.name}: {spec.source.title} → {by} → {', '.join(s.name for s in spec.sinks)}")
+        for warning in warnings_of(spec):
+            typer.echo(f"warning: {warning}", err=True)
 
 
 @app.command()

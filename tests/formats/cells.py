@@ -148,8 +148,8 @@ def text_cell(kind: t.Type, sent: bytes) -> object:
     except ValueError:
         raise NoRow("no UTF-8") from None
     match kind:
-        case t.Boolean() if text in ("true", "false"):
-            return text == "true"
+        case t.Boolean() if re.fullmatch("t(rue)?|f(alse)?", text, re.ASCII | re.IGNORECASE):
+            return text[0] in "tT"
         case t.Integer() if re.fullmatch("[+-]?[0-9]+", text):
             return _integer(kind, text)
         case t.Floating() if _NUMBER_TEXT.fullmatch(text):

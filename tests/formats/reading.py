@@ -44,7 +44,7 @@ def read(topic: Topic, value: bytes | None, arrived: Arrived) -> list[dict[str, 
 
 
 def _rows(fields: list[Column], value: bytes, rows: str) -> list[dict[str, object]]:
-    whole = parse(value)
+    whole = parse(value.removeprefix(b"\xef\xbb\xbf"))
     objects = [whole] if rows == "object" else whole.value
     if rows == "array" and (not isinstance(objects, list) or isinstance(objects, Members)):
         raise NoRow("no array")

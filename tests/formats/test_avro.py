@@ -294,7 +294,7 @@ def test_a_type_that_is_not_known_is_the_number_under_it():
     schema = record(logical("long", "timestamp-nanos"))
     assert decoded("f0 timestamp(nanos)", schema, moment)[0] == [[(datetime(2024, 5, 1, 10, 0, 0, 123456, UTC),)]]
     assert decoded("f0 bigint", schema, moment)[0] == [[(1714557600_123456789,)]]
-    assert decoded("f0 timestamp", schema, moment)[1] == ["column f0: found 1714557600123456789, wanted timestamp"]
+    assert decoded("f0 timestamp", schema, moment) == decoded("f0 timestamp(nanos)", schema, moment)
 
 
 def test_a_value_that_is_no_record_is_that_of_the_only_column():

@@ -94,7 +94,7 @@ LINE = {
     b"1,x": None,
     b"1,x,2,3": None,
     b"1,x,2\n1,x,2": None,
-    b"1,x,2\n\n": None,
+    b"1,x,2\n\n": [(1, "x", Decimal("2.00"))],
     b'1,"x,2': None,
     b'1,"x"y,2': None,
     b'1,"x" ,2': None,
@@ -102,7 +102,7 @@ LINE = {
     b'1,"a \\" b",2': None,
     b'1,x"y,2': None,
     b"1,x\ry,2": None,
-    b"1,x,2\r": None,
+    b"1,x,2\r": [(1, "x", Decimal("2.00"))],
     b'1,"x\ry",2': [(1, "x\ry", Decimal("2.00"))],
     b" 1,x,2": None,
     b"1,x,1.005": None,
@@ -111,8 +111,8 @@ LINE = {
     b"0x1F,x,2": None,
     b"1,\x00,2": None,
     b"1,\xff,2": None,
-    b"\xef\xbb\xbf1,x,2": None,
-    b'\xef\xbb\xbf"1",x,2': None,
+    b"\xef\xbb\xbf1,x,2": [(1, "x", Decimal("2.00"))],
+    b'\xef\xbb\xbf"1",x,2': [(1, "x", Decimal("2.00"))],
 }
 LINES_OF_CSV = {
     b"": [],

@@ -130,7 +130,6 @@ def test_null_is_told_from_an_empty_text(sent, null, cell):
         (rb'1,"a \"b\" c"', "the value: found a closing quote with something behind it (within quotes, quotes are"),
         (b'1, "x"', "the value: found a quote within a field without quotes, wanted one line of CSV"),
         (b"1,x\r2,y", "the value: found a carriage return alone, wanted one line of CSV"),
-        (b"\xef\xbb\xbf1,x", "the value: found a byte-order mark in front, wanted one line of CSV"),
         (b"1,\xff", "the value: found invalid UTF-8 at byte 2, wanted one line of CSV"),
         (b"1.000,x", "column a: found 1.000, wanted int"),
         (b'"1,5",x', "column a: found 1,5, wanted int"),
@@ -148,7 +147,6 @@ def test_what_is_no_line_of_csv_is_an_error(value, error):
     ("value", "error"),
     [
         (b"a,b\n1,x\n2", "row 1: found 1 field, wanted 2"),
-        (b"a,b\n1,x\n\n", "row 1: found 1 field, wanted 2"),
         (b'a,b\n1,x\n2,"y', 'row 1: found a quote that is not closed: "y, wanted lines of CSV'),
         (b'a,"b\n1,x', 'the value: found a quote that is not closed: "b'),
         (b"a,b,a\n1,x,2", 'the value: found the name "a" twice'),
@@ -163,8 +161,8 @@ def test_one_bad_line_makes_the_value_an_error_that_names_it(value, error):
 
 
 def test_a_name_that_no_first_line_has_is_told_with_those_that_are_there():
-    decoded = decode(Csv("id int, note string", rows="lines", header=True), b"id,Note\n1,x", b"id\n")
-    assert decoded.found == {"id"} and decoded.beside == {"note": frozenset({"id", "Note"})}
+    decoded = decode(Csv("id int, note string", rows="lines", header=True), b"id,notes\n1,x", b"id\n")
+    assert decoded.found == {"id"} and decoded.beside == {"note": frozenset({"id", "notes"})}
     assert rows_of(decoded) == [(1, None)]
 
 

@@ -221,8 +221,7 @@ def test_the_events_own_schema_counts_before_the_declared_unit():
     decoded = decode(Debezium("at timestamp"), sent)
     assert decoded.columns.column("at").to_pylist() == [datetime(2024, 5, 1, 10, 0, 0, 123456, tzinfo=UTC)]
     assert decoded.cut == 1
-    (error,) = decode(Debezium("at timestamp(millis)"), sent).errors.to_pylist()
-    assert error == "column at: found 1714557600123456789 nanos, by the event's schema, wanted timestamp(millis)"
+    assert decode(Debezium("at timestamp(millis)"), sent).columns == decoded.columns
     (error,) = decode(Debezium("at timestamp strict"), sent).errors.to_pylist()
     assert "no digits beyond microseconds" in error
 

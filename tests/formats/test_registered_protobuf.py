@@ -172,7 +172,7 @@ def test_what_a_schema_imports_is_asked_for_and_found_by_its_name():
     with answering(answer(order, references=references), answer(customer)) as server:
         declared = Protobuf("by string from by.name", registry=CONNECTION)
         assert read(declared, server.endpoint, framed(1, b"\x00", sized(1, text(1, "é"))))[0] == [[("é",)]]
-    assert [path for path, _ in server.requests] == ["/schemas/ids/1", "/subjects/customer/versions/3"]
+    assert [path for path, _ in server.requests] == ["/schemas/ids/1", "/subjects/customer/versions/3?deleted=true"]
 
 
 def test_a_schema_that_is_registered_compiled_is_read_too():

@@ -205,7 +205,7 @@ def test_a_reference_that_is_not_there_is_named():
     schema = (200, {"schema": json.dumps(ONE), "references": [{"name": "X", "subject": "a/b", "version": 3}]})
     with answering(schema, UNKNOWN) as server:
         _, (error,) = read(AVRO, server.endpoint, framed(1, ONE, {"a": 1}))
-    assert [path for path, _ in server.requests] == ["/schemas/ids/1", "/subjects/a%2Fb/versions/3"]
+    assert [path for path, _ in server.requests] == ["/schemas/ids/1", "/subjects/a%2Fb/versions/3?deleted=true"]
     assert error.startswith("the value: schema 1 refers to version 3 of subject 'a/b', which is not in the registry")
 
 

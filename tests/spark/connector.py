@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from urllib.error import URLError
 from urllib.request import urlopen
 
 import psycopg
+import requests
 
 from ratchet.dev.stack import CHECKOUT, Stack
 from ratchet.dev.stack.ports import HOST
@@ -51,6 +54,19 @@ class Connector:
     def start(self) -> None:
         self._server.start()
         until("the connector runs", self._has_come_up, 180)
+
+    @contextmanager
+    def another(self, prefix: str, settings: dict[str, str]) -> Iterator[None]:
+        """Run one more connector in this worker."""
+        url = f"http://{HOST}:{self._port}/connectors/{prefix}"
+        topics = {"topic.creation.default.replication.factor": "1", "topic.creation.default.partitions": "1"}
+        response = requests.put(f"{url}/config", json={**settings, **topics, "topic.prefix": prefix}, timeout=120)
+        assert response.ok, response.text
+        try:
+            yield
+        finally:
+            print(requests.get(f"{url}/status", timeout=120).text)
+            requests.delete(url, timeout=120)
 
     def kill(self) -> None:
         """End the worker at once, whatever it is doing."""

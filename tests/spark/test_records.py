@@ -20,6 +20,7 @@ GOOD = {
     b'{"b": "z"}': (None, "z"),
     b'{"a": null}': (None, None),
     b"{}": (None, None),
+    b'\xef\xbb\xbf{"a": 1}': (1, None),
     '{"b": "h\u00e9 \\u20ac"}'.encode(): (None, "h\u00e9 \u20ac"),
     b'{"b": "\\ud83d\\ude00 \\\\ud800"}': (None, "\U0001f600 \\ud800"),
 }
@@ -60,7 +61,6 @@ BAD = [
     b'{"b": "\xff"}',
     b'{"b": "\xed\xa0\x80"}',
     b'{"b": "\\u0000"}',
-    b'\xef\xbb\xbf{"a": 1}',
     b'{"a": 1 /* no */}',
     b"\x00",
     b'{"b": "\\ud800"}',

@@ -359,7 +359,7 @@ OF_KEYS = {"key": "id bigint", "value": Json("name string"), "tombstones": "dele
             "compacted: of a value this Json(\N{HORIZONTAL ELLIPSIS}) may give no row",
         ),
         (
-            {"value": Debezium("name string"), "tombstones": "dead_letter"},
+            {"value": Debezium("name string", unwrap="lines")},
             {},
             "compacted: of a value this Debezium(\N{HORIZONTAL ELLIPSIS}) may give no row, or several",
         ),

@@ -11,6 +11,7 @@ from pydantic import field_validator, model_validator
 from ratchet.formats.avro_schema import Unreadable, reader_of, schema_of
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.project import schema_file, spec_package
+from ratchet.spec.unwrap import FRAMINGS
 
 _FILE = ".avsc"
 
@@ -51,6 +52,12 @@ class Avro(Format, frozen=True):
     def _is_written_by_some_schema(self) -> Avro:
         if self.schema is None and self.registry is None:
             raise ValueError("give schema, by which values are written, or registry, the connection that knows it")
+        for step in self.unwrap:
+            if step in FRAMINGS and self.registry is None:
+                raise ValueError(
+                    f"unwrap: data of another Avro schema could be misread, so {step!r} needs the schema's id, as "
+                    f"'{step}:ID'. Without unwrap, `ratchet preview` shows the id"
+                )
         return self
 
     @property
@@ -61,6 +68,10 @@ class Avro(Format, frozen=True):
     def one_row(self) -> bool:
         return True
 
+    @property
+    def corrected_in(self) -> int:
+        return 2
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.avro_decoder import AvroDecoder, RegisteredSchemas, Written
         from ratchet.formats.framing import Framing
@@ -68,7 +79,7 @@ class Avro(Format, frozen=True):
         from ratchet.formats.walked import OneSchema
 
         if self.registry is not None:
-            registry = Registry(self.registry, use.endpoint(self.registry))
+            registry = Registry.of(self.registry, use)
             framing = Framing(use.part, "BINARY")
             return AvroDecoder(self.written, RegisteredSchemas(registry, framing, self.schema, self.written))
         assert self.schema is not None, "one of the two is there"

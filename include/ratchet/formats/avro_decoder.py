@@ -10,6 +10,7 @@ left to that definition.
 from __future__ import annotations
 
 from io import BytesIO
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -20,14 +21,17 @@ from numpy.typing import NDArray
 from ratchet.formats.avro_columns import vector
 from ratchet.formats.avro_program import Leaf, Program
 from ratchet.formats.avro_schema import Schema, Unreadable, reader_of, schema_of
+from ratchet.formats.connect import schema as connect
+from ratchet.formats.connect.columns import ConnectColumns, Record
 from ratchet.formats.framing import Framing
 from ratchet.formats.object_columns import ObjectColumns
-from ratchet.formats.port import NoRow
+from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry import Registered, Registry, SchemaId
 from ratchet.formats.vectors import Rows, Vector
-from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo
+from ratchet.formats.walked import Batch, Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column
+from ratchet.spec.types import Integer, String, Type
 from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import excerpt
 
@@ -50,6 +54,10 @@ class Written:
         read = reader or schema
         only = path_of(columns[0]) if len(columns) == 1 else ()
         self._wrap = only[0] if len(only) == 1 and not read.is_record else None
+        root = connect.from_avro(schema, reader)
+        self.connect_schema = root if self._wrap is None else connect.Schema("struct", fields={self._wrap: root})
+        self.converts = any(_needs_conversion(c.type, self.connect_schema.at(path_of(c))) for c in columns)
+        """Whether a column takes a field that has a logical type of Kafka Connect."""
         self._leaves = self._at_once() if reader is None and (schema.is_record or self._wrap) else None
 
     def _at_once(self) -> list[Leaf | None] | None:
@@ -145,3 +153,22 @@ class AvroDecoder(WalkedDecoder):
 
     def __init__(self, columns: tuple[Column, ...], schemas: Schemas[WrittenSo]):
         super().__init__(columns, schemas, ObjectColumns(columns, WANTED))
+        self._connect = ConnectColumns(columns, WANTED, None)
+
+    def decode_batch(self, batch: Batch[Any]) -> Decoded:
+        if any(written.converts for written in batch.groups):
+            return self._connect.decoded(connect_records(batch))
+        return super().decode_batch(batch)
+
+
+def connect_records(batch: Batch[Written]) -> list[Record | NoRow]:
+    """Return each value with the Kafka Connect form of its writer's schema."""
+    values = enumerate(map(batch.value, range(len(batch))))
+    return [
+        value if isinstance(value, NoRow) else Record(value, batch.written(i).connect_schema) for i, value in values
+    ]
+
+
+def _needs_conversion(kind: Type, schema: connect.Schema) -> bool:
+    unchanged = isinstance(kind, Integer | String) and schema.logical != "decimal" and not schema.branches
+    return not unchanged and schema.has_logical_types()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ratchet.formats.avro_schema import Node, Schema, named
+from ratchet.formats.avro_schema import WRITER_DEFAULT, Node, Schema, named
 from ratchet.formats.offered import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
 from ratchet.spec.types import (
     BIGINT,
@@ -78,7 +78,7 @@ class _Reading:
     def _field(self, declared: dict[str, Any], path: Path) -> Offered:
         kind, nullable = self._type(declared["type"], path)
         # A field with a default may have come later, and is null in what was written before.
-        if nullable or "default" not in declared:
+        if nullable or WRITER_DEFAULT not in declared:
             return kind, nullable
         self._offering.later(path)
         return kind, True

@@ -21,6 +21,10 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _EXACT = Context(prec=MAX_PREC)
 _CONVERTED = "__ratchet_converted"
 """Marks a field whose default is converted; fastavro takes any further name."""
+WRITER_DEFAULT = "__ratchet_default"
+"""Replaces the name `default` in a writer's schema."""
+_LOGICAL_TYPE = "__ratchet_logical_type"
+_MAX_SCALE = 1_000
 
 
 class Unreadable(ValueError):
@@ -61,16 +65,34 @@ def schema_of(text: str, references: Sequence[str] = ()) -> Schema:
 
     Raises Unreadable.
     """
-    schema = _parsed([*references, text], _without_uuids)
+    return _unrounded(_parsed([*references, text], lambda node: _lenient(_without_uuids(node))))
+
+
+def _unrounded(schema: Schema) -> Schema:
     for node in _nodes([schema.root, *schema.named.values()]):
-        if node.get("logicalType") == "decimal" and "precision" in node:
+        if node.get("logicalType") == "decimal" and type(node.get("scale", 0)) is int:
             node["precision"] = MAX_PREC
     return schema
 
 
 def declared(text: str, references: Sequence[str] = ()) -> Schema:
     """The schema as it was written, by which nothing is read; the rest as `schema_of`."""
-    return _parsed([*references, text], lambda node: node)
+    return _parsed([*references, text], _lenient)
+
+
+def _lenient(root: Any) -> Any:
+    """Hide from fastavro's validation the parts of a writer's schema that reading does not need.
+
+    Registries accept invalid defaults and precisions, and a registered schema cannot be corrected.
+    """
+    for node in _nodes([root]):
+        for each in (node, *node.get("fields", ())):
+            if "default" in each:
+                each[WRITER_DEFAULT] = each.pop("default")
+        scale = node.get("scale", 0)
+        if node.get("logicalType") == "decimal" and type(scale) is int and abs(scale) <= _MAX_SCALE:
+            node[_LOGICAL_TYPE] = node.pop("logicalType")
+    return root
 
 
 def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:
@@ -82,6 +104,9 @@ def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:
     try:
         for each in texts:
             root = parse_schema(made(json.loads(each)), named_schemas=found)
+        for node in _nodes([root, *found.values()]):
+            if node.pop(_LOGICAL_TYPE, None):
+                node["logicalType"] = "decimal"
         return Schema(root, found)
     except UnknownType as error:
         raise Unreadable(f"it names a type {error.name}, which is not declared") from error
@@ -93,7 +118,7 @@ def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:
 
 def reader_of(text: str) -> Schema:
     """A reader's schema; raises Unreadable, also for a default that is none of its type."""
-    schema = schema_of(text)
+    schema = _unrounded(_parsed([text], _without_uuids))
     for node in _nodes([schema.root, *schema.named.values()]):
         for field in node.get("fields", ()):
             if "default" in field and _CONVERTED not in field:

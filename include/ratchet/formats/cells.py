@@ -67,6 +67,7 @@ _text_of = msgspec.json.Decoder(str).decode
 _double_of = msgspec.json.Decoder(float).decode
 
 NULL = b"null"
+TRUE_TEXTS, FALSE_TEXTS = ("true", "t"), ("false", "f")
 T = TypeVar("T")
 
 
@@ -127,8 +128,8 @@ class Cells:
                 return _floating(kind, _LEADING_ZEROS.sub(rb"\1", sent))
             case Timestamp(unit, _) if unit is not None and _DECIMAL_TEXT.fullmatch(text):
                 return self._moment(kind, text, lambda number: moments.moment_of_number(number, unit))
-            case Boolean() if text in ("true", "false"):
-                return text == "true"
+            case Boolean() if text.lower() in TRUE_TEXTS + FALSE_TEXTS:
+                return text.lower() in TRUE_TEXTS
             case Json() | Array() | Map() | Struct():
                 return self.of_json(kind, _checked(kind, sent))
             case _ if _sent_as_text(kind):

@@ -7,7 +7,7 @@ from typing import Literal
 
 from pydantic import Field, InstanceOf, SerializeAsAny, model_validator
 
-from ratchet.formats.port import Decoder, Format, Use, decoder_of
+from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.source import DeclaredFormat
 
@@ -64,10 +64,15 @@ class CloudEvents(Format, frozen=True):
 
     @property
     def one_row(self) -> bool:
-        return self.data is None or self.data.one_row
+        return self.data is None or self.data.one_row_per_record
+
+    @property
+    def corrected_in(self) -> int:
+        return 1 if self.data is None else self.data.corrected_in
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.cloudevents_decoder import CloudEventsDecoder
+        from ratchet.formats.unwrapping import decoder_of
 
         # The headers of a record say nothing of its key, which is structured.
         return CloudEventsDecoder(

@@ -70,6 +70,10 @@ class Csv(Format, frozen=True):
     def one_row(self) -> bool:
         return self.rows == "line"
 
+    @property
+    def corrected_in(self) -> int:
+        return 2 if self.header else 1
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.csv_decoder import CsvDecoder
 

@@ -1,13 +1,14 @@
-"""CSV in UTF-8 by RFC 4180, and by nothing else.
+"""CSV in UTF-8 by RFC 4180, with the unambiguous deviations of common tools.
 
 `CsvDecoder.read` is the definition, of one value; `decode` reads by Arrow the values that are plainly so, and leaves to
 it what is in doubt.
 
 - A field in quotes may have separators, line ends and doubled quotes in it; one without has none of these, and spaces
   belong to it. Lines end in CRLF or LF, the last one with or without.
-- A line has as many fields as are declared. An empty line is one empty field.
+- A line has as many fields as are declared. An empty line is skipped, unless lines have only one field.
+- A leading byte-order mark, and carriage returns at the end of a line, are ignored.
 - Refused: a quote that is not closed, anything behind a closing quote (so a quote that is written `\\"`), a quote
-  within a field without, a carriage return alone, a byte-order mark, and what is not UTF-8.
+  within a field without, a carriage return within a line, and what is not UTF-8.
 - A field is read as a key or a header is, binary as base64; null is one text, and only without quotes. Numbers have a
   point and nothing between their digits.
 """
@@ -21,6 +22,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import dropwhile
 from typing import Any
 
 import numpy as np
@@ -30,6 +32,7 @@ from pyarrow import csv as arrow
 
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.csv import Csv, split
+from ratchet.formats.csv_header import likely_cause, positions
 from ratchet.formats.decided import Reading, Row, decided, in_doubt
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.texts import vector
@@ -42,6 +45,7 @@ Usual = np.ndarray[Any, np.dtype[np.bool_]]
 """Which values are plainly CSV."""
 
 MARK = "\ufeff"
+_BLANK = [("", False)]
 _QUOTED = r'"[^"]*(?:""[^"]*)*"'
 _MOST = 200
 """Lines of more fields are read one by one: RE2 would need too much for their pattern."""
@@ -62,6 +66,7 @@ class CsvDecoder:
         names = _names(self.columns)
         fields = split(declared.names) if declared.names is not None else names
         self._count, self._places = len(fields), [fields.index(name) for name in names]
+        self._names, self._fields = names, fields
         self._syntax = _Syntax(declared.separator)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
@@ -70,8 +75,10 @@ class CsvDecoder:
         sent, count, named = values, self._count, dict[int, tuple[str, ...]]()
         if self._header:
             sent, names, of = _usual_names(values, self._syntax.separator)
-            count, places = len(names), _places(self.columns, names)
-            named = dict.fromkeys(of, names)
+            try:
+                count, places, named = len(names), positions(self._names, names), dict.fromkeys(of, names)
+            except NoRow:
+                count = 0  # Each value is read by itself, and gets its own error.
         usual, texts = self._usual(sent, count)
         if self._header:
             usual &= np.isin(np.arange(len(values)), list(named))
@@ -80,7 +87,12 @@ class CsvDecoder:
         doubtful |= in_doubt(vectors, [c.nullable for c in self.columns], parents)
 
         def read(number: int) -> Reading:
-            reading, named[number] = self.read(values[number].as_py())
+            value = values[number].as_py()
+            try:
+                reading, named[number] = self.read(value)
+            except NoRow as error:
+                cause = likely_cause(value, self._syntax.separator, self._fields, self._header)
+                raise NoRow(f"{error}{cause}") from None
             return reading
 
         decoded = decided(len(values), self._schema, vectors, parents, doubtful, read)
@@ -92,13 +104,12 @@ class CsvDecoder:
         lines = self._lines_of(value)
         places: list[int | None] = [*self._places]
         count, names = self._count, ()
-        if self._header and lines:
+        if self._header and (lines := list(dropwhile(_BLANK.__eq__, lines))):
             first, *lines = lines
             names = tuple(text for text, _ in first)
-            for name in names:
-                if names.count(name) > 1:
-                    raise NoRow(f'the value: found the name "{excerpt(name)}" twice, wanted names told apart')
-            count, places = len(names), _places(self.columns, names)
+            count, places = len(names), positions(self._names, names)
+        if self._lines and count > 1:
+            lines = [line for line in lines if line != _BLANK]
         reader = Cells()
         rows: list[Row] = []
         for number, line in enumerate(lines):
@@ -116,8 +127,7 @@ class CsvDecoder:
             text = value.decode()
         except UnicodeDecodeError as error:
             raise NoRow(f"the value: found invalid UTF-8 at byte {error.start}, wanted {self._wanted}") from None
-        if text.startswith(MARK):
-            raise NoRow(f"the value: found a byte-order mark in front, wanted {self._wanted}")
+        text = text.removeprefix(MARK)
         if not text and self._lines:
             return []
         lines, broken = self._syntax.lines(text)
@@ -126,6 +136,8 @@ class CsvDecoder:
             number = len(lines) - self._header
             where = f"row {number}" if self._lines and number >= 0 else "the value"
             raise NoRow(f"{where}: found {broken}, wanted {self._wanted}")
+        if not self._lines and self._count > 1:
+            lines = [line for line in lines if line != _BLANK] or [_BLANK]
         if len(lines) > 1 and not self._lines:
             raise NoRow(f"the value: found {len(lines)} lines, wanted {self._wanted}")
         return lines
@@ -200,11 +212,10 @@ class CsvDecoder:
             return frozenset(), {}
         if not self._header:
             return frozenset(c.name for c in self.columns), {}
-        given = {name: None for of in dict.fromkeys(decoded.parents.to_pylist()) for name in named[of]}
-        beside = frozenset(list(given)[:_NAMES])
-        absent = {
-            c.name: beside for c, name in zip(self.columns, _names(self.columns), strict=True) if name not in given
-        }
+        headers = dict.fromkeys(named[of] for of in dict.fromkeys(decoded.parents.to_pylist()))
+        beside = frozenset(list({name: None for header in headers for name in header})[:_NAMES])
+        places = [positions(self._names, header) for header in headers]
+        absent = {c.name: beside for i, c in enumerate(self.columns) if all(each[i] is None for each in places)}
         return frozenset(c.name for c in self.columns if c.name not in absent), absent
 
 
@@ -217,7 +228,7 @@ class _Syntax:
 
     def __post_init__(self) -> None:
         between = re.escape(self.separator)
-        pattern = rf'(?:({_QUOTED})|([^"{between}\r\n]*))(?:(?P<next>{between})|(?P<end>\r?\n|\Z))'
+        pattern = rf'(?:({_QUOTED})|([^"{between}\r\n]*))(?:(?P<next>{between})|(?P<end>\r*(?:\n|\Z)))'
         object.__setattr__(self, "_field", re.compile(pattern))
 
     def pattern(self, count: int, lines: bool) -> str | None:
@@ -260,11 +271,6 @@ class _Syntax:
 def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:
     """The name of the field of each column."""
     return tuple(column.source.names[0] for column in columns if isinstance(column.source, FieldPath))
-
-
-def _places(columns: tuple[Column, ...], names: tuple[str, ...]) -> list[int | None]:
-    """Where in a line of these names the field of each column is."""
-    return [names.index(name) if name in names else None for name in _names(columns)]
 
 
 def _usual_names(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArray, tuple[str, ...], list[int]]:

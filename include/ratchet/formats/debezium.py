@@ -6,6 +6,7 @@ from typing import Literal
 
 from pydantic import field_validator, model_validator
 
+from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import column_list
@@ -24,13 +25,19 @@ class Debezium(Format, frozen=True):
     the place in the binary log of MySQL or MariaDB as a number, `"place decimal(38,0) from _binlog not null"`."""
     registry: str | None = None
     """The id of the connection of the registry by whose ids values name their schemas of Avro."""
-    decimals: Literal["precise", "double", "string"] = "precise"
+    decimals: Decimals = "precise"
     """The connector's `decimal.handling.mode`, where events have no schema in them."""
     scales: dict[str, int] = {}
     """{column: its scale in the source} of precise decimals, where events have no schema in them and it is another one
     than the declared type's."""
-    times: Literal["millis", "micros", "nanos"] | None = None
+    times: Times | None = None
     """The unit of times of day, where events have no schema in them."""
+    binaries: Binaries = "bytes"
+    """The connector's `binary.handling.mode`."""
+    infinity: Infinity = "dead_letter"
+    """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
+    placeholder: str = PLACEHOLDER
+    """The connector's `unavailable.value.placeholder`."""
 
     @field_validator("envelope")
     @classmethod
@@ -52,9 +59,7 @@ class Debezium(Format, frozen=True):
                 other = taken[column.source.names]
                 raise ValueError(f"columns: {other!r} and {column.name!r} come from one field; make one of the other")
             taken[column.source.names] = column.name
-        for name in self.scales:
-            if name not in {column.name for column in self.changing}:
-                raise ValueError(f"scales: {name!r} is not one of columns")
+        Settings.of(self).check(self.written)
         return self
 
     @property
@@ -83,15 +88,15 @@ class Debezium(Format, frozen=True):
     def one_row(self) -> bool:
         return False
 
-    def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.avro_decoder import RegisteredSchemas
-        from ratchet.formats.debezium_decoder import DebeziumDecoder
-        from ratchet.formats.debezium_events import AvroEvents, JsonEvents
-        from ratchet.formats.framing import Framing
-        from ratchet.formats.registry import Registry
+    @property
+    def corrected_in(self) -> int:
+        return 2
 
-        if self.registry is None:
-            return DebeziumDecoder(self, JsonEvents())
-        registry = Registry(self.registry, use.endpoint(self.registry))
-        schemas = RegisteredSchemas(registry, Framing(use.part, "BINARY"), None, ())
-        return DebeziumDecoder(self, AvroEvents(schemas))
+    @property
+    def describes_one_key(self) -> bool:
+        return "lines" not in self.unwrap
+
+    def decoder(self, use: Use) -> Decoder:
+        from ratchet.formats.debezium_decoder import DebeziumDecoder
+
+        return DebeziumDecoder(self.changing, self.enveloping, Settings.of(self), use, self.registry)

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 from base64 import b64encode
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
@@ -21,12 +21,14 @@ import pyarrow.compute as pc
 from ratchet.formats import texts
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.headers import last
-from ratchet.formats.port import Decoded, Decoder, Use, decoder_of
+from ratchet.formats.port import Decoded, Use
+from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.vectors import Rows
+from ratchet.formats.wrappers import advice
 from ratchet.spec.columns import Column, RecordPart
-from ratchet.spec.source import Topic
+from ratchet.spec.source import DeletionColumns, Topic
+from ratchet.spec.types import Integer, Map
 from ratchet.spec.types import Json as JsonType
-from ratchet.spec.types import Map
 from ratchet.values.arrow import arrow_type
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.jsonb import canonical
@@ -104,16 +106,20 @@ class Envelope:
         private: bool = False,
         endpoints: Mapping[str, Endpoint] | None = None,
         topics_of: Callable[[pa.Int32Array], pa.StringArray] | None = None,
+        deletions: DeletionColumns | None = None,
     ):
         self._topics_of = topics_of or (lambda partitions: pa.array([topic.title] * len(partitions), pa.string()))
         self._types = {c.name: c.type for c in topic.columns} if private else None
-        self._decoder = decoder_of(topic.value, Use("value", endpoints or {}))
+        use = Use(
+            "value", endpoints or {}, None if topic.is_several else topic.names[0], deletions or DeletionColumns()
+        )
+        self._decoder = TopicDecoder(topic.value, use, topics_of)
         self._tombstones = topic.tombstones
         self._deletes, self._by_format = topic.deletes, topic.value.deletes
         self._columns = topic.columns
         self._key_columns = topic.key_columns
         by_format = None if isinstance(topic.key, str) else topic.key
-        self._key_decoder = None if by_format is None else decoder_of(by_format, Use("key", endpoints or {}))
+        self._key_decoder = None if by_format is None else TopicDecoder(by_format, replace(use, part="key"), topics_of)
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
         self._parts = [c for c in topic.value.fields if isinstance(c.source, RecordPart)]
@@ -124,10 +130,10 @@ class Envelope:
         """
         errors: dict[int, str] = {}
         batch = _dated(batch)
-        values, headers = batch.column("_value"), batch.column("_headers")
-        key, parts = self._key(batch.column("_key"), headers), self._record_parts(batch)
+        values = batch.column("_value")
+        key, parts = self._key(batch), self._record_parts(batch)
         present = np.flatnonzero(values.is_valid().to_numpy(zero_copy_only=False))
-        decoded = self._decoder.decode(*_present(values, headers))
+        decoded = self._decoder.decode(batch)
         if self._tombstones == "dead_letter" and not self._by_format:
             errors |= dict.fromkeys(np.flatnonzero(values.is_null().to_numpy(zero_copy_only=False)).tolist(), TOMBSTONE)
         if decoded.errors.null_count < len(decoded.errors):
@@ -191,27 +197,26 @@ class Envelope:
             of, deleted = of[order], deleted[order]
         return columns, of, deleted
 
-    def _key(self, keys: pa.BinaryArray, headers: pa.ListArray) -> _PerRecord:
+    def _key(self, batch: pa.RecordBatch) -> _PerRecord:
         """The columns of the key, one cell a record."""
+        keys = batch.column("_key")
         errors: dict[int, str] = {}
         if self._key_required and keys.null_count:
             errors = dict.fromkeys(np.flatnonzero(keys.is_null().to_numpy(zero_copy_only=False)).tolist(), NO_KEY)
         if self._key_decoder is not None:
-            return self._key_by_decoder(self._key_decoder, keys, headers, errors)
+            return self._key_by_decoder(self._key_decoder.decode(batch), keys, errors)
         arrays: dict[str, pa.Array] = {}
         cut = 0
         for column in self._key_columns:
             found = _texts(column, keys, "key column")
             arrays |= found.arrays
-            errors |= found.errors
+            integer = isinstance(column.type, Integer)
+            errors |= {n: error + advice(keys[n].as_py(), integer=integer) for n, error in found.errors.items()}
             cut += found.cut
         return _PerRecord(arrays, errors, frozenset(arrays), None, cut)
 
-    def _key_by_decoder(
-        self, decoder: Decoder, keys: pa.BinaryArray, headers: pa.ListArray, errors: dict[int, str]
-    ) -> _PerRecord:
+    def _key_by_decoder(self, decoded: Decoded, keys: pa.BinaryArray, errors: dict[int, str]) -> _PerRecord:
         present = np.flatnonzero(keys.is_valid().to_numpy(zero_copy_only=False))
-        decoded = decoder.decode(*_present(keys, headers))
         places: list[int | None] = [None] * len(keys)
         for row, parent in enumerate(decoded.parents.to_pylist()):
             places[present[parent]] = row
@@ -255,14 +260,6 @@ class Envelope:
             errors |= {**missing, **found.errors}
             cut += found.cut
         return _PerRecord(arrays, errors, cut=cut)
-
-
-def _present(sent: pa.BinaryArray, headers: pa.ListArray) -> tuple[pa.BinaryArray, pa.ListArray]:
-    """What was sent, without nulls, and the headers of the same records."""
-    if not sent.null_count:
-        return sent, headers
-    is_there = sent.is_valid()
-    return sent.filter(is_there), headers.filter(is_there)
 
 
 def _texts(column: Column, sent: pa.BinaryArray, where: str) -> _PerRecord:

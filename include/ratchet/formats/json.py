@@ -18,6 +18,8 @@ class Json(Format, frozen=True):
     registry: str | None = None
     """The id of the connection of the registry by whose ids values name their JSON Schema, in front of the JSON or in a
     header. The id must be there; the columns say what a value means."""
+    quoted_numbers: bool = False
+    """Whether integers, floats and numeric timestamps may also be sent as strings, such as `"42"`."""
 
     @property
     def connections(self) -> tuple[str, ...]:
@@ -27,14 +29,19 @@ class Json(Format, frozen=True):
     def one_row(self) -> bool:
         return self.rows == "object"
 
+    @property
+    def corrected_in(self) -> int:
+        return 2 if any(str(column.source).partition(".")[0] == "payload" for column in self.written) else 1
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.json_decoder import JsonDecoder
+        from ratchet.formats.json_guard import GuardedJson
 
-        decoder = JsonDecoder(self.written, self.rows)
+        decoder = GuardedJson(JsonDecoder(self.written, self.rows, self.quoted_numbers))
         if self.registry is None:
             return decoder
         from ratchet.formats.framing import Framing
         from ratchet.formats.registered_json import RegisteredJson
         from ratchet.formats.registry import Registry
 
-        return RegisteredJson(decoder, Registry(self.registry, use.endpoint(self.registry)), Framing(use.part, "JSON"))
+        return RegisteredJson(decoder, Registry.of(self.registry, use), Framing(use.part, "JSON"))

@@ -30,6 +30,7 @@ from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.vectors import Rows
 from ratchet.formats.wire import RowsOf, Wire, at, joined, path_of
 from ratchet.spec.columns import Column
+from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
@@ -43,14 +44,16 @@ _HALF = re.compile(
     rb"|(?<!\\u[dD][89abAB][0-9a-fA-F]{2})\\u[dD][c-fC-F][0-9a-fA-F]{2}"
 )
 _STRING = re.compile(rb'"(?:[^"\\]|\\.)*"', re.DOTALL)
+_QUOTED_NUMBER = re.compile(rb'"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"')
 _BRACKET = re.compile(rb"[\[\]{}]")
 
 
 class JsonDecoder:
     """Values that are one JSON object, a row each, or with `rows="array"` one array of objects, a row for each."""
 
-    def __init__(self, columns: tuple[Column, ...], rows: RowsOf = "object"):
+    def __init__(self, columns: tuple[Column, ...], rows: RowsOf = "object", quoted_numbers: bool = False):
         self.columns = columns
+        self._quoted_numbers = quoted_numbers
         self._rows: RowsOf = rows
         self._paths = [path_of(column) for column in columns]
         self._schema = arrow_schema(columns)
@@ -66,7 +69,7 @@ class JsonDecoder:
 
     def read(self, value: bytes) -> Reading:
         """What one value says; NoRow with the reason where it says nothing."""
-        reader = Cells()
+        reader = _JsonCells(self._quoted_numbers)
         rows: list[Row] = []
         for number, raw in enumerate(self._objects(value)):
             where = f"row {number}, column" if self._rows == "array" else "column"
@@ -135,6 +138,26 @@ class JsonDecoder:
             parents = np.repeat(parents, [len(value) for value in found])
             found = [row for value in found for row in value]
         return wire, found, parents
+
+
+class _JsonCells(Cells):
+    """Reads quoted numbers if the spec allows them, and otherwise names the declaration that a number needs."""
+
+    def __init__(self, quoted_numbers: bool):
+        super().__init__()
+        self._quoted_numbers = quoted_numbers
+
+    def of_json(self, kind: Type, raw: bytes) -> Cell:
+        if isinstance(kind, Timestamp) and kind.unit is None:
+            digits = raw.strip(b'"').partition(b".")[0]
+            if digits.isdigit() and 9 <= len(digits) <= 20:
+                unit = ("seconds", "millis", "micros", "nanos")[len(digits) // 3 - 3]
+                raise Unfit(excerpt(raw), f"{kind}; declare the unit of a number, probably timestamp({unit})")
+        elif isinstance(kind, Integer | Floating | Timestamp) and _QUOTED_NUMBER.fullmatch(raw):
+            if not self._quoted_numbers:
+                raise Unfit(excerpt(raw), f"{kind}; to accept it, set Json(…, quoted_numbers=True)")
+            raw = raw[1:-1]
+        return super().of_json(kind, raw)
 
 
 def is_too_deep(value: bytes) -> bool:

@@ -81,7 +81,7 @@ class ObjectColumns:
 
     def _cell(self, objects: Objects, column: Column, path: tuple[str, ...], value: dict[str, Any]) -> Cell:
         try:
-            found = _at(value, path)
+            found = field_at(value, path)
             cell = objects.cell(column.type, None if found is ABSENT else found)
         except Unfit as unfit:
             raise NoRow(unfit.said(f"column {column.name}")) from None
@@ -97,7 +97,7 @@ class ObjectColumns:
         declined: list[int] = []
         for row, value in enumerate(objects):
             try:
-                found = _at(value, path)
+                found = field_at(value, path)
             except Unfit:
                 declined.append(row)
                 found = None
@@ -119,8 +119,10 @@ class ObjectColumns:
 
         beside: dict[str, frozenset[str]] = {}
         for number, (column, path) in enumerate(zip(self._columns, self._paths, strict=True)):
-            if rows.column(number).null_count == rows.num_rows and all(_at(good(i), path) is ABSENT for i in parents):
-                outer = [_at(good(i), path[:-1]) for i in parents[:_LOOKED_AT]]
+            if rows.column(number).null_count == rows.num_rows and all(
+                field_at(good(i), path) is ABSENT for i in parents
+            ):
+                outer = [field_at(good(i), path[:-1]) for i in parents[:_LOOKED_AT]]
                 names = {name: None for inner in outer if isinstance(inner, dict) for name in inner}
                 beside[column.name] = frozenset(list(map(str, names))[:_NAMES])
         found = frozenset(c.name for c in self._columns if c.name not in beside)
@@ -155,7 +157,7 @@ def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
                 return Vector(pa.array(cells, pa.binary()), _NONE, _NONE)
             case Timestamp() if of is datetime:
                 return _moments(cells)
-            case Decimal() if of is Exact:
+            case Decimal() if of is Exact and _arrow_can_rescale(kind, cells):
                 return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
             case Date() if of is date:
                 return Vector(pa.array(cells, pa.date32()), _NONE, _NONE)
@@ -163,6 +165,13 @@ def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
                 return None
     except (pa.ArrowInvalid, OverflowError, UnicodeEncodeError):
         return None
+
+
+def _arrow_can_rescale(kind: Decimal, cells: list[Exact | None]) -> bool:
+    """Arrow parses a decimal into 128 bits before it changes the scale, and does not report an overflow."""
+    unit = Exact(1).scaleb(-kind.scale)
+    others = (str(cell) for cell in cells if cell is not None and not cell.same_quantum(unit))
+    return all(len(text) <= 38 and text[-1].isdigit() and "E" not in text for text in others)
 
 
 def _moments(cells: list[Any]) -> Vector | None:
@@ -187,7 +196,7 @@ def _each(kind: Type, cells: list[Any]) -> Vector:
     return Vector(pa.array(found, arrow_type(kind)), np.array(declined, np.int64), np.array(cut, np.int64))
 
 
-def _at(value: dict[str, Any], path: tuple[str, ...]) -> Any:
+def field_at(value: dict[str, Any], path: tuple[str, ...]) -> Any:
     """The field that a path leads to; ABSENT where one of its names is missing, or where an outer field is null."""
     found: Any = value
     for depth, name in enumerate(path):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, Protocol, cast
+from typing import TYPE_CHECKING, Literal, Protocol
 
 from ratchet.errors import SettingsError
 from ratchet.spec.columns import Column
-from ratchet.spec.source import DeclaredFormat
+from ratchet.spec.source import DeclaredFormat, DeletionColumns
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -63,6 +63,9 @@ class Use:
 
     part: Literal["value", "key"] = "value"
     endpoints: Mapping[str, Endpoint] = field(default_factory=dict[str, Endpoint])
+    topic: str | None = None
+    """The topic of the records, if it is known."""
+    deletions: DeletionColumns = DeletionColumns()
 
     def endpoint(self, connection: str) -> Endpoint:
         """The server of a connection; SettingsError if it was not given."""
@@ -83,11 +86,6 @@ class Format(DeclaredFormat, ABC, frozen=True):
     @abstractmethod
     def decoder(self, use: Use) -> Decoder:
         """What reads such values, into the columns that are `written`."""
-
-
-def decoder_of(declared: DeclaredFormat, use: Use) -> Decoder:
-    """What reads the values, or keys, that a spec declares so."""
-    return cast(Format, declared).decoder(use)
 
 
 class NoRow(Exception):

@@ -76,6 +76,10 @@ class Protobuf(Format, frozen=True):
     def one_row(self) -> bool:
         return True
 
+    @property
+    def corrected_in(self) -> int:
+        return 2 if self.registry else 1
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.message_framing import MessageFraming
         from ratchet.formats.protobuf_decoder import ProtobufDecoder, RegisteredMessages, Written
@@ -83,7 +87,7 @@ class Protobuf(Format, frozen=True):
         from ratchet.formats.walked import OneSchema
 
         if self.registry is not None:
-            registry = Registry(self.registry, use.endpoint(self.registry))
+            registry = Registry.of(self.registry, use)
             known = RegisteredMessages(registry, MessageFraming(use.part), self.message, self.written)
             return ProtobufDecoder(self.written, known)
         assert self.schema is not None and self.message is not None, "both are there"

@@ -19,7 +19,7 @@ import requests
 from tenacity import RetryCallState, Retrying, retry_if_exception, stop_after_delay, wait_random_exponential
 
 from ratchet.errors import NotGranted, RatchetError, RegistryUnreachable, SettingsError
-from ratchet.formats.port import NoRow
+from ratchet.formats.port import NoRow, Use
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.unfit import excerpt
 
@@ -72,8 +72,8 @@ class Version:
         return f"version {self.number} of subject {self.subject}"
 
 
-_known: dict[tuple[str, SchemaId], Registered] = {}
-"""What registries have said, by URL and id."""
+_known: dict[tuple[str, str, SchemaId], Registered] = {}
+"""Schemas by URL, subject and id. An id is unique only within a context, which the registry finds by the subject."""
 
 
 class Registry:
@@ -83,7 +83,7 @@ class Registry:
     registry is SettingsError, with the connection's name and what to correct.
     """
 
-    def __init__(self, connection: str, endpoint: Endpoint):
+    def __init__(self, connection: str, endpoint: Endpoint, subject: str = ""):
         parts = urlsplit(endpoint.url)
         self._connection, self._url = connection, endpoint.url.rstrip("/")
         self._shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
@@ -97,16 +97,50 @@ class Registry:
             self._session.auth = _Authorization(f"Basic {b64encode(pair.encode()).decode()}")
         # Given with each request: of a session's own, requests thinks less than of an environment variable.
         self._authority = True if authority is None else authority
+        context = self._of_extra(endpoint, "context")
+        self._context = f":.{context.strip(':').removeprefix('.')}:" if context else ""
+        self._subject = self._context + subject
+        self._unknown_ids: list[int] = endpoint.extra.get("unknown_ids", [])
+        if not isinstance(self._unknown_ids, list) or any(type(each) is not int for each in self._unknown_ids):
+            raise SettingsError(f"connection {connection!r}: 'unknown_ids' in its extra must be a list of integers")
+
+    @classmethod
+    def of(cls, connection: str, use: Use) -> Registry:
+        """Return the registry for a decoder, which looks ids up under the subject of its topic."""
+        return cls(connection, use.endpoint(connection), f"{use.topic}-{use.part}" if use.topic else "")
 
     def schema(self, number: SchemaId) -> Registered:
         """The schema of an id; NoRow, which names it, where the registry has none, or knows no GUIDs."""
-        known = _known.get((self._url, number))
+        known = _known.get((self._url, self._subject, number))
         if known is None:
-            found = self._asked(f"/schemas/ids/{number}") if isinstance(number, int) else self._by_guid(number)
+            found = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
             if found is None:
                 raise NoRow(f"the value: schema {number} is not in the registry at {self._shown}{_hint(number)}")
-            known = _known[self._url, number] = self._registered(found, f"schema {number}", 0)
+            known = _known[self._url, self._subject, number] = self._registered(
+                found, f"schema {number}", self._subject
+            )
         return known
+
+    def _by_id(self, number: int) -> dict[str, Any] | None:
+        def request(subject: str) -> requests.Response:
+            return self._answered(f"/schemas/ids/{number}" + (f"?subject={quote(subject, safe='')}" if subject else ""))
+
+        response = request(self._subject)
+        # Producers with another subject name strategy do not register under the topic's subject.
+        # After a 403 the subject's context is unknown, and the default one may use the id for another schema.
+        missing = response.status_code == 404 or (response.status_code == 403 and self._context)
+        if missing and self._subject != self._context:
+            response = request(self._context)
+        try:
+            return self._read(response)
+        except NotGranted as error:
+            if number in self._unknown_ids:
+                return None
+            raise NotGranted(
+                f"{error}. Some registries also answer 403 for an unknown id: if schema {number} does not exist, add "
+                f'{{"unknown_ids": [{number}]}} to the extra to make its records dead letters. If it belongs to '
+                'another subject, name its context there, which is {"context": "."} by default'
+            ) from None
 
     def _by_guid(self, guid: UUID) -> dict[str, Any] | None:
         found = self._answered(f"/schemas/guids/{guid}")
@@ -121,7 +155,8 @@ class Registry:
 
     def version(self, subject: str, number: int | None = None) -> Version:
         """A version of a subject, the newest one if no number is given; SettingsError where there is none."""
-        path = f"/subjects/{quote(subject, safe='')}/versions/{'latest' if number is None else number}"
+        qualified = _qualified(subject, self._context)
+        path = f"/subjects/{quote(qualified, safe='')}/versions/{'latest' if number is None else number}"
         found = self._asked(path)
         said = (
             f"subject {excerpt(subject)!r}" if number is None else f"version {number} of subject {excerpt(subject)!r}"
@@ -135,7 +170,7 @@ class Registry:
         if not isinstance(is_number, int) or not isinstance(its_id, int):
             raise self._no_registry(f"its answer for {said} has no number and id")
         try:
-            return Version(subject, is_number, its_id, self._registered(found, said, 0))
+            return Version(subject, is_number, its_id, self._registered(found, said, qualified))
         except NoRow as reason:
             raise SettingsError(f"connection {self._connection!r}: {str(reason).removeprefix('the value: ')}") from None
 
@@ -143,7 +178,7 @@ class Registry:
         """The id under which a subject has this schema of Avro, from now on if it had not; SettingsError where the
         registry does not take it.
         """
-        path, sent = f"/subjects/{quote(subject, safe='')}", {"schema": schema}
+        path, sent = f"/subjects/{quote(_qualified(subject, self._context), safe='')}", {"schema": schema}
         # Who may only read can use what others have registered.
         found = self._taken(self._answered(path, sent), subject)
         if found is None:
@@ -164,7 +199,7 @@ class Registry:
             )
         return self._read(found)
 
-    def _registered(self, said: dict[str, Any], name: str, depth: int) -> Registered:
+    def _registered(self, said: dict[str, Any], name: str, own_subject: str, depth: int = 0) -> Registered:
         if depth > _DEEPEST:
             raise NoRow(f"the value: {name} is reached by more than {_DEEPEST} references")
         text = said.get("schema")
@@ -172,15 +207,17 @@ class Registry:
             raise self._no_registry(f"its answer for {name} has no schema")
         references: list[Registered] = []
         for reference in cast("list[dict[str, Any]]", said.get("references") or []):
-            subject, version = str(reference.get("subject")), reference.get("version")
-            found = self._asked(f"/subjects/{quote(subject, safe='')}/versions/{version}")
+            referrer = _qualified(str(said.get("subject") or ""), own_subject)
+            subject, version = _qualified(str(reference.get("subject")), referrer), reference.get("version")
+            # Old records still need versions that have been soft-deleted since.
+            found = self._asked(f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true")
             if found is None:
                 raise NoRow(
                     f"the value: {name} refers to version {version} of subject {excerpt(subject)!r}, which is not in "
                     f"the registry at {self._shown}"
                 )
             said_as = f"version {version} of subject {excerpt(subject)!r}"
-            of = self._registered(found, said_as, depth + 1)
+            of = self._registered(found, said_as, subject, depth + 1)
             references.append(replace(of, name=str(reference.get("name"))))
         return Registered(text, str(said.get("schemaType") or "AVRO"), tuple(references))
 
@@ -285,6 +322,12 @@ class _NotNow(Exception):
     def __init__(self, answer: requests.Response):
         super().__init__()
         self.answer = answer
+
+
+def _qualified(subject: str, referrer: str) -> str:
+    """Put a subject into the context of another one, unless it names its own."""
+    context = re.match(r":\.[^:]*:", referrer)
+    return context[0] + subject if context and not subject.startswith(":.") else subject
 
 
 def _json(answer: requests.Response) -> object:

@@ -15,7 +15,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.cells import FALSE_TEXTS, TRUE_TEXTS, Cell, Cells
 from ratchet.formats.vectors import Rows, Vector, moments_of, numbered, plain_decimals
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Floating, Integer, String, Timestamp, Type
@@ -88,8 +88,9 @@ def _at_once(kind: Type, texts: pa.StringArray) -> Vector | None:
         case Decimal() if pc.all(pc.match_substring_regex(texts, _PLAIN)).as_py():
             return plain_decimals(kind, texts, pc.max(pc.binary_length(texts)).as_py() or 0)
         case Boolean():
-            truths = pc.equal(texts, "true")
-            return Vector(truths, _where(pc.invert(pc.or_(truths, pc.equal(texts, "false")))), _NONE)
+            lower = pc.ascii_lower(texts)
+            true, false = (pc.or_(*(pc.equal(lower, text) for text in of)) for of in (TRUE_TEXTS, FALSE_TEXTS))
+            return Vector(true, _where(pc.invert(pc.or_(true, false))), _NONE)
         case Timestamp(None, strict):
             return moments_of(texts, strict)
         case Timestamp() if pc.all(pc.match_substring_regex(texts, _WHOLE)).as_py():

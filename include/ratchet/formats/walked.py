@@ -140,7 +140,9 @@ class WalkedDecoder:
         self.columns, self._schemas, self._objects = columns, schemas, objects
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        batch = Batch(self._schemas, values, headers)
+        return self.decode_batch(Batch(self._schemas, values, headers))
+
+    def decode_batch(self, batch: Batch[WrittenSo]) -> Decoded:
         parts = [written.vectors(walked, batch.data) for written, walked in batch.walked.items()]
         at_once = [part for part in parts if part is not None]
         if not batch.groups or len(at_once) < len(parts):

@@ -91,6 +91,10 @@ class Upsert(Keyed, frozen=True):
         return True
 
     @property
+    def deletes_by(self) -> tuple[str, ...]:
+        return (*self.key_names, *([self.order] if self.order else []))
+
+    @property
     def needed(self) -> tuple[Column, ...]:
         return (*self.key_columns, *self.fields)
 

@@ -17,7 +17,8 @@ from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
-from ratchet.spec.source import Topic
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import DeletionColumns, Topic
 
 PART_OFFSETS = 250_000
 """A slice of fewer offsets, as one of the default size, is read by one task; a second one costs more than it saves."""
@@ -40,6 +41,20 @@ class Intake:
     parts: tuple[tuple[OffsetRange, ...], ...] | None
     private: bool = False
     letters: Letters | None = None
+    deletions: DeletionColumns | None = None
+
+    @classmethod
+    def of(
+        cls,
+        spec: Pipeline,
+        topics: Topics,
+        servers: Servers,
+        parts: tuple[tuple[OffsetRange, ...], ...] | None,
+        letters: Letters | None = None,
+    ) -> Intake:
+        """Return the intake that a pipeline's sinks need."""
+        needs_key = any(sink.needs_key for sink in spec.sinks)
+        return cls(spec.source, topics, servers, needs_key, parts, spec.private, letters, spec.deletion_columns)
 
     def __repr__(self) -> str:
         # The servers' settings hold passwords, and Spark may print a plan.
@@ -93,6 +108,7 @@ class Intake:
             private=self.private,
             endpoints=self.servers.endpoints,
             topics_of=self._names,
+            deletions=self.deletions,
         )
         for batch in self.batches(given, tally):
             opened = envelope.open(batch)

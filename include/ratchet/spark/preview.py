@@ -58,8 +58,8 @@ def _here(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Tab
     instead = kind_of(spec).only_spark or spark_instead(spec.source, servers.kafka)
     if instead:
         raise SettingsError(f"{spec.name}: only Spark can do this, since {instead}; set RATCHET_SPARK=sc://HOST:15002")
-    parts, needs_key = parts_of(work.ranges), any(sink.needs_key for sink in spec.sinks)
-    intake = Intake(spec.source, work.topics, servers, needs_key, parts, spec.private)
+    parts = parts_of(work.ranges)
+    intake = Intake.of(spec, work.topics, servers, parts)
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
     found: dict[str, pa.Table] = {}
     for sink in sinks_of(spec):

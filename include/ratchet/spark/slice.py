@@ -203,20 +203,17 @@ def _intake(
     spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = ""
 ) -> tuple[Intake, DataFrame]:
     """How tasks read a slice, and the frame that they are given: numbers of parts, or records of Spark's source."""
-    needs_key = any(sink.needs_key for sink in spec.sinks)
     instead = _instead(spec, work, servers)
     if instead is not None:
         if spec.source.reader != "spark":
             get_logger().warning(
                 f"{_where(spec, work)}: read by Spark's Kafka source, which is slower than the columnar one: {instead}"
             )
-        return Intake(spec.source, work.topics, servers, needs_key, None, spec.private), read(
-            spark, work.ranges, servers.kafka
-        )
+        return Intake.of(spec, work.topics, servers, None), read(spark, work.ranges, servers.kafka)
     parts = parts_of(work.ranges)
     numbers = spark.range(0, len(parts), 1, max(1, len(parts)))
     letters = letters_of(work, ledger_url)
-    return Intake(spec.source, work.topics, servers, needs_key, parts, spec.private, letters), numbers
+    return Intake.of(spec, work.topics, servers, parts, letters), numbers
 
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:

@@ -39,12 +39,11 @@ def failing(
         raise SettingsError(
             f"{spec.name}: only Spark can do this, since {only_spark}; set RATCHET_SPARK=sc://HOST:15002"
         )
-    needs_key = any(sink.needs_key for sink in spec.sinks)
     found: Counter[str] = Counter()
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
-        intake = Intake(spec.source, work.topics, servers, needs_key, parts, spec.private, letters)
+        intake = Intake.of(spec, work.topics, servers, parts, letters)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
         for batch in worker_lane.Giving(spec, intake, work.txn_time, DEAD_LETTERS)(iter([numbers])):
             found.update(batch.column("error").to_pylist())

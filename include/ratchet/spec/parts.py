@@ -13,7 +13,7 @@ from ratchet.spec.columns import IDENTIFIER, Column
 from ratchet.spec.declaration import Declaration, sink_name
 from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.source import Topic
-from ratchet.spec.types import WIDER
+from ratchet.spec.types import WIDER, as_stored
 
 
 class Arrivals(Declaration, frozen=True):
@@ -88,6 +88,11 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         return False
 
     @property
+    def deletes_by(self) -> tuple[str, ...]:
+        """The columns that it reads from a deletion."""
+        return ()
+
+    @property
     @abstractmethod
     def needed(self) -> tuple[Column, ...]:
         """The columns that a transform returns for the sink, without hidden ones."""
@@ -115,7 +120,7 @@ class DeclaredSink(Declaration, ABC, frozen=True):
                     "from if the field has another name, or give a transform"
                 )
             actual = found[column.name].type
-            if actual != column.type and column.type not in WIDER.get(actual, ()):
+            if as_stored(actual) != as_stored(column.type) and column.type not in WIDER.get(actual, ()):
                 return (
                     f"{self.name!r} declares column {column.name!r} {column.type}, and topic {source.title!r} "
                     f"{actual}; make the two agree, or give a transform that casts it"

@@ -17,7 +17,7 @@ from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
 from ratchet.spec.reference import References
-from ratchet.spec.source import Topic
+from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
 
 DEAD_LETTERS = "dead_letters"
@@ -180,6 +180,15 @@ class Pipeline(Declaration, frozen=True):
     def connections(self) -> tuple[str, ...]:
         """The ids of the Airflow connections to servers besides Kafka, Spark and the ledger."""
         return self.source.connections
+
+    @property
+    def deletion_columns(self) -> DeletionColumns:
+        """The columns that a deletion needs. They are unknown with a transform, which may read any column."""
+        if self.transform is not None:
+            return DeletionColumns()
+        required = frozenset(name for sink in self.sinks for name in sink.deletes_by)
+        others = frozenset(column.name for column in self.source.columns) - required
+        return DeletionColumns(required, others)
 
     @property
     def plan_hash(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Literal, cast
 
@@ -13,6 +14,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_v
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import Declaration, column_list
 from ratchet.spec.subscription import Subscription
+from ratchet.spec.unwrap import DEFAULT_LIMIT, check_steps
 
 Offsets = dict[int, int] | dict[str, dict[int, int]]
 """{partition: offset} of a topic; of several {topic: {partition: offset}}."""
@@ -24,6 +26,18 @@ _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
+DECODER_VERSION = 2
+"""Stored with each epoch. Raise it when a decoder's rows or errors change, and add a ledger revision in the same
+release, so that older processes cannot vote in a newer epoch."""
+
+
+@dataclass(frozen=True)
+class DeletionColumns:
+    """The source columns that identify a deleted row, and those that are known not to matter in a deletion."""
+
+    required: frozenset[str] = frozenset()
+    unused: frozenset[str] = frozenset()
+
 
 class DeclaredFormat(Declaration, ABC, frozen=True):
     """How values or keys are written, and the columns that they give.
@@ -34,7 +48,17 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
     kind: str
     columns: str = Field(kw_only=False)
     """The declared columns, as `"id bigint, at timestamp from order.at not null"`."""
+    unwrap: tuple[str, ...] = ()
+    """The layers to remove before decoding, outermost first, such as `["gzip", "lines"]`."""
+    unwrap_limit: int = Field(default=DEFAULT_LIMIT, ge=1, le=2**30)
+    """The largest size of one record after unwrapping, in bytes. A larger record is a dead letter."""
     _check_columns = field_validator("columns")(column_list)
+    _check_unwrap = field_validator("unwrap")(check_steps)
+
+    @field_validator("unwrap", mode="before")
+    @classmethod
+    def _one_step_is_a_list(cls, steps: object) -> object:
+        return (steps,) if isinstance(steps, str) else steps
 
     @property
     def fields(self) -> tuple[Column, ...]:
@@ -60,6 +84,21 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
     @abstractmethod
     def one_row(self) -> bool:
         """Whether what it reads gives one row or an error, as a key must."""
+
+    @property
+    def one_row_per_record(self) -> bool:
+        """Whether `one_row` still holds with the `unwrap` steps."""
+        return self.one_row and "lines" not in self.unwrap
+
+    @property
+    def describes_one_key(self) -> bool:
+        """Whether each record holds the whole state of its Kafka key, as a compacted topic requires."""
+        return self.one_row_per_record and not self.deletes
+
+    @property
+    def corrected_in(self) -> int:
+        """The last DECODER_VERSION that corrected wrong values of this format. Older epochs are processed again."""
+        return 1
 
 
 class Topic(Declaration, frozen=True):
@@ -146,7 +185,7 @@ class Topic(Declaration, frozen=True):
             if columns[0].origin is not None:
                 raise ValueError(f"column {columns[0].name!r} is the whole key, and comes from nothing else")
         elif isinstance(key, DeclaredFormat):
-            if not key.one_row:
+            if not key.one_row_per_record:
                 raise ValueError(f"a key gives one row, and this {type(key).__name__}(…) may give none, or several")
             for column in key.fields:
                 if column not in key.written:
@@ -193,7 +232,7 @@ class Topic(Declaration, frozen=True):
 
     @model_validator(mode="after")
     def _deletions_need_a_key(self) -> Topic:
-        if self.tombstones == "delete" and self.value.deletes:
+        if self.tombstones == "delete" and self.value.deletes and not self.compacted:
             kind = type(self.value).__name__
             raise ValueError(f'tombstones="delete": a {kind}(…) says itself what is deleted; leave tombstones out')
         if self.tombstones == "delete" and self.key is None:
@@ -213,7 +252,7 @@ class Topic(Declaration, frozen=True):
             raise ValueError(
                 "compacted: it is one topic, since among several a key has no order; give each a pipeline of its own"
             )
-        if self.value.deletes or not self.value.one_row:
+        if not self.value.describes_one_key:
             kind = type(self.value).__name__
             raise ValueError(
                 f"compacted: of a value this {kind}(…) may give no row, or several, and which values are left depends "
@@ -264,6 +303,11 @@ class Topic(Declaration, frozen=True):
         """The ids of the Airflow connections that its formats name, each once."""
         of_key = () if self.key is None or isinstance(self.key, str) else self.key.connections
         return tuple(dict.fromkeys((*self.value.connections, *of_key)))
+
+    @property
+    def corrected_in(self) -> int:
+        """The last DECODER_VERSION that corrected one of its formats."""
+        return max(each.corrected_in for each in (self.value, self.key) if isinstance(each, DeclaredFormat))
 
     @property
     def rule(self) -> str:

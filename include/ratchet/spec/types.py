@@ -182,5 +182,20 @@ def is_document(kind: Type) -> bool:
     return not is_scalar(kind)
 
 
+def as_stored(kind: Type) -> Type:
+    """Return the type without the parts that only say how a timestamp is sent."""
+    match kind:
+        case Timestamp():
+            return TIMESTAMP
+        case Array(element):
+            return Array(as_stored(element))
+        case Map(value):
+            return Map(as_stored(value))
+        case Struct(members):
+            return Struct(tuple(Member(each.name, as_stored(each.type), each.nullable) for each in members))
+        case _:
+            return kind
+
+
 WIDER: dict[Type, tuple[Type, ...]] = {SMALLINT: (INT, BIGINT), INT: (BIGINT,), FLOAT: (DOUBLE,)}
 """The types to which values may be widened, as nothing of them is lost."""

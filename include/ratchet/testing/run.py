@@ -90,7 +90,13 @@ def _made(
 ) -> dict[str, pa.Table]:
     """What each sink is given, dead letters too, by position; nothing of a sink that is given no row."""
     key_required = any(sink.needs_key for sink in spec.sinks)
-    envelope = Envelope(spec.source, key_required=key_required, private=spec.private, endpoints=endpoints)
+    envelope = Envelope(
+        spec.source,
+        key_required=key_required,
+        private=spec.private,
+        endpoints=endpoints,
+        deletions=spec.deletion_columns,
+    )
     opened = envelope.open(batch_of(given))
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed

@@ -1,0 +1,126 @@
+"""Declared columns from parsed Kafka Connect records."""
+
+from __future__ import annotations
+
+from base64 import b64encode, urlsafe_b64encode
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, replace
+from hashlib import md5
+from typing import Any
+from uuid import UUID
+
+import pyarrow as pa
+
+from ratchet.formats.connect.config import Settings
+from ratchet.formats.connect.logical_types import Converter
+from ratchet.formats.connect.schema import Schema
+from ratchet.formats.object_columns import ABSENT, ObjectColumns, field_at
+from ratchet.formats.objects import Objects
+from ratchet.formats.port import Decoded, NoRow
+from ratchet.formats.regrouping import merge
+from ratchet.formats.wire import path_of
+from ratchet.spec.columns import Column
+from ratchet.spec.source import DeletionColumns
+from ratchet.values.unfit import Unfit, excerpt
+
+
+@dataclass(frozen=True)
+class Record:
+    """A parsed value with its schema."""
+
+    payload: Any
+    schema: Schema
+    deleted: bool = False
+
+
+class ConnectColumns:
+    """Converts records to rows.
+
+    Args:
+        wanted: Describes a valid record in error messages.
+        settings: None if the producer may not be a connector. Only logical types are converted then.
+        deletions: The columns that a deletion needs, or None if no record is a deletion.
+        verbatim: The columns that hold metadata, to which Connect's encodings do not apply.
+    """
+
+    def __init__(
+        self,
+        columns: tuple[Column, ...],
+        wanted: str,
+        settings: Settings | None,
+        deletions: DeletionColumns | None = None,
+        verbatim: Collection[str] = (),
+    ):
+        scales = settings.scales if settings else {}
+        self._fields = [
+            (column, path_of(column), None if column.name in verbatim else Converter(settings, scales.get(column.name)))
+            for column in columns
+        ]
+        self._placeholders: Sequence[object] = _placeholder_forms(settings) if settings else ()
+        self._deletes, self._deletions = deletions is not None, deletions or DeletionColumns()
+        self._original = ObjectColumns(columns, wanted)
+        flat = tuple(replace(column, origin=None) for column in columns)
+        strict = {*self._deletions.required, *verbatim} - self._deletions.unused
+        relaxed = tuple(column if column.name in strict else replace(column, nullable=True) for column in flat)
+        self._readers = {False: ObjectColumns(flat, wanted), True: ObjectColumns(relaxed, wanted)}
+
+    def decoded(self, records: Sequence[Record | NoRow | None]) -> Decoded:
+        """Return a row or an error for each record, and neither for None."""
+        groups: dict[bool, dict[int, object]] = {False: {}, True: {}}
+        payloads: dict[int, object] = {}
+        for number, record in enumerate(records):
+            if isinstance(record, Record):
+                groups[record.deleted][number], payloads[number] = self._row(record), record.payload
+            elif record is not None:
+                groups[False][number] = record
+        parts = [(self._readers[deleted].decoded(list(rows.values())), list(rows)) for deleted, rows in groups.items()]
+        result = self._original.named(merge(parts, len(records)), payloads.get)
+        if not self._deletes:
+            return result
+        return replace(result, deleted=pa.array([n in groups[True] for n in result.parents.to_pylist()], pa.bool_()))
+
+    def _row(self, record: Record) -> object:
+        if not isinstance(record.payload, dict):
+            return record.payload
+        row: dict[str, object] = {}
+        for column, path, converter in self._fields:
+            try:
+                value = field_at(record.payload, path)
+                if value is not ABSENT:
+                    row[column.name] = self._cell(column, converter, value, record.schema.at(path), record.deleted)
+            except Unfit as unfit:
+                return NoRow(unfit.said(f"column {column.name}"))
+            except RecursionError:
+                return NoRow(f"column {column.name}: found a value that is nested too deeply, wanted {column.type}")
+        return row
+
+    def _cell(self, column: Column, converter: Converter | None, value: Any, schema: Schema, deleted: bool) -> object:
+        unavailable = converter is not None and value in self._placeholders
+        try:
+            if unavailable:
+                raise Unfit(
+                    excerpt(str(self._placeholders[0])),
+                    f"{column.type}; the source's log does not have values that are stored apart and were not "
+                    "changed: set the table's REPLICA IDENTITY to FULL",
+                )
+            cell = value if converter is None else converter.convert(column.type, value, schema)
+            if deleted:
+                Objects().cell(column.type, cell)
+            return cell
+        except Unfit:
+            # The connector fills NOT NULL columns outside the replica identity with "", whatever their type.
+            filler = value == "" and column.name not in self._deletions.required
+            if deleted and (filler or column.name in self._deletions.unused):
+                return None
+            raise
+
+
+def _placeholder_forms(settings: Settings) -> tuple[object, ...]:
+    """Return the forms of the placeholder for an unchanged TOAST value, which depend on the column's type."""
+    raw = settings.placeholder_bytes
+    text = raw.decode(errors="replace")
+    encoded = {"hex": raw.hex(), "base64-url-safe": urlsafe_b64encode(raw).decode()}.get(settings.binaries, text)
+    scalars = tuple(dict.fromkeys((text, raw, b64encode(raw).decode(), encoded)))
+    uuid = str(UUID(bytes=md5(raw, usedforsecurity=False).digest(), version=3))
+    numbers = [byte - 256 * (byte > 127) for byte in raw]
+    return (*scalars, *([form] for form in scalars), numbers, [uuid], {text: text}, f'{{"{text}":"{text}"}}')

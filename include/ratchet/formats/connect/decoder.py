@@ -1,0 +1,62 @@
+"""The decoder of the `KafkaConnect` format."""
+
+from __future__ import annotations
+
+import pyarrow as pa
+
+from ratchet.formats.connect.columns import ConnectColumns, Record
+from ratchet.formats.connect.config import Settings
+from ratchet.formats.connect.producers import is_change_event
+from ratchet.formats.connect.records import parser
+from ratchet.formats.connect.schema import Schema
+from ratchet.formats.objects import shown
+from ratchet.formats.port import Decoded, NoRow, Use
+from ratchet.formats.wire import path_of
+from ratchet.spec.columns import Column
+
+WANTED = "one Kafka Connect record"
+_TRUE, _FALSE = (True, "true"), (False, "false")
+
+
+class ConnectDecoder:
+    """Reads one row from each record. `deleted` names the field that marks deletions."""
+
+    def __init__(
+        self,
+        columns: tuple[Column, ...],
+        settings: Settings,
+        use: Use,
+        registry: str | None = None,
+        deleted: str | None = None,
+    ):
+        self.columns, self._deleted, self._is_key = columns, deleted, use.part == "key"
+        self._names = {path_of(column)[0] for column in columns}
+        self._parse = parser(registry, use, WANTED)
+        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None)
+
+    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
+        records = self._parse(values, headers)
+        return self._rows.decoded([each if isinstance(each, NoRow) else self._checked(each) for each in records])
+
+    def _checked(self, record: Record) -> Record | NoRow:
+        payload = record.payload
+        if not isinstance(payload, dict):
+            if len(self.columns) != 1 or payload is None:
+                return record
+            # ExtractField leaves a bare value, typically as the key.
+            (name,) = self._names
+            return Record({name: payload}, Schema("struct", fields={name: record.schema}))
+        if is_change_event(payload) and self._names.isdisjoint(("before", "after", "op")):
+            return NoRow(f"the value: found a whole change event, wanted {WANTED}; read it with Debezium(…)")
+        if self._is_key:
+            # A misspelled key column would be null in every record, and an Upsert would keep only one row.
+            for name in sorted(self._names - payload.keys()):
+                return NoRow(f"the value: found the fields {shown(', '.join(payload))}, wanted a field {shown(name)}")
+        if self._deleted is not None:
+            marker = payload.get(self._deleted)
+            if marker not in _TRUE + _FALSE:
+                return NoRow(f"the value: found {shown(marker)} as {shown(self._deleted)}, wanted true or false")
+            return Record(payload, record.schema, marker in _TRUE)
+        if payload.get("__deleted") in _TRUE and "__deleted" not in self._names:
+            return NoRow('the value: found a deletion, wanted a row; set deleted="__deleted", or declare that field')
+        return record

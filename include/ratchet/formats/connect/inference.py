@@ -1,0 +1,28 @@
+"""Column types for the fields of a Kafka Connect schema."""
+
+from __future__ import annotations
+
+from ratchet.formats.connect.schema import Schema
+from ratchet.spec import types
+
+_TYPES: dict[str, types.Type] = {
+    "int8": types.SMALLINT,
+    "int16": types.SMALLINT,
+    "int32": types.INT,
+    "int64": types.BIGINT,
+    "bytes": types.BINARY,
+    **types.NAMED,
+}
+_VARIABLE_SCALE = 18
+
+
+def column_type(schema: Schema) -> types.Type:
+    """Return a type that holds the field's values. Structs and unknown types become `json`."""
+    if schema.logical == "decimal":
+        scale = str(schema.scale)
+        return types.Decimal(38, int(scale) if scale in map(str, range(39)) else _VARIABLE_SCALE)
+    if schema.name == "io.debezium.data.Uuid":
+        return types.UUID
+    if schema.type == "array" and schema.element is not None:
+        return types.Array(column_type(schema.element))
+    return _TYPES.get(schema.logical or "") or _TYPES.get(schema.type, types.JSON)

@@ -1,0 +1,88 @@
+"""Dates, times and timestamps as Kafka Connect encodes them."""
+
+from __future__ import annotations
+
+from datetime import UTC, date, datetime, time, timedelta
+
+from ratchet.formats.connect.config import Infinity
+from ratchet.formats.fine import FineMoment
+from ratchet.formats.objects import shown
+from ratchet.spec.types import MICROS, Date, Json, Time, Timestamp, Type, Unit
+from ratchet.values.moments import moment
+from ratchet.values.unfit import Unfit
+
+TEMPORAL: dict[type, str] = {Date: "date", Time: "time", Timestamp: "timestamp"}
+"""The logical type that matches each temporal column type."""
+_SECOND = 10**9
+_INFINITE: dict[str, dict[object, int]] = {
+    logical: {value: sign for pair in pairs for value, sign in zip(pair, (1, -1), strict=True)}
+    for logical, pairs in {
+        "timestamp": [
+            ("infinity", "-infinity"),
+            ("+294247-01-10T04:00:25.2Z", "-290308-12-21T19:59:27.6Z"),
+            (9223372036825200000, -9223372036832400000),
+            (2**63 - 1, -(2**63)),
+        ],
+        # Dates overflow inside the connector, in one way in snapshots and in another in the change stream.
+        "date": [
+            ("+292278994-08-16Z", "+292269055-12-02Z"),
+            ("-5877611-06-21Z", "-5877611-06-22Z"),
+            (-622191234, -625821272),
+            (-2147472692, -2147472691),
+        ],
+    }.items()
+}
+"""The values that Debezium sends for PostgreSQL's infinity and -infinity, with their signs."""
+_INFINITE_MILLIS: dict[object, int] = {9223372036825200: 1, -9223372036832400: -1}
+"""In a finer unit these are ordinary timestamps."""
+
+
+def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str, infinity: Infinity) -> object:
+    """Convert a value of a temporal logical type for a temporal or JSON column. Raises Unfit."""
+    widens = logical == "date" and isinstance(kind, Timestamp)
+    if not (isinstance(kind, Json) or widens or TEMPORAL[type(kind)] == logical):
+        raise Unfit(f"{shown(value)}, a {logical} according to the record's schema", kind)
+    if sign := _INFINITE.get(logical, {}).get(value) or (unit == "millis" and _INFINITE_MILLIS.get(value)):
+        return _infinite(kind, sign, infinity)
+    if isinstance(value, str):
+        if isinstance(kind, Json):
+            return value
+        text = value if logical == "timestamp" else value.removesuffix("Z")
+        text = f"{text}T00:00Z" if widens else text
+        return _parsed(kind, text) if isinstance(kind, Timestamp) and kind.unit else text
+    try:
+        if logical == "date":
+            day = date(1970, 1, 1) + timedelta(value)
+            return datetime.combine(day, time(), UTC) if widens else day
+        if unit is None:
+            option = ": Debezium(…, times=…)" if logical == "time" else ", as timestamp(micros)"
+            raise Unfit(shown(value), f"{kind}, whose unit is given{option}")
+        numerator, denominator = MICROS[unit]
+        seconds, nanos = divmod(value * numerator * 1000 // denominator, _SECOND)
+        if logical == "timestamp":
+            return FineMoment.of(seconds, nanos)
+        return f"{time(seconds // 3600, seconds // 60 % 60, seconds % 60)}.{nanos:09}"
+    except (OverflowError, ValueError):
+        raise Unfit(shown(value), kind) from None
+
+
+def _parsed(kind: Timestamp, text: str) -> datetime:
+    """Parse ISO 8601 text for a column that was declared with a unit."""
+    try:
+        micros, truncated = moment(text)
+    except (OverflowError, ValueError):
+        raise Unfit(shown(text), kind) from None
+    # The column drops nanoseconds; one is enough to have the truncation counted or rejected.
+    return FineMoment.of(*divmod(micros * 1000 + truncated, _SECOND))
+
+
+def _infinite(kind: Type, sign: int, infinity: Infinity) -> object:
+    name = "infinity" if sign > 0 else "-infinity"
+    if isinstance(kind, Json):
+        return name
+    if infinity == "dead_letter":
+        raise Unfit(name, f'{kind}; set infinity="null" or infinity="clamp" in Debezium(…) or KafkaConnect(…)')
+    if infinity == "null":
+        return None
+    limit = datetime.max if sign > 0 else datetime.min
+    return limit.date() if isinstance(kind, Date) else limit.replace(tzinfo=UTC)

@@ -1,0 +1,58 @@
+"""Decoding that depends on where a record comes from, because a schema registry resolves ids per subject."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+
+import pyarrow as pa
+
+from ratchet.errors import NotGranted
+from ratchet.formats.port import Decoded, Decoder, Use
+from ratchet.formats.regrouping import decode_part, merge
+from ratchet.formats.unwrapping import decoder_of
+from ratchet.spec.source import DeclaredFormat
+
+
+class TopicDecoder:
+    """Decodes the keys or the values of a batch. `topics_of` is needed if the records come from several topics."""
+
+    def __init__(self, declared: DeclaredFormat, use: Use, topics_of: Callable[[pa.Int32Array], pa.StringArray] | None):
+        @cache
+        def decoder(topic: str | None) -> Decoder:
+            return decoder_of(declared, replace(use, topic=topic))
+
+        self._decoder, self._default, self._column = decoder, decoder(use.topic), f"_{use.part}"
+        self._topics_of = topics_of if declared.connections and use.topic is None else None
+
+    def decode(self, batch: pa.RecordBatch) -> Decoded:
+        """Decode the keys or values that are not null."""
+        if batch.column(self._column).null_count:
+            batch = batch.filter(batch.column(self._column).is_valid())
+        try:
+            return self._decode(batch)
+        except NotGranted as error:
+            raise NotGranted(f"{error}; first needed by {self._first_refused(batch)}") from None
+
+    def _decode(self, batch: pa.RecordBatch) -> Decoded:
+        values, headers = batch.column(self._column), batch.column("_headers")
+        if self._topics_of is None or not len(values):
+            return self._default.decode(values, headers)
+        groups: dict[str, list[int]] = {}
+        for number, topic in enumerate(self._topics_of(batch.column("_partition")).to_pylist()):
+            groups.setdefault(topic, []).append(number)
+        parts = [decode_part(self._decoder(topic), values, headers, numbers) for topic, numbers in groups.items()]
+        return merge(parts, len(values))
+
+    def _first_refused(self, batch: pa.RecordBatch) -> str:
+        """Find the record by bisection, since decoders do not know positions."""
+        if not batch.num_rows:
+            return "the format itself"
+        while half := batch.num_rows // 2:
+            try:
+                self._decode(batch.slice(0, half))
+                batch = batch.slice(half)
+            except NotGranted:
+                batch = batch.slice(0, half)
+        return f"the record at _partition {batch.column('_partition')[0]}, _offset {batch.column('_offset')[0]}"
