@@ -143,6 +143,8 @@ class Transaction(_Row):
     tombstones_since: datetime | None
     tombstones_kept: timedelta | None
     """Of a compacted topic, whose records have to be read within that time from then on; None of a revision."""
+    decoder_version: int = 1
+    decoder_accepted: int = 1
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:

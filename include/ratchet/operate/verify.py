@@ -24,6 +24,7 @@ from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Check, Sink, Stretch
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import DECODER_VERSION
 
 Say = Callable[[str], None]
 """Told how far a check has come, in a line."""
@@ -142,6 +143,13 @@ def recompute(
                 say(f"not recomputed: {error}")
                 continue
             checked += 1
+            decoder = min(part.decoder_version for part in parts)
+            older = (
+                f"; it was read by the older decoder version {decoder}, which may explain the difference: replay it "
+                f"to apply version {DECODER_VERSION}"
+                if decoder < DECODER_VERSION
+                else ""
+            )
             say(f"{where}: {counted(sum(rows for rows, _ in given.values()), 'row')}")
             for name, there in kept.items():
                 anew = given.get(name, NOTHING)
@@ -150,7 +158,7 @@ def recompute(
                     say(f"{where}: {name} not recomputed: compaction has removed some of its records")
                 elif anew != there:
                     has = f"{name} has {counted(there[0], 'row')} with checksum {there[1]}"
-                    faults.add(f"{where}: {has}, recomputed {anew[0]:,} with {anew[1]}")
+                    faults.add(f"{where}: {has}, recomputed {anew[0]:,} with {anew[1]}{older}")
     return Check("recomputed transactions", checked, tuple(faults.lines))
 
 

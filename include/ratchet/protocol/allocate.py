@@ -43,6 +43,8 @@ class AskKafka:
     known: Known
     is_for_plan: bool = True
     """Else it is asked for work that is begun already, which waits for the answer."""
+    is_for_decoder: bool = False
+    """Whether the only question is if Kafka still has the records of votes from an older decoder."""
 
 
 @dataclass(frozen=True)
@@ -55,6 +57,8 @@ class KafkaSaid:
     """By the ledger's clock, of a compacted topic."""
     of_all: TopicOffsets | None = None
     """Of topics that are left too, of which begun work may have records; None where it was asked for a plan alone."""
+    can_plan: bool = True
+    """False if the topics were not checked against the ledger."""
 
 
 def lengthen(

@@ -25,7 +25,7 @@ from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Run, utc
-from ratchet.protocol import beginning, claims, due, halts, replays, sources, tombstones
+from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sources, tombstones
 from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen
 from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
 from ratchet.protocol.claims import IsActive
@@ -90,7 +90,7 @@ def begin(
         # Step 2: decide, under the pipeline's lock.
         try:
             with ledger.begin(dry_run=dry_run) as conn:
-                if dry_run and kafka:
+                if dry_run and kafka and kafka.can_plan:
                     sources.register(conn, spec, kafka.offsets)
                 found = _decide(conn, spec, run, asked, kafka, wants)
                 if dry_run and kafka and isinstance(found, AskKafka) and found.known.source != kafka.known.source:
@@ -126,6 +126,11 @@ def _heard(
 ) -> KafkaSaid:
     """What Kafka says when so much is known; TopicChanged where its topic is not the line's."""
     known = asked.known
+    if asked.is_for_decoder:
+        # A recreated topic must not block prepared work, so it counts as having no records.
+        logs = kafka_offsets(None, replace(known.logs, may_lack=True))
+        logs = logs.of([n for n, each in enumerate(known.topics) if logs.topics.ids.get(each.name) == each.topic_id])
+        return KafkaSaid(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
     before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records)
     since = beginning.times(spec) if known == sources.NOTHING_KNOWN else ()
     asked_at = tombstones.now(ledger, spec)
@@ -163,7 +168,7 @@ def _decide(
     found = found or _adopt(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka)
     if found:
         return found
-    found = lengthen(conn, spec, line, run, kafka, wants)
+    found = lengthen(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants)
     return found if isinstance(found, Begun | AskKafka) else _replay(conn, spec, run, wants, found)
 
 
@@ -315,10 +320,14 @@ def _taken(
     """
     # The records of a release are in the ledger.
     needs_kafka = row.releases is None and row.state in (State.OPEN, State.PREPARED)
-    if needs_kafka and row.code_hash != spec.code_hash:
+    if needs_kafka and (row.code_hash != spec.code_hash or decoders.is_outdated(spec, row)):
         if kafka is None or kafka.of_all is None or sources.known(conn, line) != kafka.known:
-            return replace(ask(conn, line), is_for_plan=False)
+            return replace(ask(conn, line), is_for_plan=False, is_for_decoder=row.code_hash == spec.code_hash)
         gone = ", ".join(map(str, voted_and_gone(conn, row, kafka.of_all)))
+        if row.code_hash == spec.code_hash:
+            if gone or (row.state == State.PREPARED and tombstones.overdue(conn, spec, row)):
+                why = f"{why}; {decoders.accept(conn, row, run)}"
+            return given(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
         said = f"{row} was begun with code {row.code_hash}, this process has {spec.code_hash}, and Kafka does not have"
         if gone and row.revision:
             why = f"{said} {gone} any more to read it again"

@@ -17,6 +17,7 @@ from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction
 from ratchet.ledger.work import Claim, Run
+from ratchet.protocol import decoders
 from ratchet.protocol.deadlines import deadline
 from ratchet.protocol.failures import coded, last_code
 from ratchet.protocol.halts import LIFTED, count_failure, why_stopped
@@ -145,6 +146,7 @@ def open_transaction(
             txn_time=txn_time or func.date_trunc("milliseconds", func.clock_timestamp()),
             tombstones_since=term and term.since,
             tombstones_kept=term and term.kept,
+            **decoders.CURRENT,
         )
         .returning(transactions)
     )
@@ -165,11 +167,14 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
     if row.state in (State.OPEN, State.PREPARED) and row.code_hash != code:
         why = f"the code is {code}, the epoch began with {row.code_hash}"
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
+    if row.state in (State.OPEN, State.PREPARED) and decoders.is_outdated(spec, row):
+        why = decoders.describe(row)
+        row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state == State.ABORTED:
         why = f"tried again after: {row.reason}"
         epoch = {"epoch": row.epoch + 1, "code_hash": code, "deadline": deadline(spec)}
         before = dict.fromkeys(("prepared_at", "records", "verdict", "reason"))
-        row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before)
+        row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
         copy_cut(conn, row, row.epoch - 1)
     found = conn.execute(
         update(transactions)

@@ -25,7 +25,7 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
 from ratchet.ledger.work import Claim, turn_of
-from ratchet.protocol import leftovers, revise
+from ratchet.protocol import decoders, leftovers, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
@@ -173,6 +173,8 @@ def _check_code(spec: Pipeline, row: Transaction) -> None:
             f"{row.pipeline}: {row} was prepared with code {row.code_hash}, this process has {spec.code_hash}; nothing "
             "was changed; the next run begins a new epoch with its own code"
         )
+    if decoders.is_outdated(spec, row):
+        raise OtherCode(f"{row.pipeline}: {row}: {decoders.describe(row)}; the next run processes it again")
 
 
 def _check_meaning(row: Transaction, other: str | None) -> None:
@@ -209,6 +211,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
         is_own = by is not None and by.txid == turn_of(head)
         row = by if by is not None and is_own else read_transaction(conn, spec.name, turn_of(head), lock=True)
         is_ready = row.state == State.PREPARED and row.halted_at is None and row.code_hash == spec.code_hash
+        is_ready = is_ready and not decoders.is_outdated(spec, row)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
         if leftovers.under(conn, row):
