@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -16,6 +14,7 @@ from ratchet.ledger.work import counted
 from ratchet.printing import print_lines
 
 if TYPE_CHECKING:
+    from ratchet.operate.sampling import Suggestion
     from ratchet.spec.pipeline import Pipeline
 
 
@@ -50,6 +49,7 @@ def init(
     """
     from ratchet.operate.draft import SINKS, Draft, write
     from ratchet.operate.layout import Layout
+    from ratchet.operate.sampling import suggest
 
     layout = Layout.current()
 
@@ -62,15 +62,24 @@ def init(
     topic = ask("Topic", topic, name)
     if registry is None and (subject or message):
         raise SettingsError("--subject and --message are of a registry; name its connection by --registry")
-    offered = _Offered() if registry is None else _registered(registry, subject or f"{topic}-value", message, columns)
-    suggested = offered.columns if registry or columns else _columns_of(topic)
-    columns = ask("Columns", columns, suggested)
-    sink = ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
+    summary, keys, values = _sample(topic)
+    if registry is None:
+        offered = suggest(keys, values, columns, sink)
+        for note in offered.notes:
+            typer.echo(note, err=True)
+        if offered.columns is None:
+            reason = "none of the first values is a JSON object with fields" if values else summary
+            typer.echo(f"no columns are suggested: {reason}; name them by --columns", err=True)
+    else:
+        offered = _registered(registry, subject or f"{topic}-value", message, columns)
+    columns = ask("Columns", columns, offered.columns)
+    changes = offered.format == "Debezium"
+    sink = "upsert" if changes else ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
     if sink not in SINKS:
         raise SettingsError(f"--sink {sink} is none of {', '.join(SINKS)}")
     if sink != "append":
-        key = ask("Key, as 'id bigint'", key, None)
-    if sink == "upsert":
+        key = ask("Key, as 'id bigint'", key, offered.key)
+    if sink == "upsert" and not changes:
         order = ask("Column that tells the last row of a key", order, None)
     draft = Draft(
         name,
@@ -82,7 +91,7 @@ def init(
         order,
         transform,
         offered.format,
-        offered.given,
+        offered.arguments,
         offered.notes,
         layout.transforms.name,
     )
@@ -94,23 +103,14 @@ def init(
     for path in files:
         typer.echo(f"wrote {path}")
     after = "; ".join(f"{_called()} {each}" for each in ("validate", f"migrate {name}", f"preview {name}"))
-    print_lines([_topic(topic), *_tables(spec), f"next: {after}"])
+    print_lines([summary, *_tables(spec), f"next: {after}"])
 
 
-@dataclass(frozen=True)
-class _Offered:
-    """What a registry has said for a new spec."""
-
-    columns: str | None = None
-    format: str = "Json"
-    given: Mapping[str, str] = field(default_factory=dict[str, str])
-    notes: tuple[str, ...] = ()
-
-
-def _registered(connection: str, subject: str, message: str | None, columns: str | None) -> _Offered:
+def _registered(connection: str, subject: str, message: str | None, columns: str | None) -> Suggestion:
     """What the newest schema of a subject offers, where no columns are given; its format in any case."""
     from ratchet.formats.registry import Registry
     from ratchet.operate.columns import format_of, messages_of, offer_of
+    from ratchet.operate.sampling import Suggestion
 
     newest = Registry(connection, endpoint(connection, "a new spec", REGISTRY)).version(subject)
     messages = messages_of(newest)
@@ -120,20 +120,20 @@ def _registered(connection: str, subject: str, message: str | None, columns: str
     given = {"registry": connection, **({"message": chosen} if chosen else {})}
     kind = format_of(newest)
     if columns:
-        return _Offered(columns, kind, given)
+        return Suggestion(columns, kind, given)
     offer = offer_of(newest, message)
     columns = ", ".join(map(str, offer.columns))
     if not columns:
         raise SpecError(f"{newest} offers no columns; {'; '.join(map(str, offer.remarks)) or 'it has no fields'}")
     for remark in offer.remarks:
         typer.echo(str(remark), err=True)
-    return _Offered(columns, kind, given, (f"columns: {newest}", *map(str, offer.remarks)))
+    return Suggestion(columns, kind, given, (f"columns: {newest}", *map(str, offer.remarks)))
 
 
-def _columns_of(topic: str) -> str | None:
-    """What the first records of the topic suggest; None where it cannot be read."""
+def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
+    """Return a line about the topic, and the keys and values of its first records if it can be read."""
     from ratchet.ledger.work import OffsetRange
-    from ratchet.operate.draft import LOOK, suggested
+    from ratchet.operate.draft import LOOK
     from ratchet.source.columnar import ColumnarSource
     from ratchet.source.kafka import Kafka
 
@@ -141,26 +141,22 @@ def _columns_of(topic: str) -> str | None:
         kafka = kafka_properties()
         with Kafka(kafka) as brokers:
             offsets = brokers.offsets(topic)
-        ranges = [
-            OffsetRange(topic, p, at, min(at + LOOK, offsets.stable[p])) for p, at in sorted(offsets.beginning.items())
-        ]
-        with ColumnarSource(kafka).read(ranges) as reading:
-            return suggested(value for batch in reading for value in batch.column("_value").to_pylist())
     except RatchetError as error:
-        typer.echo(f"no columns are suggested: {error}", err=True)
-        return None
-
-
-def _topic(topic: str) -> str:
-    """What is there of the topic, in a line."""
-    from ratchet.source.kafka import Kafka
-
+        return f"topic {topic} is not as it should be: {error}", [], []
+    summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
+    ranges = [
+        OffsetRange(topic, p, at, min(at + LOOK, offsets.stable[p])) for p, at in sorted(offsets.beginning.items())
+    ]
+    keys: list[bytes] = []
+    values: list[bytes] = []
     try:
-        with Kafka(kafka_properties()) as brokers:
-            offsets = brokers.offsets(topic)
+        with ColumnarSource(kafka).read(ranges) as reading:
+            for batch in reading:
+                keys += batch.column("_key").drop_null().to_pylist()
+                values += batch.column("_value").drop_null().to_pylist()
     except RatchetError as error:
-        return f"topic {topic} is not as it should be: {error}"
-    return f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
+        summary += f", but its records could not be sampled: {error}"
+    return summary, keys, values
 
 
 def _tables(spec: Pipeline) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gzip
 import json
 import sys
 from uuid import uuid4
@@ -13,6 +14,7 @@ from typer.testing import CliRunner
 from ratchet import cli, command
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.draft import suggested
+from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [
     b'{"id": 1, "customerName": "a", "amount": 12.50, "at": "2024-05-01T10:00:00Z", "open": true, "more": {"a": 1}}',
@@ -145,3 +147,35 @@ def test_without_servers_columns_are_given_and_the_rest_is_said_not_to_be_there(
     done = run("alone", "--columns", "a int", "--yes")
     assert done.exit_code == 0 and "RATCHET_KAFKA names no Kafka" in done.stdout and "no ledger" in done.stdout
     assert (folder / "alone.py").exists()
+
+
+ROW = struct(ID=plain("int64"), total=decimal(2))
+PAYLOAD = {"ID": 1, "total": "BOI="}
+
+
+@pytest.mark.parametrize("options", [(), ("--columns", "id bigint from ID, total decimal(12,2)")])
+@pytest.mark.parametrize(
+    ("value", "declaration"),
+    [
+        (gzip.compress(b'{"ID":1,"total":12.50}\n' * 2, mtime=0), 'unwrap=["gzip", "lines"]'),
+        ('{"ID":1,"total":12.50}', 'unwrap=["string"]'),
+        ({"schema": ROW, "payload": PAYLOAD}, "value=KafkaConnect("),
+        (
+            {"schema": change_schema(ROW), "payload": change(PAYLOAD)},
+            'KafkaConnect("id bigint from ID"), value=Debezium(',
+        ),
+    ],
+)
+def test_the_format_is_detected_from_sample_records(init, make_topic, kafka_properties, value, declaration, options):
+    run, folder = init
+    name = make_topic(partitions=1)
+    producer = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"], acks="all")
+    producer.send(name, value if isinstance(value, bytes) else json.dumps(value).encode(), key=b'{"ID":1}').get(30)
+    producer.close()
+    done = run("detected", "--topic", name, "--yes", *options)
+    assert done.exit_code == 0, (done.output, done.exception)
+    assert declaration in (folder / "detected.py").read_text()
+    for arguments in (["migrate", "detected"], ["preview", "detected", "--json"]):
+        done = CliRunner().invoke(cli.app, arguments)
+        assert done.exit_code == 0, (done.output, done.exception)
+    assert {(row["id"], float(row["total"])) for row in json.loads(done.stdout)["sinks"]["detected"]} == {(1, 12.5)}

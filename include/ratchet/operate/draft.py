@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from decimal import Decimal
 from pathlib import Path
@@ -38,7 +38,7 @@ class Draft:
     has_transform: bool = False
     format: str = "Json"
     """The format of the values."""
-    given: Mapping[str, str] = field(default_factory=dict[str, str])
+    given: Mapping[str, object] = field(default_factory=dict[str, object])
     """What else the format is given, by its fields."""
     notes: tuple[str, ...] = ()
     """What a reader of the spec should know of its columns."""
@@ -50,13 +50,20 @@ class Draft:
         kind = self.sink.capitalize()
         transform = [f'    transform="{self.jobs}.{self.name}:transform",'] if self.has_transform else []
         given = "".join(f", {name}={_text(value)}" for name, value in self.given.items())
+        imports, columns, key = {self.format, "Pipeline", "Topic", kind}, self.columns, ""
+        if self.format == "Debezium" and self.key and not self.order:
+            # Change events are ordered by Kafka, so the key's columns come from the Kafka key.
+            names = {column.name for column in parse_columns(self.key)}
+            columns = ", ".join(str(column) for column in parse_columns(columns) if column.name not in names)
+            key = f", key=KafkaConnect({_text(self.key)})"
+            imports.add("KafkaConnect")
         lines = [
-            f"from ratchet import {', '.join(sorted((self.format, 'Pipeline', 'Topic', kind)))}",
+            f"from ratchet import {', '.join(sorted(imports))}",
             "",
             *(f"# {_printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             f"    name={_text(self.name)},",
-            f"    source=Topic({_text(self.topic)}, value={self.format}({_text(self.columns)}{given})),",
+            f"    source=Topic({_text(self.topic)}{key}, value={self.format}({_text(columns)}{given})),",
             *transform,
             f"    sinks=[{kind}({_text(self.name)}, {self._given()})],",
             ")",
@@ -69,13 +76,14 @@ class Draft:
             return f"columns={_text(_declared(columns))}"
         if not self.key:
             raise SettingsError(f"{self.sink} needs --key, such as --key 'id bigint'")
-        key = f"key={_text(self.key)}"
+        own_key = ", ".join(str(replace(column, origin=None)) for column in parse_columns(self.key))
+        key = f"key={_text(own_key)}"
         if self.sink == "accumulate":
             total = f"sum={_text(self.total)}, " if self.total else ""
             return f'{key}, {total}count="records"'
         names = {column.name for column in parse_columns(self.key)}
         rest = _declared(c for c in columns if c.name not in names)
-        return f"{key}, columns={_text(rest)}, order={_text(self.order or '')}"
+        return f"{key}, columns={_text(rest)}" + (f", order={_text(self.order)}" if self.order else "")
 
     def transform(self) -> str:
         """The module of a transform that passes every record on."""
@@ -157,7 +165,7 @@ def _declared(columns: Iterable[Column]) -> str:
     return ", ".join(f"{column.name} {column.type}" for column in columns)
 
 
-def _text(said: str) -> str:
+def _text(said: object) -> str:
     """A text as it stands in a module."""
     return json.dumps(said, ensure_ascii=False)
 
