@@ -104,9 +104,9 @@ class Line(Runs, Shown):
         """Make the next job that starts wait."""
         (self.holds / f"{self.name}.hold").touch()
 
-    def held(self) -> int:
+    def held(self, seconds: float = 90) -> int:
         """Wait until a job has taken the hold; its process id."""
-        found = until("a job is held", lambda: next(self.holds.glob(f"{self.name}.held.*"), None), 90)
+        found = until("a job is held", lambda: next(self.holds.glob(f"{self.name}.held.*"), None), seconds)
         return int(found.suffix[1:])
 
     def trigger_held(self) -> str:

@@ -83,7 +83,8 @@ def test_a_job_that_is_submitted_to_a_cluster_runs_on_an_executor_and_commits(st
     standalone.publish(150)
     standalone.hold()
     first = standalone.trigger()
-    standalone.held()
+    # Two drivers and their executors start at once, which takes minutes beside other tests.
+    standalone.held(400)
     workers = [psutil.Process(pid) for name, pid in two[0].pids().items() if name.startswith("spark-worker")]
     until("both workers have an executor", lambda: all(worker.children() for worker in workers))
     standalone.release()
