@@ -174,6 +174,7 @@ class Airflow:
         return {
             **pool,
             "AIRFLOW_HOME": str(self.home),
+            "SPARK_LOCAL_IP": HOST,
             "PATH": f"{Path(sys.executable).parent}{os.pathsep}{os.environ.get('PATH', '')}",
             "PYSPARK_PYTHON": sys.executable,
             "SPARK_HOME": str(spark_home()),
