@@ -122,13 +122,13 @@ class Shaken(Line):
         return [row.txid for row in rows]
 
     def recorded(self) -> dict[str, list]:
-        """All that the ledger and the sinks say of this line, but for leases; a late task must not change it."""
+        """All that the ledger and the sinks say of this line, but for heartbeats; a late task must not change it."""
         tables = self._ledger.execute(
             "select schemaname, tablename from pg_tables where schemaname in ('ratchet', 'ratchet_stage', %s) "
             "or (schemaname = 'public' and tablename like 'shaken%%')",
             [DELTA_SCHEMA],
         )
-        query = sql.SQL("select (to_jsonb(t) - 'lease_until')::text as said from {} t order by 1")
+        query = sql.SQL("select (to_jsonb(t) - 'lease_until' - 'maintained_at')::text as said from {} t order by 1")
         return {
             ".".join(table): [row.said for row in self._ledger.execute(query.format(sql.Identifier(*table)))]
             for table in tables.fetchall()
