@@ -167,6 +167,12 @@ class TransformError(RatchetError):
     code = "RAT-501"
 
 
+class BadRow(TransformError):
+    """A sink or destination cannot hold a record's row; set on_bad_row="dead_letter", or correct the cause."""
+
+    code = "RAT-508"
+
+
 class EngineLost(RatchetError):
     """Spark, one of its workers or the connection to it went away; nothing was voted, the slice is tried again."""
 

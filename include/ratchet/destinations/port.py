@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
@@ -16,6 +16,7 @@ from ratchet.spec.destination import DeclaredDestination
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
+    from ratchet.checks.rule import Rule
     from ratchet.destinations.content import Change, Content, Puts
 
 
@@ -136,6 +137,20 @@ class Destination(DeclaredDestination, ABC, frozen=True):
         pyiceberg's catalog, or the options of an object store; nothing for a path. `registries` has those that it
         names.
         """
+
+    def limits(self, owner: Owner) -> Sequence[Rule]:
+        """Return the rules that rows must pass before the vote, as far as they are known without a server."""
+        return ()
+
+    def read_limits(self, owner: Owner, by: str) -> Sequence[Rule] | None:
+        """Ask the destination for its rules, which replace those of `limits`. Return None to use those.
+
+        Every begin task calls this, so it must be quick and change nothing.
+
+        Raises:
+            RatchetError: The destination did not answer. Its previous answer stays in force.
+        """
+        return None
 
     def dataset(self, by: str) -> Dataset | None:
         """What lineage calls it, by the same connection, which it may ask; None where nothing is said of it."""

@@ -145,6 +145,7 @@ class Transaction(_Row):
     """Of a compacted topic, whose records have to be read within that time from then on; None of a revision."""
     decoder_version: int = 1
     decoder_accepted: int = 1
+    row_limits: dict[str, Any] | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
@@ -231,6 +232,7 @@ class DestinationRow(_Row):
     detached_at: datetime | None
     detached_by: str | None
     detached_why: str | None
+    limits: dict[str, Any] | None = None
 
     @property
     def is_attached(self) -> bool:

@@ -179,6 +179,11 @@ transactions = Table(
         server_default="1",
         comment="the newest decoder version that has accepted this epoch's votes",
     ),
+    Column(
+        "row_limits",
+        JSONB(none_as_null=True),
+        comment="the limits that this epoch's rows are checked against before the vote",
+    ),
     CheckConstraint("num_nulls(tombstones_since, tombstones_kept) in (0, 2)", name="tombstones_have_a_term"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="transactions_pipeline"),
     CheckConstraint("txid >= 1 and epoch >= 1 and claim >= 1 and revision >= 0", name="numbers_from_one"),
@@ -424,6 +429,7 @@ destinations = Table(
     _time("detached_at"),
     Column("detached_by", Text),
     Column("detached_why", Text),
+    Column("limits", JSONB(none_as_null=True), comment="the limits that the destination last reported"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

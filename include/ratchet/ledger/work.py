@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
+from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
 
 
@@ -214,3 +215,6 @@ class SliceWork:
     source: int
     lineages: Mapping[int, tuple[tuple[int, int], ...]]
     releases: str | None = None
+    limits: RowLimits = UNCHECKED
+    was_committed: bool = False
+    """Whether the records were committed before, as in a replay or a recomputation."""

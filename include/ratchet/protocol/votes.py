@@ -235,6 +235,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         source=source,
         lineages=lineages(conn, row.pipeline, source),
         releases=row.releases,
+        was_committed=row.revision > 0 or row.state == State.COMMITTED,
     )
 
 

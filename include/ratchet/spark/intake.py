@@ -42,6 +42,7 @@ class Intake:
     private: bool = False
     letters: Letters | None = None
     deletions: DeletionColumns | None = None
+    was_committed: bool = False
 
     @classmethod
     def of(

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from datetime import timedelta
 from functools import reduce
 
@@ -209,11 +210,12 @@ def _intake(
             get_logger().warning(
                 f"{_where(spec, work)}: read by Spark's Kafka source, which is slower than the columnar one: {instead}"
             )
-        return Intake.of(spec, work.topics, servers, None), read(spark, work.ranges, servers.kafka)
+        intake = Intake.of(spec, work.topics, servers, None)
+        return replace(intake, was_committed=work.was_committed), read(spark, work.ranges, servers.kafka)
     parts = parts_of(work.ranges)
     numbers = spark.range(0, len(parts), 1, max(1, len(parts)))
     letters = letters_of(work, ledger_url)
-    return Intake.of(spec, work.topics, servers, parts, letters), numbers
+    return replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed), numbers
 
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:

@@ -87,6 +87,9 @@ class Pipeline(Declaration, frozen=True):
     """Arguments of the DAG by Airflow's own names, a dict, with those of its tasks in `default_args`."""
     on_halt: References = ()
     """What is called once when the line halts, with a `Halt`: `module:name`, or a list of these."""
+    on_bad_row: Literal["halt", "dead_letter"] = "halt"
+    """What happens to a record with a row that a sink or destination cannot hold. With `"dead_letter"` it becomes one
+    dead letter and appears in no sink. With `"halt"` the pipeline halts before the vote."""
 
     @field_validator("sinks", "gates", mode="before")
     @classmethod

@@ -32,6 +32,7 @@ FROZEN = {
     "0001_ledger.py": "080ea31b361b2702f5c8d5820be27ddbe1c52cff711b0d76c9e2226629c216a5",
     "0001_ledger.sql": "eacc16a92116d25a6201df588c3bdcf687f6f5807303b3173aa0e84c5c3eada3",
     "0002_decoder_version.py": "92adcbd6b1fc12a028602af31d6293c84db26c23a1830a640b9ee27740d3c7c8",
+    "0003_row_limits.py": "437aa85f06366acc161aca681c7ebb70c9ab51a62e1802a45cd1c279f78b8435",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -1,0 +1,1 @@
+"""The limits of Kafka topics, files and lake tables."""
