@@ -360,7 +360,24 @@ def test_of_a_compacted_log_a_range_ends_where_it_has_nothing_more_that_is_decid
     brokers = Brokers(plain(4), stable=9)
     reading = reading_of(brokers, [OffsetRange("t", 0, 0, 6), OffsetRange("t", 0, 7, 9)], COMPACTED)
     assert [row[1] for row in rows(reading)] == [0, 1, 2, 3]
-    assert reading.reached["t", 0] == 9 and brokers.now < 3
+    assert reading.reached["t", 0] == 9 and 20 <= brokers.now < 23
+
+
+def test_faulty_brokers_never_shorten_a_compacted_range(reading_of):
+    logs = {p: plain(*[1] * 9)[0] for p in range(4)}
+    for seed in range(50):
+        brokers = Brokers(logs, random.Random(seed), faults=0.15, stable=9)
+        reading = reading_of(brokers, [OffsetRange("t", p, 0, 9) for p in logs], COMPACTED)
+        assert sorted(row[:2] for row in rows(reading)) == [(p, o) for p in logs for o in range(9)], seed
+
+
+def test_empty_ends_of_compacted_partitions_are_confirmed_in_the_same_period(reading_of):
+    logs = {p: plain(4)[0] for p in range(6)}
+    brokers = Brokers(logs, stable=9)
+    brokers.leaders = dict.fromkeys(logs, 0)
+    reading = reading_of(brokers, [OffsetRange("t", p, 0, 9) for p in logs], COMPACTED)
+    assert len(rows(reading)) == 24
+    assert set(reading.reached.values()) == {9} and 20 <= brokers.now < 30
 
 
 @pytest.mark.parametrize(("origins", "stable"), [(COMPACTED, 8), ({}, 9)])

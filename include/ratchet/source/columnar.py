@@ -23,7 +23,7 @@ from ratchet.errors import (
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.aborted import Aborted
 from ratchet.source.cluster import Cluster
-from ratchet.source.cursor import Cursor, cursors_of
+from ratchet.source.cursor import Cursor, EmptyFetches, cursors_of
 from ratchet.source.frames import Frames, frames_of
 from ratchet.source.port import Origin, Partition
 from ratchet.source.properties import client_settings, unfit_for_columnar
@@ -55,6 +55,8 @@ UNKNOWN_SECONDS = 2
 """How long to ask for a topic that nobody knows: a broker may be behind with what was just made."""
 PAUSE_SECONDS = 0.2
 """Between two looks for a leader."""
+EMPTY_SECONDS, EMPTY_FETCHES = 20, 5
+"""How long and how often a compacted partition must return nothing before the rest of its log counts as removed."""
 
 FETCH_BYTES = 8 * 2**20
 """The most bytes of one partition in an answer, and half of those of the answer, unless one batch is larger."""
@@ -238,6 +240,9 @@ class ColumnarReading:
         cursors = [c for c in self._cursors if c.leader == node and c.ranges and not c.asked]
         if not cursors:
             return
+        if cursors[0].empty is not None:
+            # Fetch it alone, so that no other partition can use up the response's bytes.
+            cursors = cursors[:1]
         try:
             if node not in self._leaders:
                 self._leaders[node] = Leader(self._cluster.connect(node))
@@ -337,13 +342,12 @@ class ColumnarReading:
             elif part.records:
                 pieces.append(self._advance(cursor, part))
                 # It had its share: whoever got nothing comes first in the next request.
-                self._cursors.remove(cursor)
-                self._cursors.append(cursor)
+                self._move_to_back(cursor)
             elif cursor is not cursors[0] and served:
                 # The others' records may have filled the answer.
                 continue
             elif self._is_compacted(cursor) and cursor.is_empty(part.log_start, part.last_stable):
-                self.reached[cursor.partition] = cursor.skip()
+                self._note_empty(cursor, part, confirms=len(cursors) == 1 and not answer.throttled)
             else:
                 self._stall(
                     cursor,
@@ -353,6 +357,23 @@ class ColumnarReading:
                     ),
                 )
         return pieces
+
+    def _note_empty(self, cursor: Cursor, part: Fetched, *, confirms: bool) -> None:
+        """Skip the end of a compacted log once it has stayed empty.
+
+        A broker normally proves a gap by returning the next batch. A gap at the end of the log has no such proof, and
+        brokers also return nothing, without an error, for records that they cannot serve at the moment.
+        """
+        empty = cursor.empty = cursor.empty or EmptyFetches(self._clock(), part.last_stable)
+        self._move_to_back(cursor)
+        if confirms:
+            empty.confirmations += 1
+            if empty.confirmations >= EMPTY_FETCHES and self._clock() - empty.since >= EMPTY_SECONDS:
+                self.reached[cursor.partition] = cursor.skip(empty.last_stable)
+
+    def _move_to_back(self, cursor: Cursor) -> None:
+        self._cursors.remove(cursor)
+        self._cursors.append(cursor)
 
     def _is_compacted(self, cursor: Cursor) -> bool:
         return self._origins.get(cursor.place.topic, Origin()).compacted
@@ -397,6 +418,7 @@ class ColumnarReading:
 
     def _stall(self, cursor: Cursor, why: RatchetError, seconds: float | None = None) -> None:
         """The cursor did not move; raise `why` when that has lasted so many seconds, TAKEOVER_SECONDS by default."""
+        cursor.empty = None
         if cursor.stalled is None:
             cursor.stalled = self._clock()
         if self._clock() - cursor.stalled >= (TAKEOVER_SECONDS if seconds is None else seconds):

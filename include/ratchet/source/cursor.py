@@ -17,6 +17,17 @@ _GUESSED_RECORD = 256
 
 
 @dataclass
+class EmptyFetches:
+    """An uninterrupted series of fetches that returned no records for one position of a compacted partition."""
+
+    since: float
+    last_stable: int
+    """The last stable offset in the first response."""
+    confirmations: int = 0
+    """How many of the fetches asked for this partition alone."""
+
+
+@dataclass
 class Cursor:
     """How far one partition was asked for; `ranges` are those still to complete, in order."""
 
@@ -28,6 +39,7 @@ class Cursor:
     asked: bool = False
     stalled: float | None = None
     """Since when it does not move."""
+    empty: EmptyFetches | None = None
 
     @property
     def partition(self) -> Partition:
@@ -37,7 +49,7 @@ class Cursor:
         """Go on behind these batches; the range that they belong to."""
         range_ = self.ranges[0]
         covered = frames.position - max(self.position, int(frames.bases[0]))
-        self.stalled = None
+        self.stalled = self.empty = None
         self.position = frames.position
         if self.position >= range_.until_offset:
             self.ranges.popleft()
@@ -50,16 +62,18 @@ class Cursor:
         return range_
 
     def is_empty(self, log_start: int, last_stable: int) -> bool:
-        """Whether an answer without records says that a compacted log has nothing of the rest of the range.
+        """Whether an answer without records can mean that a compacted log has nothing of the rest of the range.
 
         The broker looks at the last stable offset before it looks for records, so all that is below it was there.
         """
         return log_start <= self.position and self.ranges[0].until_offset <= last_stable
 
-    def skip(self) -> int:
-        """Go on behind the range; where it ends."""
+    def skip(self, last_stable: int) -> int:
+        """Complete the current range and all others up to `last_stable`; return the end of the last one."""
         until = self.ranges.popleft().until_offset
-        self.stalled = None
+        while self.ranges and self.ranges[0].until_offset <= last_stable:
+            until = self.ranges.popleft().until_offset
+        self.stalled = self.empty = None
         self.position = self.ranges[0].from_offset if self.ranges else until
         return until
 

@@ -1,0 +1,33 @@
+"""A fetch response without records does not end a range of a compacted topic."""
+
+from dataclasses import replace
+from itertools import count
+
+import pytest
+
+from ratchet.ledger.work import OffsetRange
+from ratchet.source.columnar import ColumnarSource
+from ratchet.source.port import Origin
+from ratchet.source.wire import Connection
+from tests.source.topics import producer, rows
+
+
+@pytest.mark.parametrize("when", ["once", "ten times", "unless alone"])
+def test_an_empty_fetch_of_a_compacted_topic_loses_no_records(kafka_properties, make_topic, monkeypatch, when):
+    topic, writer = make_topic(2, cleanup_policy="compact"), producer(kafka_properties)
+    positions = [(partition, offset) for partition in range(2) for offset in range(1000)]
+    for partition, offset in positions:
+        writer.produce(topic, b"value", key=str(offset), partition=partition)
+    assert writer.flush(30) == 0
+    fetched, calls = Connection.fetched, count()
+
+    def emptied(connection):
+        answer, call = fetched(connection), next(calls)
+        empty = {"once": call == 0, "ten times": call < 10, "unless alone": 2 * (len(answer.partitions) > 1)}[when]
+        parts = [replace(part, records=b"") if n < empty else part for n, part in enumerate(answer.partitions)]
+        return replace(answer, partitions=parts)
+
+    monkeypatch.setattr(Connection, "fetched", emptied)
+    source = ColumnarSource(kafka_properties, {topic: Origin(compacted=True)})
+    reading = source.read([OffsetRange(topic, partition, 0, 1000) for partition in range(2)])
+    assert sorted(row[:2] for row in rows(reading)) == positions
