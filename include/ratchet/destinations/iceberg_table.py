@@ -29,7 +29,6 @@ from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table, Transaction
 from pyiceberg.table.metadata import TableMetadata
-from pyiceberg.table.snapshots import Snapshot
 from pyiceberg.table.update import AssertTableUUID
 from pyiceberg.transforms import parse_transform
 from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
@@ -40,6 +39,7 @@ from ratchet.destinations.iceberg import Iceberg, Part
 from ratchet.destinations.iceberg_catalog import has_tables, make_tables, opened
 from ratchet.destinations.iceberg_files import DataFiles
 from ratchet.destinations.iceberg_gone import Gone, OfKeys, OfTransaction
+from ratchet.destinations.iceberg_marks import STEP, TOKEN, read_mark, rollback_evidence
 from ratchet.destinations.iceberg_types import (
     as_written,
     is_alike,
@@ -52,8 +52,8 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetEr
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 
-PIPELINE, SINK, STEP, TOKEN = "ratchet.pipeline", "ratchet.sink", "ratchet.step", "ratchet.token"
-"""Properties of the table, which say whose it is and what it took last; snapshots have them too, with the txid."""
+PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
+"""Properties of the table, which say whose it is; snapshots have them too, with the txid."""
 _TRIES = 5
 """So often others may change the table while a step is about to be committed."""
 
@@ -61,7 +61,10 @@ _TRIES = 5
 class IcebergTable(Outside):
     """The table, in its catalog."""
 
-    GONE = "there is no such table in the catalog, or it has no mark any more, since somebody has replaced its rows"
+    GONE = (
+        "there is no such table in the catalog, or it has no mark any more, since somebody has replaced its rows "
+        "or rolled it back"
+    )
 
     def __init__(self, declared: Iceberg, owner: Owner, catalog: Catalog):
         self._declared, self._owner, self._catalog = declared, owner, catalog
@@ -79,7 +82,7 @@ class IcebergTable(Outside):
     def mark(self) -> Mark | None:
         with self._told():
             table = self._table()
-            return None if table is None else self._mark(table)
+            return None if table is None else read_mark(table)
 
     def start(self, mark: Mark) -> None:
         with self._told():
@@ -132,7 +135,7 @@ class IcebergTable(Outside):
     def _make(self) -> None:
         """Make the table where there is none; one that is there is this sink's, or has no rows."""
         table = self._table() or self._created()
-        if table is None or self._mark(table) is not None or PIPELINE in table.properties:
+        if table is None or read_mark(table) is not None or PIPELINE in table.properties:
             return
         self._fit(_Once(table), self._owner.columns)
         if any(table.scan().plan_files()):
@@ -161,29 +164,12 @@ class IcebergTable(Outside):
         except TableAlreadyExistsError:
             return None
 
-    def _mark(self, table: Table) -> Mark | None:
-        """What the table took last. Where somebody has set its branch to an earlier snapshot, it is that one's; where
-        the last of ours is not behind its rows, as when the table was replaced, there is none.
-        """
-        said, snapshot = _mark_of(table.properties), table.current_snapshot()
-        if said is None or snapshot is None:
-            return None
-        while (found := _mark_in(snapshot)) is None:
-            earlier = snapshot.parent_snapshot_id
-            before = None if earlier is None else table.metadata.snapshot_by_id(earlier)
-            if before is None:
-                # Whoever lets snapshots expire may leave the one behind without a parent.
-                is_replaced = earlier is None and said in map(_mark_in, table.snapshots())
-                return None if is_replaced else said
-            snapshot = before
-        return found
-
     def _write(self, at: Mark | None, to: Mark, content: Content | None, gone: Gone | None) -> bool:
         """Take the rows, those that are `gone` away, and move the mark; False where it is not `at`."""
         files: DataFiles | None = None
         for _ in range(_TRIES):
             table = self._table()
-            if (None if table is None else self._mark(table)) != at or table is None:
+            if (None if table is None else read_mark(table)) != at or table is None:
                 return False
             step = _Once(table)
             if content is not None:
@@ -193,7 +179,7 @@ class IcebergTable(Outside):
                     self._fill(files, content, schema, gone)
                 elif _layout(files.metadata) != _layout(step.table_metadata):
                     break
-            self._stage(step, to, content, files, gone)
+            self._stage(step, at, to, content, files, gone)
             try:
                 step.once()
             except CommitFailedException:
@@ -212,11 +198,16 @@ class IcebergTable(Outside):
             files.write(gone.living(batches) if isinstance(gone, OfKeys) else batches, schema)
 
     def _stage(
-        self, step: _Once, to: Mark, content: Content | None, files: DataFiles | None, gone: Gone | None
+        self,
+        step: _Once,
+        at: Mark | None,
+        to: Mark,
+        content: Content | None,
+        files: DataFiles | None,
+        gone: Gone | None,
     ) -> None:
         mine = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
         said = {**mine, STEP: str(to.step), TOKEN: str(to.token)}
-        step.set_properties(said)
         update = step.update_snapshot({**said, "ratchet.txid": str(content.until)} if content else said)
         added = files.done if files else []
         dropped = []
@@ -224,6 +215,8 @@ class IcebergTable(Outside):
             rewritten = DataFiles(files.io, step.table_metadata, self._where)
             dropped = rewritten.without_rows(gone)
             added = [*added, *rewritten.done]
+        extends = at if content is not None and not dropped else None
+        step.set_properties(said | rollback_evidence(step.table_metadata, added, extends))
         # One of appended files alone is one that readers of a stream take.
         snapshot = update.overwrite() if dropped else update.merge_append()
         if gone is not None and dropped:
@@ -305,14 +298,6 @@ def _told(where: str, owner: Owner) -> Iterator[None]:
         if passes:
             raise no_answer(where, said) from error
         raise no_entry(where, said, owner, where.removeprefix(f"{owner}: ")) from error
-
-
-def _mark_of(said: dict[str, str]) -> Mark | None:
-    return Mark(int(said[STEP]), int(said[TOKEN])) if STEP in said and TOKEN in said else None
-
-
-def _mark_in(snapshot: Snapshot) -> Mark | None:
-    return _mark_of(snapshot.summary.additional_properties) if snapshot.summary else None
 
 
 def _layout(metadata: TableMetadata) -> tuple[object, ...]:

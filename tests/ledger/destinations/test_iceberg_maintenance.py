@@ -1,0 +1,80 @@
+"""An Iceberg destination under rollbacks, snapshot expiry, compaction and partition evolution."""
+
+import pytest
+
+from ratchet.errors import MarkMoved
+from ratchet.operate.destinations import How, attach, detach
+
+from ..staging import appended
+
+RELEASES = ["current", pytest.param("0.1", marks=pytest.mark.all)]
+
+
+def compact(iceberg) -> int:
+    table = iceberg.loaded()
+    table.overwrite(table.scan().to_arrow())
+    return table.current_snapshot().snapshot_id
+
+
+def expire_history(iceberg) -> None:
+    table = iceberg.loaded()
+    ids = {snapshot.snapshot_id for snapshot in table.snapshots()} - {table.current_snapshot().snapshot_id}
+    table.maintenance.expire_snapshots().by_ids(list(ids)).commit()
+
+
+def keep_properties_of(release: str, iceberg) -> None:
+    table = iceberg.loaded()
+    newer = table.properties.keys() - {f"ratchet.{name}" for name in ("pipeline", "sink", "step", "token")}
+    if release == "0.1" and newer:
+        table.transaction().remove_properties(*newer).commit_transaction()
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_snapshot_expiry_does_not_hide_a_rollback(iceberg, release):
+    iceberg.run("a")
+    compaction = compact(iceberg)
+    expire_history(iceberg)
+    keep_properties_of(release, iceberg)
+    iceberg.run("b")
+    keep_properties_of(release, iceberg)
+    iceberg.loaded().manage_snapshots().set_current_snapshot(compaction).commit()
+    assert iceberg.mark() is None
+    expire_history(iceberg)
+    with pytest.raises(MarkMoved, match="rolled it back"):
+        iceberg.run("c")
+    assert {row[3] for row in iceberg.rows()} == {1}
+    detach(iceberg.ledger, "line", iceberg.address, "rollback", "me")
+    attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ANEW, "rollback", "me", iceberg.opens)
+    assert iceberg.rows() == appended(iceberg.ledger)
+
+
+@pytest.mark.all
+def test_a_later_compaction_does_not_hide_a_rollback(iceberg):
+    iceberg.run("a")
+    first = iceberg.loaded().current_snapshot().snapshot_id
+    iceberg.run("b")
+    iceberg.run("empty", drop=10_000)
+    iceberg.loaded().manage_snapshots().set_current_snapshot(first).commit()
+    compact(iceberg)
+    expire_history(iceberg)
+    assert iceberg.mark() is None
+    detach(iceberg.ledger, "line", iceberg.address, "rollback", "me")
+    attach(iceberg.ledger, iceberg.spec, iceberg.address, How.FROM_HERE, "rollback", "me", iceberg.opens)
+    compact(iceberg)
+    expire_history(iceberg)
+    assert iceberg.mark().step == 3
+
+
+@pytest.mark.all
+def test_replays_and_retention_are_not_mistaken_for_a_rollback(in_postgresql):
+    iceberg = in_postgresql
+    iceberg.run("a")
+    iceberg.run("b")
+    iceberg.run("b", clear_number=1, drop=10_000)
+    compact(iceberg)
+    expire_history(iceberg)
+    iceberg.run("c")
+    for txid in (1, 3):
+        iceberg.loaded().delete(f'"_txid" <= {txid}')
+        expire_history(iceberg)
+        assert iceberg.mark().step == 4
