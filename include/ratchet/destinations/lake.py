@@ -23,6 +23,7 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.lake_statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.lake_storage import Storage
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
 from ratchet.destinations.store_errors import passes, said
@@ -98,6 +99,8 @@ class Lake(Outside):
         table = self._table()
         if table is None or self._mark(table) != at:
             return False
+        if self._correct_statistics(table, change):
+            return self._apply(at, to, change)
         if isinstance(change, Puts):
             self._see_that_it_merges(table)
             return self._write(table, at, to, change, self._merged) and self._moved_to(at, to)
@@ -110,8 +113,25 @@ class Lake(Outside):
             return False
         if content is None:
             return self._own(table, at, to)
+        if self._correct_statistics(table, content):
+            return self._restart(at, to, content)
         # What is a person's own has no txid.
         return self._write(table, at, to, content, partial(_written, gone="_txid is not null"))
+
+    def _correct_statistics(self, table: DeltaTable, content: Content) -> bool:
+        """Exclude decimals from data skipping, and return whether that took a commit.
+
+        The commit may land after another writer's step, so the caller must then compare the mark again.
+        """
+        columns = corrected_stats_columns(table, arrow_schema(content.columns))
+        if columns is None:
+            return False
+        version, mark = table.version(), self._mark(table)
+        try:
+            table.alter.set_table_properties({STATS_COLUMNS: columns})
+        except CommitFailedError as error:
+            self._after(version, mark, error)
+        return True
 
     def _table(self) -> DeltaTable | None:
         """The table as it is now; DestinationRefused where it is another pipeline's."""
