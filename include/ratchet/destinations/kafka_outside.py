@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
+from time import monotonic
 
 import psycopg
 from psycopg import sql
@@ -118,7 +119,7 @@ class TopicOutside(Outside):
                 # Before there is a transaction for which readers would wait.
                 values = self._values(change.fields, keyed=isinstance(change, Puts))
             try:
-                producer.begin()
+                producer.begin(_heartbeat(change))
                 if values is not None:
                     self._send(producer, values, change, to)
                 producer.flush()
@@ -171,7 +172,7 @@ class TopicOutside(Outside):
                         f"{self._where}: the topic has records, among which keys may be that have no row any more; "
                         "nothing was sent; make the topic anew, or name another one, or attach it --from-here"
                     )
-                producer.begin()
+                producer.begin(None if content is None else _heartbeat(content))
                 if content is not None:
                     self._send(producer, self._values(content.fields, keyed=True), content, to)
                     producer.flush()
@@ -390,3 +391,18 @@ class TopicOutside(Outside):
             f"WRITE and DESCRIBE_CONFIGS on topic {topic!r}, READ, WRITE and DESCRIBE_CONFIGS on topic {MARKS!r} (and "
             f"CREATE, while it is not there), and WRITE on transactional id 'ratchet-{self._owner.pipeline}-{topic}'"
         )
+
+
+def _heartbeat(content: Content) -> Callable[[], None]:
+    """Return a function that keeps the ledger session from timing out while Kafka accepts rows slowly."""
+    last = monotonic()
+
+    def beat() -> None:
+        nonlocal last
+        if monotonic() - last >= _SILENT_SECONDS / 10:
+            last = monotonic()
+            # The next use of a lost session reports it.
+            with suppress(psycopg.Error):
+                content.conn.execute("select 1")
+
+    return beat

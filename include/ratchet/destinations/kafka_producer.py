@@ -6,11 +6,12 @@ state, by which nobody can tell that it was fenced; and it sends a tenth as fast
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from math import inf
 from time import monotonic
 
-from confluent_kafka import KafkaError, KafkaException, Message, Producer
+from confluent_kafka import KafkaError, KafkaException, Message, Producer, ThrottleEvent
 
 from ratchet.destinations.port import no_answer
 from ratchet.errors import DestinationRefused, SettingsError
@@ -20,6 +21,10 @@ TRANSACTION_SECONDS = 900
 """A transaction may take so long, then the brokers abort it: the most that they allow by their own default."""
 ANSWER_SECONDS = 30
 """How long to wait for the brokers: as long as it takes until another one has taken over."""
+_QUEUE_BYTES = 16 << 20
+"""The size of the client's queue, in addition to room for one record of the largest size."""
+_REQUEST_SECONDS = 300
+"""librdkafka's longest request timeout. Under a quota, a request waits for all earlier ones on its connection."""
 _AT_ONCE = 1_000_000
 """A request holds so many bytes of records of a partition at most, unless one record is longer."""
 _SMALLEST, _LARGEST = 1_000, 1_000_000_000
@@ -61,13 +66,17 @@ class TransactionalProducer:
         self._failed: KafkaException | None = None
         self._failed_at = ""
         self._heard = ""
+        self._throttled_until = 0.0
+        self._heartbeat: Callable[[], None] | None = None
         try:
             self._producer = Producer(
                 {
+                    "socket.timeout.ms": min(_REQUEST_SECONDS, TRANSACTION_SECONDS) * 1000,
                     **librdkafka_settings(properties),
                     "transactional.id": transactional_id,
                     "transaction.timeout.ms": TRANSACTION_SECONDS * 1000,
-                    "message.timeout.ms": min(ANSWER_SECONDS, TRANSACTION_SECONDS) * 1000,
+                    # This includes time in the queue, so outages are detected by lack of progress instead.
+                    "message.timeout.ms": TRANSACTION_SECONDS * 1000,
                     # As Java's producers have it, so that keys are where they would be by any of them.
                     "partitioner": "murmur2_random",
                     "compression.type": "lz4",
@@ -75,9 +84,11 @@ class TransactionalProducer:
                     "message.max.bytes": max(min(longest, _LARGEST), _SMALLEST),
                     "batch.size": max(min(longest, _AT_ONCE), _SMALLEST),
                     "queue.buffering.max.messages": 100_000,
+                    "queue.buffering.max.kbytes": (_QUEUE_BYTES + min(longest, _LARGEST)) // 1024,
                     "delivery.report.only.error": True,
                     "on_delivery": self._note,
                     "error_cb": self._hear,
+                    "throttle_cb": self._note_throttle,
                     # What matters is raised.
                     "log_level": 0,
                 }
@@ -91,23 +102,25 @@ class TransactionalProducer:
                 self._producer.list_topics(topic, ANSWER_SECONDS)
             self._producer.init_transactions(ANSWER_SECONDS)
 
-    def begin(self) -> None:
-        """Begin a transaction."""
-        self._failed, self._began = None, monotonic()
+    def begin(self, heartbeat: Callable[[], None] | None = None) -> None:
+        """Begin a transaction. `heartbeat` is called at least once a second while it waits for deliveries."""
+        self._failed, self._began, self._heartbeat = None, monotonic(), heartbeat
         with self._told():
             self._producer.begin_transaction()
 
     def send(self, topic: str, value: str | bytes | None, key: str | bytes | None, said: str) -> None:
         """Send a record, and in its header what is `said` of it; an error may show only later."""
-        produce = self._producer.produce
+        produce, full_since = self._producer.produce, None
         while True:
             try:
                 produce(topic, value, key, headers=[(HEADER, said)])
                 return
             except BufferError:
+                full_since = full_since or monotonic()
                 with self._told():
                     self._producer.poll(0.01)
                     self._check()
+                    self._keep_waiting(full_since)
             except KafkaException as error:
                 self._failed, self._failed_at = error, f"the record of {said}"
                 with self._told():
@@ -128,10 +141,12 @@ class TransactionalProducer:
     def flush(self) -> None:
         """Wait until the brokers have all that was sent."""
         with self._told():
-            left = self._producer.flush(ANSWER_SECONDS)
+            fewest, progress_at = inf, monotonic()
+            while queued := self._producer.flush(1):
+                if queued < fewest:
+                    fewest, progress_at = queued, monotonic()
+                self._keep_waiting(progress_at)
             self._check()
-            if left:
-                raise KafkaException(KafkaError(KafkaError._MSG_TIMED_OUT))
 
     def commit(self) -> None:
         """Commit. After DestinationUnreachable nobody knows whether that has been done, until a later producer of the
@@ -153,6 +168,17 @@ class TransactionalProducer:
         self._producer.purge()
         # It holds what it calls back: only so it is gone now.
         del self._producer
+
+    def _keep_waiting(self, progress_at: float) -> None:
+        """Raise if deliveries have stopped for longer than a quota explains, or the transaction has run out of time."""
+        deadline = max(progress_at, self._throttled_until) + ANSWER_SECONDS
+        if monotonic() > min(deadline, self._began + TRANSACTION_SECONDS):
+            raise self._failed or KafkaException(KafkaError(KafkaError._MSG_TIMED_OUT))
+        if self._heartbeat is not None:
+            self._heartbeat()
+
+    def _note_throttle(self, event: ThrottleEvent) -> None:
+        self._throttled_until = max(self._throttled_until, monotonic() + event.throttle_time)
 
     def _note(self, error: KafkaError, message: Message) -> None:
         if self._failed is None:
@@ -201,10 +227,11 @@ class TransactionalProducer:
             except KafkaException as cause:
                 code, said = cause.args[0].code(), " ".join(cause.args[0].str().split())
         took = monotonic() - self._began
-        if code in (*_FENCED, KafkaError.INVALID_TXN_STATE) and took >= TRANSACTION_SECONDS:
+        if code in (*_FENCED, KafkaError.INVALID_TXN_STATE, KafkaError._MSG_TIMED_OUT) and took >= TRANSACTION_SECONDS:
             return DestinationRefused(
                 f"{self._where}: a step took {took:.0f} s to send, and Kafka aborts a transaction after "
-                f"{TRANSACTION_SECONDS} s; nothing was sent; let transactions be smaller (max_records)"
+                f"{TRANSACTION_SECONDS} s; nothing was sent; let transactions be smaller (max_records), and raise "
+                "the producer_byte_rate quota if there is one"
             )
         if code in _FENCED:
             return ProducerFenced(said)
