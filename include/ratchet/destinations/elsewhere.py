@@ -33,7 +33,7 @@ from sqlalchemy.schema import CreateSchema
 from ratchet.destinations.content import UTF8, Change, Content, Puts
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
-from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, PATIENCE, bound, driver_of
+from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
 from ratchet.sinks.types import POSITION, TXID, sql_column, sql_type
@@ -81,6 +81,7 @@ class Elsewhere(Outside):
             engine = create_engine(
                 make_url(url).set(drivername="postgresql+psycopg"),
                 pool_size=1,
+                isolation_level=ISOLATION,
                 connect_args={"application_name": "ratchet destination", **BY_A_POOLER, **PATIENCE},
             )
         except (ArgumentError, ValueError):

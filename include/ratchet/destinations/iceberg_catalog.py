@@ -14,7 +14,7 @@ from sqlalchemy.exc import ArgumentError, IntegrityError, ProgrammingError
 
 from ratchet.errors import SettingsError
 from ratchet.extras import require
-from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, PATIENCE, bound
+from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
 
 try:
     from pyiceberg.catalog import Catalog
@@ -111,6 +111,7 @@ def _sql(name: str, properties: dict[str, Any]) -> SqlCatalog:
     if is_postgresql:
         # The session in which the catalog has looked for its tables is none of those.
         catalog.engine.dispose()
+        catalog.engine.update_execution_options(isolation_level=ISOLATION)
         event.listen(catalog.engine, "do_connect", _by_a_pooler)
         event.listen(catalog.engine, "begin", _bound)
     return catalog

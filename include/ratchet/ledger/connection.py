@@ -49,6 +49,9 @@ BY_A_POOLER: dict[str, Any] = {"prepare_threshold": None}
 """psycopg's settings for a connection behind which each database transaction may have another session: what is prepared
 in one is not there in the next."""
 
+ISOLATION = "READ COMMITTED"
+"""Writers take a lock and then read what its last holder committed, whatever the database's default level is."""
+
 IDLE_SECONDS = 60
 """So long a writer may ask nothing within a database transaction; then PostgreSQL ends its session, and frees what a
 process that is stopped has locked."""
@@ -70,6 +73,7 @@ class Ledger:
             self.engine = create_engine(
                 make_url(url).set(drivername="postgresql+psycopg"),
                 pool_size=2,
+                isolation_level=ISOLATION,
                 pool_pre_ping=True,
                 # No sink has such columns, and each new engine would look for their type.
                 use_native_hstore=False,
@@ -210,6 +214,8 @@ def bound(conn: Connection, idle_seconds: int, scope: str, lock_seconds: float =
     settings = {_IDLE: f"{idle_seconds}s", "statement_timeout": "0", "lock_timeout": f"{lock_seconds}s"}
     if driver_of(conn).info.server_version >= _HAS_TRANSACTION_TIMEOUT:
         settings["transaction_timeout"] = "0"
+    if scope == "session":
+        settings["default_transaction_isolation"] = ISOLATION
     _set(conn, scope, {**settings, "datestyle": "ISO"}, guard)
 
 
