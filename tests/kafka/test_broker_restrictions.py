@@ -5,10 +5,21 @@ from uuid import uuid4
 
 import pytest
 
+from ratchet import Append, KafkaTopic
 from ratchet.destinations import kafka_outside, kafka_producer
+from ratchet.destinations.kafka_marks import Marks
 from ratchet.dev.stack import Stack
-from ratchet.errors import DestinationUnreachable
+from ratchet.errors import DestinationRefused, DestinationUnreachable
+from ratchet.ledger.connection import Ledger
 from tests.source.topics import limit, make_topic
+
+from .sent import sending, spec_of
+
+
+@pytest.fixture
+def ledger(ledger_url):
+    with Ledger(ledger_url) as opened:
+        yield opened
 
 
 @pytest.mark.all
@@ -40,3 +51,31 @@ def test_a_broker_lost_during_a_step_is_reported_as_an_outage(tmp_path, monkeypa
     with pytest.raises(DestinationUnreachable, match="timed out"):
         producer.flush()
     producer.close()
+
+
+@pytest.mark.parametrize("policy", ["compact", pytest.param("compact,delete", marks=pytest.mark.all)])
+def test_a_compacted_topic_takes_a_nullable_key_and_a_null_is_named(ledger, kafka_properties, policy):
+    sent = sending(ledger, kafka_properties, spec_of(make_topic(kafka_properties, 3, cleanup_policy=policy)))
+    sent.run("a", lambda _, offset: {"k": "x" * offset, "a": 1})
+    sent.is_whole()
+    with pytest.raises(DestinationRefused, match='"partition":1,"offset":15,"n":0}: its key is null'):
+        sent.run("b", lambda *position: {"k": None if position == (1, 15) else "x", "a": 1})
+    assert len(sent.records()) == 20 and sent.mark["step"] == 1
+
+
+def test_a_compacted_topic_without_a_key_column_is_refused_at_the_start(ledger, kafka_properties):
+    topic = make_topic(kafka_properties, 3, cleanup_policy="compact")
+    sinks = [Append("keyless", columns="k string, a bigint", to=KafkaTopic(topic))]
+    sent = sending(ledger, kafka_properties, spec_of(topic).model_copy(update={"sinks": sinks}))
+    for action in (sent.look, lambda: sent.run("a")):
+        with pytest.raises(DestinationRefused, match="Set key= in KafkaTopic"):
+            action()
+
+
+@pytest.mark.all
+def test_a_record_that_only_the_broker_rejects_is_no_outage(ledger, kafka_properties, monkeypatch):
+    sent = sending(ledger, kafka_properties, spec_of(make_topic(kafka_properties, 3, cleanup_policy="compact")))
+    monkeypatch.setattr(Marks, "is_compacted", lambda *_: False, raising=False)
+    with pytest.raises(DestinationRefused, match="the broker rejected a record"):
+        sent.run("a")
+    assert sent.records() == []

@@ -134,6 +134,10 @@ class Marks(Kafka):
         """How many bytes the topic takes at once."""
         return int(self._config(topic, "max.message.bytes"))
 
+    def is_compacted(self, topic: str) -> bool:
+        """Whether the topic is compacted, and therefore rejects records without a key."""
+        return "compact" in self._config(topic, "cleanup.policy")
+
     def _whole(self) -> OffsetRange:
         """All of the marks up to the end as of now, which are all decided."""
         (begin,) = self._list_offsets(_OF_MARKS, [0], OffsetSpec.EARLIEST).values()

@@ -76,6 +76,7 @@ class TopicOutside(Outside):
             kept = self._read()
             if kept is None:
                 self._topic()
+                self._check_key()
         return None if kept is None else kept.mark
 
     def start(self, mark: Mark) -> None:
@@ -84,6 +85,7 @@ class TopicOutside(Outside):
             if self._has_mark():
                 return
             topic_id, partitions = self._topic()
+            self._check_key()
             # What the registry does not take shows here, and not only when there are rows.
             self._values(self._owner.fields)
             producer = self._become_the_one()
@@ -228,11 +230,22 @@ class TopicOutside(Outside):
             asked = of_keys(content.key, self._owner.pipeline, to.step)
         content.conn.execute(_AS_TEXT)
         topic, send = self._declared.name, producer.send
+        needs_key = not content.key and self._marks.is_compacted(topic)
         with closing(content.selected([*values.asked, *asked])) as rows:
             for number, (value, key, said) in enumerate(values.records(rows, self._refused), 1):
+                if needs_key and key is None:
+                    raise self._refused(said, "its key is null, which a topic with cleanup.policy=compact rejects")
                 send(topic, value, key, said)
                 if number % _LOOK_EVERY == 0:
                     producer.look()
+
+    def _check_key(self) -> None:
+        """Refuse a compacted topic if no record can have a key. A nullable key works while no row holds a null."""
+        if self._declared.key is None and not self._owner.key and self._marks.is_compacted(self._declared.name):
+            raise DestinationRefused(
+                f"{self._where}: the topic is compacted and rejects records without a key. "
+                "Set key= in KafkaTopic, or use a topic with cleanup.policy=delete."
+            )
 
     def _refused(self, said: str, why: str) -> DestinationRefused:
         return DestinationRefused(

@@ -40,6 +40,15 @@ _FENCED = (
     KafkaError.INVALID_PRODUCER_ID_MAPPING,
 )
 _TOO_LARGE = (KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE)
+_REJECTED = (
+    KafkaError.INVALID_RECORD,
+    KafkaError._INVALID_DIFFERENT_RECORD,
+    KafkaError.INVALID_TIMESTAMP,
+    KafkaError.POLICY_VIOLATION,
+    KafkaError.TOPIC_EXCEPTION,
+    KafkaError.UNSUPPORTED_COMPRESSION_TYPE,
+    KafkaError.UNSUPPORTED_FOR_MESSAGE_FORMAT,
+)
 _GONE = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError._UNKNOWN_PARTITION)
 
 
@@ -244,6 +253,11 @@ class TransactionalProducer:
             return DestinationRefused(
                 f"{self._where}: {self._failed_at} is larger than the topic takes (max.message.bytes); "
                 "nothing was sent; raise that"
+            )
+        if code in _REJECTED:
+            return DestinationRefused(
+                f"{self._where}: the broker rejected a record ({said}), and nothing was sent. Check the topic's "
+                "cleanup.policy (compaction needs keys), its timestamp limits and any validation on the broker."
             )
         if code in _GONE:
             return DestinationRefused(f"{self._where}: the topic is gone, or a partition of it; nothing was sent")
