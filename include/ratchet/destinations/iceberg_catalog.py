@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
+from functools import partial
+from time import monotonic
 from typing import Any, cast
 
-from requests import PreparedRequest, Response, Session
-from requests.adapters import HTTPAdapter
+from requests import Session, post
 from sqlalchemy import Connection, event, inspect, make_url
 from sqlalchemy.exc import ArgumentError, IntegrityError, ProgrammingError
 
@@ -19,6 +20,7 @@ from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATI
 try:
     from pyiceberg.catalog import Catalog
     from pyiceberg.catalog.rest import RestCatalog
+    from pyiceberg.catalog.rest.auth import OAuth2AuthManager, OAuth2TokenProvider
     from pyiceberg.catalog.sql import IcebergTables, SqlCatalog
     from pyiceberg.exceptions import NoSuchPropertyException
 except ModuleNotFoundError:
@@ -129,13 +131,28 @@ def _bound(conn: Connection) -> None:
 class _Rest(RestCatalog):
     """A REST catalog whose server may not be silent for ever."""
 
+    def _config_headers(self, session: Session) -> None:
+        # The only hook before the login. A timeout on the session also covers the adapter that SigV4 mounts.
+        super()._config_headers(session)
+        session.request = partial(session.request, timeout=_SECONDS)  # pyright: ignore[reportAttributeAccessIssue]
+
     def _create_session(self) -> Session:
         session = super()._create_session()
-        for scheme in ("http://", "https://"):
-            session.mount(scheme, _Patient())
+        if type(self._auth_manager) is OAuth2AuthManager:
+            auth = cast("dict[str, Any]", self.properties["auth"])
+            self._auth_manager.token_provider = _TokenProvider(**auth[auth["type"]])
         return session
 
 
-class _Patient(HTTPAdapter):
-    def send(self, request: PreparedRequest, *given: Any, **named: Any) -> Response:
-        return super().send(request, *given, **{**named, "timeout": named.get("timeout") or _SECONDS})
+class _TokenProvider(OAuth2TokenProvider):
+    """Tokens for auth.type=oauth2, which pyiceberg requests outside the session and without a timeout."""
+
+    def _refresh_token(self) -> None:
+        form = {"grant_type": "client_credentials", "scope": self.scope or None}
+        response = post(self.token_url, form, headers={"Authorization": self._client_secret_header}, timeout=_SECONDS)
+        response.raise_for_status()
+        grant = response.json()
+        lifetime = grant.get("expires_in", self.expires_in)
+        if lifetime is None:
+            raise ValueError("the token has no lifetime; set auth.oauth2.expires_in in the connection's extra")
+        self._token, self._expires_at = grant["access_token"], int(monotonic() + lifetime - self.refresh_margin)
