@@ -1,6 +1,9 @@
 """A topic destination under quotas, compaction and topic policies."""
 
 import random
+import shutil
+import subprocess
+from pathlib import Path
 from uuid import uuid4
 
 import pytest
@@ -11,6 +14,7 @@ from ratchet.destinations.kafka_marks import Marks
 from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
+from ratchet.protocol.follow import follow
 from tests.source.topics import limit, make_topic
 
 from .sent import sending, spec_of
@@ -79,3 +83,29 @@ def test_a_record_that_only_the_broker_rejects_is_no_outage(ledger, kafka_proper
     with pytest.raises(DestinationRefused, match="the broker rejected a record"):
         sent.run("a")
     assert sent.records() == []
+
+
+@pytest.mark.all
+@pytest.mark.skipif(not shutil.which("javac"), reason="the broker's policy needs a Java compiler")
+def test_the_marks_topic_is_created_with_the_settings_that_a_policy_allows(ledger, tmp_path):
+    def install_policy(server):
+        classpath = server.command.index("-cp") + 1
+        source = Path(__file__).with_name("TopicPolicy.java")
+        compiler = [shutil.which("javac"), "-proc:none", "--release", "17"]
+        subprocess.run([*compiler, "-cp", server.command[classpath], "-d", tmp_path, source], check=True)
+        server.command[classpath] += f":{tmp_path}"
+        server.command.insert(classpath + 1, f"-Drefused={tmp_path}")
+        server.command += ["--override", "create.topic.policy.class.name=TopicPolicy"]
+
+    with Stack(tmp_path / "stack", {"kafka"}, alter=install_policy) as stack:
+        sent = sending(ledger, stack.kafka, spec_of(make_topic(stack.kafka, 3)))
+        # The broker creates its transaction log on first use, under the same policy.
+        kafka_producer.TransactionalProducer(stack.kafka, "first", "here", sent.topic, 1_000_000).close()
+        for setting in ("segment.bytes", "segment.ms", "cleanup.policy"):
+            (tmp_path / setting).touch()
+        with pytest.raises(DestinationRefused, match="cleanup.policy is not allowed here") as raised:
+            sent.run("a")
+        assert "grant" not in str(raised.value) and "segment.bytes" not in str(raised.value)
+        (tmp_path / "cleanup.policy").unlink()
+        follow(ledger, sent.spec, sent.opens)
+        sent.is_whole()

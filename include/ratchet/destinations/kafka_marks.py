@@ -28,6 +28,9 @@ CONFIGS = {
     "min.cleanable.dirty.ratio": "0.1",
 }
 """What the topic of the marks is made with."""
+_ATTEMPTS = tuple(CONFIGS), ("cleanup.policy", "segment.ms"), ("cleanup.policy",)
+"""Hosted services restrict topic settings. Only compaction is required; the others keep reads short."""
+_SETTINGS_REFUSED = client_errors.PolicyViolationError, client_errors.InvalidConfigurationError
 _OF_MARKS = Topics.one(MARKS)
 DECIDED_SECONDS = 5.0
 """So long a look waits for a transaction that is about to be decided."""
@@ -99,28 +102,38 @@ class Marks(Kafka):
     def make(self) -> None:
         """Make the topic of the marks, where it is not there.
 
-        Raises DestinationRefused where the user may not.
+        Raises DestinationRefused where the user may not, or the brokers refuse it.
         """
         try:
             self.topic_id(MARKS)
             return
         except UnknownTopic:
             pass
-        wanted = {MARKS: {"num_partitions": 1, "replication_factor": -1, "configs": CONFIGS}}
-        try:
-            self.admin.create_topics(wanted, wait_for_metadata=True)
-        except client_errors.TopicAlreadyExistsError:
+        self._reaching(self._create)
+
+    def _create(self) -> None:
+        admin, error, message = self._open(), client_errors.NoError, None
+        for names in _ATTEMPTS:
+            topic = {"num_partitions": 1, "replication_factor": -1, "configs": {name: CONFIGS[name] for name in names}}
+            (result,) = admin.create_topics({MARKS: topic}, raise_errors=False)["topics"]
+            error, message = client_errors.for_code(result["error_code"]), result.get("error_message")
+            if error not in _SETTINGS_REFUSED:
+                break
+        if error in (client_errors.NoError, client_errors.TopicAlreadyExistsError):
+            admin.wait_for_topics([MARKS])
             return
-        except (client_errors.AuthorizationError, client_errors.PolicyViolationError) as error:
-            given = " ".join(f"--config {name}={value}" for name, value in CONFIGS.items())
-            raise DestinationRefused(
-                f"{self.where}: there is no topic {MARKS} at {self.servers}, in which pipelines note what they have "
-                f"sent, and this connection's user may not make it ({type(error).__name__}); grant CREATE on it, or "
-                f"make it: kafka-topics.sh --create --topic {MARKS} --partitions 1 {given}"
-            ) from error
-        except client_errors.KafkaError:
-            # Somebody else may have been quicker.
-            self.topic_id(MARKS)
+        if error.retriable:
+            raise error(message)
+        reason = f"{error.__name__}: {message}" if message else error.__name__
+        if issubclass(error, client_errors.AuthorizationError):
+            problem = f"this connection's user may not make it ({reason}); grant CREATE on it, or make it"
+        else:
+            problem = f"the broker refuses to create it ({reason}). Create it with the settings the broker requires"
+        raise DestinationRefused(
+            f"{self.where}: there is no topic {MARKS} at {self.servers}, in which pipelines note what they have sent, "
+            f"and {problem}: kafka-topics.sh --create --topic {MARKS} --partitions 1 --config cleanup.policy=compact "
+            f"(add --config segment.ms={CONFIGS['segment.ms']} if the broker allows it)"
+        )
 
     def has_records(self, topic: str) -> bool:
         """Whether a reader of what is committed finds a record in a topic."""
