@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import timedelta
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
 from uuid import uuid4
@@ -61,7 +62,7 @@ class ObjectStore:
                         f"{name}: its connection has a login without a session's token, and the one in the environment "
                         f"variable {variable} would be added to it; unset that where it runs, or leave the login out"
                     )
-        return cls(bucket, prefix, options)
+        return cls(bucket, prefix, options | _virtual_addressing(bucket, options))
 
     def connected(self) -> S3Store:
         """The place by obstore."""
@@ -191,6 +192,23 @@ def options_of(
         "aws_skip_signature": "false",
     }
     return {name: value for name, value in found.items() if value}
+
+
+def _virtual_addressing(bucket: str, options: Mapping[str, str]) -> dict[str, str]:
+    """Return the options to override: with virtual addressing, object_store expects the bucket in the endpoint."""
+    if options.get("aws_virtual_hosted_style_request") != "true" or "aws_endpoint" not in options:
+        return {}
+    url = urlsplit(options["aws_endpoint"])
+    if url.path.endswith(f"/{bucket}"):
+        return {}
+    with suppress(ValueError):
+        ip_address(url.hostname or "")
+        # An IP address has no subdomains.
+        return {"aws_virtual_hosted_style_request": "false"}
+    if (url.hostname == bucket and "." in bucket) or str(url.hostname).startswith(f"{bucket}."):
+        return {}
+    endpoint = url._replace(netloc=f"{bucket}.{url.netloc}").geturl()
+    return {"aws_endpoint": endpoint, "aws_endpoint_url_s3": endpoint}
 
 
 def _text(where: str, extra: Mapping[str, Any], name: str) -> str | None:
