@@ -40,6 +40,7 @@ from ratchet.destinations.iceberg_catalog import has_tables, make_tables, opened
 from ratchet.destinations.iceberg_files import DataFiles
 from ratchet.destinations.iceberg_gone import Gone, OfKeys, OfTransaction
 from ratchet.destinations.iceberg_marks import STEP, TOKEN, read_mark, rollback_evidence
+from ratchet.destinations.iceberg_snapshots import new_snapshot
 from ratchet.destinations.iceberg_types import (
     as_written,
     is_alike,
@@ -208,7 +209,7 @@ class IcebergTable(Outside):
     ) -> None:
         mine = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
         said = {**mine, STEP: str(to.step), TOKEN: str(to.token)}
-        update = step.update_snapshot({**said, "ratchet.txid": str(content.until)} if content else said)
+        summary = {**said, "ratchet.txid": str(content.until)} if content else said
         added = files.done if files else []
         dropped = []
         if files is not None and gone is not None:
@@ -218,7 +219,7 @@ class IcebergTable(Outside):
         extends = at if content is not None and not dropped else None
         step.set_properties(said | rollback_evidence(step.table_metadata, added, extends))
         # One of appended files alone is one that readers of a stream take.
-        snapshot = update.overwrite() if dropped else update.merge_append()
+        snapshot = new_snapshot(step, summary, overwrites=bool(dropped))
         if gone is not None and dropped:
             snapshot.delete_by_predicate(gone.filter)
         for file in dropped:

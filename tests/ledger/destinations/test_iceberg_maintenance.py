@@ -1,11 +1,15 @@
 """An Iceberg destination under rollbacks, snapshot expiry, compaction and partition evolution."""
 
+import json
+
 import pytest
 
 from ratchet.errors import MarkMoved
 from ratchet.operate.destinations import How, attach, detach
 
 from ..staging import appended
+from .icebergs import IcebergOf
+from .keyed_places import Keyed, Place, row
 
 RELEASES = ["current", pytest.param("0.1", marks=pytest.mark.all)]
 
@@ -42,7 +46,7 @@ def test_snapshot_expiry_does_not_hide_a_rollback(iceberg, release):
     expire_history(iceberg)
     with pytest.raises(MarkMoved, match="rolled it back"):
         iceberg.run("c")
-    assert {row[3] for row in iceberg.rows()} == {1}
+    assert {txid for *_, txid in iceberg.rows()} == {1}
     detach(iceberg.ledger, "line", iceberg.address, "rollback", "me")
     attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ANEW, "rollback", "me", iceberg.opens)
     assert iceberg.rows() == appended(iceberg.ledger)
@@ -78,3 +82,33 @@ def test_replays_and_retention_are_not_mistaken_for_a_rollback(in_postgresql):
         iceberg.loaded().delete(f'"_txid" <= {txid}')
         expire_history(iceberg)
         assert iceberg.mark().step == 4
+
+
+def keyed_table(ledger, elsewhere, log, path, **options) -> tuple[Keyed, IcebergOf]:
+    place = Place.of("iceberg", elsewhere, path, **options)
+    return Keyed.made(ledger, place, log), IcebergOf(ledger, json.loads(place.by), log, name=place.to.name)
+
+
+@pytest.mark.parametrize("updates", [True, pytest.param(False, marks=pytest.mark.all)])
+def test_metadata_of_an_existing_table_stays_bounded(bare, elsewhere, log, tmp_path, updates):
+    keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path, partition_by="k")
+    keyed.run("first", {0: row("x", 0)})
+    keep_properties_of("0.1", iceberg)
+    limits = {"commit.manifest.min-count-to-merge": "3", "write.metadata.previous-versions-max": "4"}
+    iceberg.loaded().transaction().set_properties(limits).commit_transaction()
+    for number in range(1, 5):
+        keyed.run(str(number), {0: row(str(number)), **({1: row("x", number)} if updates else {})})
+        keyed.is_whole()
+    table = iceberg.loaded()
+    assert len(table.current_snapshot().manifests(table.io)) < 3
+    assert len(list(tmp_path.rglob("*.metadata.json"))) == 5
+
+
+@pytest.mark.all
+def test_metadata_settings_of_the_tables_owner_are_kept(iceberg):
+    iceberg.run("a")
+    settings = dict.fromkeys(["commit.manifest-merge.enabled", "write.metadata.delete-after-commit.enabled"], "false")
+    assert {iceberg.loaded().properties.get(name) for name in settings} == {"true"}
+    iceberg.loaded().transaction().set_properties(settings).commit_transaction()
+    iceberg.run("b")
+    assert settings.items() <= iceberg.loaded().properties.items()

@@ -133,6 +133,8 @@ MOMENTS = [
 def test_a_table_is_divided_as_iceberg_says_and_finds_its_rows(in_postgresql, by, monkeypatch):
     # Many times of what is in memory at once.
     monkeypatch.setattr(iceberg_files, "BYTES", 1000)
+    # Partition values must also survive a merge of manifests.
+    monkeypatch.setattr("pyiceberg.table.TableProperties.MANIFEST_MIN_MERGE_COUNT_DEFAULT", 2)
     iceberg = in_postgresql
     iceberg.columns = "at timestamp, day date, other timestamp, b bigint, t string, d decimal(10,2), u uuid"
     iceberg.more = {"partition_by": by}
@@ -152,6 +154,7 @@ def test_a_table_is_divided_as_iceberg_says_and_finds_its_rows(in_postgresql, by
         }
 
     iceberg.run("a", of=of)
+    iceberg.run("b", drop=9, of=of)
     assert iceberg.rows() == appended(iceberg.ledger) and len(iceberg.files()) > 5
     table, rows = iceberg.loaded(), iceberg.table().to_pylist()
     for name in ("at", "day", "other", "b", "t", "d"):
