@@ -94,11 +94,10 @@ class DataFiles:
     def _has_left(self, task: FileScanTask, gone: Gone) -> bool:
         """Write the rows of a file that do not give way; whether others do."""
         of = task.file
-        if task.delete_files or of.file_format != FileFormat.PARQUET or of.spec_id != self.metadata.default_spec_id:
+        if task.delete_files or of.file_format != FileFormat.PARQUET:
             raise DestinationRefused(
                 f"{self.where}: rows that give way share the file {of.file_path} with others, and it has row-level "
-                "deletes, or is no Parquet, or is divided otherwise than the table is now; rewrite it by "
-                "rewrite_data_files; nothing was sent"
+                "deletes, or is no Parquet; rewrite it by rewrite_data_files; nothing was sent"
             )
         with self.io.new_input(of.file_path).open() as opened, pq.ParquetFile(opened) as file:
             schema = pyarrow_to_schema(file.schema_arrow)
@@ -112,7 +111,10 @@ class DataFiles:
             mask = pa.chunked_array(masks, pa.bool_()).combine_chunks()
             found = mask.true_count
             if 0 < found < of.record_count:
-                self.done.append(self._file(_left(file, mask), schema, of.partition, of.spec_id))
+                if of.spec_id == self.metadata.default_spec_id:
+                    self.done.append(self._file(_left(file, mask), schema, of.partition, of.spec_id))
+                else:
+                    self.write(_left(file, mask), schema)
             return found > 0
 
     def _one(self, batches: Iterator[pa.RecordBatch], schema: Schema, key: _Key, spec_id: int) -> None:

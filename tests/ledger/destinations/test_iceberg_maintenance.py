@@ -112,3 +112,26 @@ def test_metadata_settings_of_the_tables_owner_are_kept(iceberg):
     iceberg.loaded().transaction().set_properties(settings).commit_transaction()
     iceberg.run("b")
     assert settings.items() <= iceberg.loaded().properties.items()
+
+
+def test_old_rows_are_updated_after_the_partitioning_has_changed(bare, elsewhere, log, tmp_path):
+    keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path)
+    keyed.run("a", {number: row(key, number) for number, key in enumerate("uvwxyz")})
+    iceberg.loaded().update_spec().add_field("k", "bucket[2]", "bucket").commit()
+    keyed.run("b", {0: row("x", 10), 1: row("y", 10, gone=True)})
+    keyed.is_whole()
+    table = iceberg.loaded()
+    assert [table.scan(f"k = '{key}'").to_arrow().num_rows for key in "uvwxyz"] == [1, 1, 1, 1, 0, 1]
+    table.update_spec().remove_field("bucket").commit()
+    keyed.run("c", {0: row("u", 10), 1: row("z", 10)})
+    keyed.is_whole()
+
+
+@pytest.mark.all
+def test_a_replay_rewrites_a_file_of_an_earlier_partitioning(iceberg):
+    iceberg.run("a")
+    iceberg.run("b")
+    compact(iceberg)
+    iceberg.loaded().update_spec().add_field("a", "bucket[2]").commit()
+    iceberg.run("a", clear_number=1, drop=1)
+    assert iceberg.rows() == appended(iceberg.ledger)

@@ -8,6 +8,9 @@ from functools import partial
 import psycopg
 import pyarrow as pa
 import pytest
+from pyarrow import orc
+from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
+from pyiceberg.typedef import Record
 
 from ratchet.destinations.port import Mark
 from ratchet.errors import DestinationRefused
@@ -22,19 +25,30 @@ later = partial(pytest.param, marks=pytest.mark.all)
 
 
 @pytest.mark.invariant("I1")
-def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql):
+def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
     iceberg = in_postgresql
     for run in "ab":
         iceberg.run(run)
     iceberg.loaded().overwrite(iceberg.table())
     before = iceberg.rows()
-    iceberg.loaded().update_spec().add_field("a", "bucket[2]").commit()
+    without_orc, path = iceberg.loaded().current_snapshot().snapshot_id, tmp_path / "rows.orc"
+    orc.write_table(iceberg.table(), path)
+    file = DataFile.from_args(
+        content=DataFileContent.DATA,
+        file_path=str(path),
+        file_format=FileFormat.ORC,
+        partition=Record(),
+        record_count=len(before),
+        file_size_in_bytes=path.stat().st_size,
+    )
+    with iceberg.loaded().transaction() as transaction, transaction.update_snapshot().fast_append() as snapshot:
+        snapshot.append_data_file(file)
     with pytest.raises(
         DestinationRefused, match="rows that give way share the file .* with others, .* by rewrite_data"
     ):
         iceberg.run("a", clear_number=1, drop=1)
-    assert iceberg.rows() == before and iceberg.mark().step == 2
-    iceberg.loaded().overwrite(iceberg.table())
+    assert iceberg.mark().step == 2
+    iceberg.loaded().manage_snapshots().set_current_snapshot(without_orc).commit()
     follow(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == appended(iceberg.ledger)
 
