@@ -31,3 +31,10 @@ def test_a_cluster_gets_the_archive_beside_the_users_own_and_a_local_master_does
 def test_a_missing_archive_is_reported_before_the_job_starts():
     with pytest.raises(SettingsError, match="/no/such.tar.gz does not exist"):
         check(SparkTarget("spark", False, "spark://localhost", EXTRA))
+
+
+@pytest.mark.parametrize("master", ["spark://localhost:7077", "local[2]"])
+@pytest.mark.parametrize("extra", [{}, {"secrets-file": "/run/secrets/ratchet.json"}])
+def test_cluster_mode_needs_yarn_or_kubernetes(master, extra):
+    with pytest.raises(SettingsError, match="only on YARN and Kubernetes"):
+        check(SparkTarget("spark", False, master, {"deploy-mode": "cluster", **extra}))

@@ -47,6 +47,11 @@ def check(target: SparkTarget) -> None:
             f"connection {target.connection!r}: its archive {archive} does not exist on this worker. "
             "Build it with `ratchet archive`, and give its absolute path."
         )
+    if target.cluster_mode and not _is_yarn(target) and "k8s" not in target.url:
+        raise SettingsError(
+            f"connection {target.connection!r}: deploy-mode cluster is supported only on YARN and Kubernetes. "
+            "Use deploy-mode client with this master."
+        )
     if target.cluster_mode and not _is_yarn(target) and "secrets-file" not in target.extra:
         raise SettingsError(
             f"connection {target.connection!r}: in deploy-mode cluster the driver cannot see this machine's files; "
