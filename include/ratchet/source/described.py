@@ -63,7 +63,7 @@ class Describing(Client):
 
         def look() -> dict[str, str]:
             found = self._open().describe_topics(list(topics))
-            return {t["name"]: str(t["topic_id"]) for t in found if not t["error_code"]}
+            return {t["name"]: str(t.get("topic_id")) for t in found if not t["error_code"]}
 
         return self._reaching(look, describing([*topics])) if topics else {}
 
@@ -138,11 +138,12 @@ class Describing(Client):
         return found
 
     def _id_of(self, found: Mapping[str, Any]) -> str:
-        topic_id = str(found["topic_id"])
+        topic_id = str(found.get("topic_id"))
         if topic_id in _NO_TOPIC_IDS:
             raise SettingsError(
                 f"Kafka at {self.servers} gives topic {found['name']!r} no id, by which one that is made again is told "
-                "from it; brokers from 2.8 on give ids, with an inter.broker.protocol.version as new"
+                "from it. Services without topic ids, such as Azure Event Hubs, are not supported; Apache Kafka needs "
+                "version 2.8 or later, and an inter.broker.protocol.version as new."
             )
         return topic_id
 

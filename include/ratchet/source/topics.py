@@ -51,7 +51,7 @@ class Topics(Client):
         def look() -> dict[str, Ends]:
             found = self._open().describe_topics(list(topics))
             shown = [t for t in found if not t["error_code"] and all(p["leader_id"] >= 0 for p in t["partitions"])]
-            names = {t["name"]: str(t["topic_id"]) for t in shown}
+            names = {t["name"]: str(t.get("topic_id")) for t in shown}
             places = [TopicPartition(t["name"], p["partition_index"]) for t in shown for p in t["partitions"]]
             if not places:
                 return {}
