@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table's properties that say whose it is."""
-_UNTRIED = {"columnMapping", "deletionVectors"}
+_UNTRIED = {"deletionVectors"}
 _TRIES = 5
 """So often others may change the table while a step is about to be committed."""
 T = TypeVar("T")

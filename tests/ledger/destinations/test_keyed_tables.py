@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import psycopg
+import pyarrow as pa
 import pytest
-from deltalake import DeltaTable, TableFeatures
+from deltalake import DeltaTable, QueryBuilder, TableFeatures
 
 from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow
+from ratchet.protocol.sending import owner_of
+from ratchet.sinks.lookup import sink_of
+from ratchet.values.arrow import arrow_schema
 from tests.oldest.postgres import as_superuser
 
 from .keyed_places import KINDS, Keyed, Place, row
@@ -108,3 +112,20 @@ def test_a_lake_with_what_is_not_tried_for_keys_is_refused(bare, elsewhere, log,
     )
     with pytest.raises(DestinationRefused, match="has deletionVectors, with which it is not tried whether rows"):
         keyed.run("b", {0: row("x", 2)})
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("mode", ["name", "id"])
+@pytest.mark.parametrize("reader_version", [2, 3])
+def test_a_lake_with_mapped_columns_takes_rows_by_key(bare, elsewhere, log, tmp_path, mode, reader_version):
+    keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log, columns="a bigint, d decimal(5,2)")
+    columns = arrow_schema(owner_of(keyed.spec, sink_of(keyed.spec, "latest")).columns)
+    schema = pa.schema([field.with_nullable(True) for field in columns])
+    table = DeltaTable.create(keyed.place.to.name, schema, configuration={"delta.columnMapping.mode": mode})
+    if reader_version == 3:
+        table.alter.add_feature(TableFeatures.ColumnMapping, allow_protocol_versions_increase=True)
+    assert table.protocol().min_reader_version == reader_version
+    keyed.run("a", {0: row("x", 1), 1: row("y", 1), 2: row("z", 1)})
+    keyed.run("b", {0: row("x", 2), 1: row("y", 2, gone=True)})
+    result = QueryBuilder().register("t", DeltaTable(keyed.place.to.name)).execute("select k, a from t order by k")
+    assert pa.table(result.read_all()).to_pydict() == {"k": ["x", "z"], "a": [2, 1]}
