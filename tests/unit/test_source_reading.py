@@ -363,6 +363,24 @@ def test_of_a_compacted_log_a_range_ends_where_it_has_nothing_more_that_is_decid
     assert reading.reached["t", 0] == 9 and 20 <= brokers.now < 23
 
 
+@pytest.mark.parametrize("outages", [3, 1000])
+def test_short_outages_between_empty_fetches_fail_only_if_they_keep_recurring(reading_of, monkeypatch, outages):
+    brokers, fetched = Brokers(plain(4), stable=9), Connection.fetched
+
+    def interrupted(connection):
+        period, second = divmod(brokers.now, 15)
+        brokers.refuse = {0: NOT_LEADER} if period < outages and 5 <= second < 6 else {}
+        return fetched(connection)
+
+    monkeypatch.setattr(Connection, "fetched", interrupted)
+    reading = reading_of(brokers, [OffsetRange("t", 0, 0, 9)], COMPACTED)
+    if outages == 3:
+        assert len(rows(reading)) == 4 and reading.reached["t", 0] == 9
+    else:
+        with pytest.raises((BrokerUnreachable, IncompleteRead)):
+            rows(reading)
+
+
 def test_faulty_brokers_never_shorten_a_compacted_range(reading_of):
     logs = {p: plain(*[1] * 9)[0] for p in range(4)}
     for seed in range(50):

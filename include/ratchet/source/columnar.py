@@ -364,6 +364,9 @@ class ColumnarReading:
         A broker normally proves a gap by returning the next batch. A gap at the end of the log has no such proof, and
         brokers also return nothing, without an error, for records that they cannot serve at the moment.
         """
+        if cursor.stalled is not None and cursor.recoveries < EMPTY_FETCHES:
+            # The outage is over. The bound stops errors and empty responses from resetting each other forever.
+            cursor.stalled, cursor.recoveries = None, cursor.recoveries + 1
         empty = cursor.empty = cursor.empty or EmptyFetches(self._clock(), part.last_stable)
         self._move_to_back(cursor)
         if confirms:

@@ -40,6 +40,8 @@ class Cursor:
     stalled: float | None = None
     """Since when it does not move."""
     empty: EmptyFetches | None = None
+    recoveries: int = 0
+    """How often an empty response has ended a stall at this position."""
 
     @property
     def partition(self) -> Partition:
@@ -50,6 +52,7 @@ class Cursor:
         range_ = self.ranges[0]
         covered = frames.position - max(self.position, int(frames.bases[0]))
         self.stalled = self.empty = None
+        self.recoveries = 0
         self.position = frames.position
         if self.position >= range_.until_offset:
             self.ranges.popleft()
@@ -74,6 +77,7 @@ class Cursor:
         while self.ranges and self.ranges[0].until_offset <= last_stable:
             until = self.ranges.popleft().until_offset
         self.stalled = self.empty = None
+        self.recoveries = 0
         self.position = self.ranges[0].from_offset if self.ranges else until
         return until
 
