@@ -3,6 +3,7 @@
 import random
 import shutil
 import subprocess
+from functools import partial
 from pathlib import Path
 from uuid import uuid4
 
@@ -14,6 +15,7 @@ from ratchet.destinations.kafka_marks import Marks
 from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.destinations import How, attach
 from ratchet.protocol.follow import follow
 from tests.source.topics import limit, make_topic
 
@@ -71,7 +73,8 @@ def test_a_compacted_topic_without_a_key_column_is_refused_at_the_start(ledger, 
     topic = make_topic(kafka_properties, 3, cleanup_policy="compact")
     sinks = [Append("keyless", columns="k string, a bigint", to=KafkaTopic(topic))]
     sent = sending(ledger, kafka_properties, spec_of(topic).model_copy(update={"sinks": sinks}))
-    for action in (sent.look, lambda: sent.run("a")):
+    reattach = partial(attach, ledger, sent.spec, sent.destination.address, How.FROM_HERE, "test", "me", sent.opens)
+    for action in (sent.look, lambda: sent.run("a"), reattach):
         with pytest.raises(DestinationRefused, match="Set key= in KafkaTopic"):
             action()
 

@@ -156,6 +156,7 @@ class TopicOutside(Outside):
         with self._told():
             self._marks.make()
             topic_id, partitions = self._topic()
+            self._check_key()
             producer = self._producer_of_its_own()
             try:
                 kept = self._mine(self._marks.read(self._key))

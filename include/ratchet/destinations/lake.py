@@ -99,10 +99,11 @@ class Lake(Outside):
         table = self._table()
         if table is None or self._mark(table) != at:
             return False
+        if isinstance(change, Puts):
+            self._see_that_it_merges(table)
         if self._correct_statistics(table, change):
             return self._apply(at, to, change)
         if isinstance(change, Puts):
-            self._see_that_it_merges(table)
             return self._write(table, at, to, change, self._merged) and self._moved_to(at, to)
         gone = f"_txid = {change.txid}" if change.replaces else None
         return self._write(table, at, to, change, partial(_written, gone=gone))
@@ -126,6 +127,9 @@ class Lake(Outside):
         columns = corrected_stats_columns(table, arrow_schema(content.columns))
         if columns is None:
             return False
+        # A table that refuses the rows must stay unchanged.
+        self._fit(table, content.columns)
+        self._divided(table)
         version, mark = table.version(), self._mark(table)
         try:
             table.alter.set_table_properties({STATS_COLUMNS: columns})

@@ -9,6 +9,7 @@ from deltalake import QueryBuilder
 from deltalake.table import TableAlterer
 
 from ratchet.destinations.lake import Lake
+from ratchet.errors import DestinationRefused
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow
 
@@ -94,3 +95,15 @@ def test_a_long_decimal_key_is_updated_in_place(bare, elsewhere, log, tmp_path, 
         keyed.run("a", {0: row(VALUES["x"], 1)})
     keyed.run("b", {0: row(VALUES["x"], 2)})
     assert keyed.there() == [(VALUES["x"], 2, 2)]
+
+
+@pytest.mark.all
+def test_a_table_that_refuses_the_columns_keeps_its_properties(on_disk):
+    on_disk.where.create(("a", pa.int64()), ("x", pa.string()))
+    on_disk.run("a")
+    version = on_disk.delta().version()
+    on_disk.columns = f"a bigint, {COLUMNS}"
+    migrate(on_disk.ledger.url, [on_disk.spec])
+    with pytest.raises(DestinationRefused, match="column x is string"):
+        on_disk.run("b", of=lambda _: {"a": 7, **VALUES})
+    assert on_disk.delta().version() == version
