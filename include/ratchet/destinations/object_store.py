@@ -25,11 +25,13 @@ if TYPE_CHECKING:
 EXAMPLE = '{"url": "https://HOST:9000", "login": "ACCESS_KEY_ID", "password": "…", "extra": {"region_name": "…"}}'
 """A store among the endpoints that a command is given, where no Airflow is asked."""
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
+_BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outposts|accesspoint)\.")
+"""The host of an access point, which leads to one bucket without naming it."""
 _KEY = re.compile(r"[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*")
 """Characters that every client and tool writes in one way."""
 _KEY_BYTES = 700
 """S3 allows 1,024 for a whole key; the rest is for what lies below."""
-_TAKEN = "aws_session_token, config_kwargs, endpoint_url, region_name, service_config, verify"
+_TAKEN = "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
 _TOKENS = ("aws_session_token", "aws_token", "session_token", "token")
 """What delta-rs takes for a session's token, in whichever case, from the environment too."""
 _REGION = "us-east-1"
@@ -62,6 +64,8 @@ class ObjectStore:
                         f"{name}: its connection has a login without a session's token, and the one in the environment "
                         f"variable {variable} would be added to it; unset that where it runs, or leave the login out"
                     )
+        if options.pop("bucket_endpoint", None):
+            return cls(bucket, prefix, options | {"aws_virtual_hosted_style_request": "true"})
         return cls(bucket, prefix, options | _virtual_addressing(bucket, options))
 
     def connected(self) -> S3Store:
@@ -177,7 +181,12 @@ def options_of(
         raise SettingsError(f"{where}: 'aws_session_token' in its extra needs a login and a password")
     region = _text(where, extra, "region_name")
     endpoint = _endpoint(where, endpoint or _of_service(where, extra) or _text(where, extra, "endpoint_url"))
+    bucket_endpoint = extra.get("bucket_endpoint", False)
+    if not isinstance(bucket_endpoint, bool) or (bucket_endpoint and not endpoint):
+        raise SettingsError(f"{where}: 'bucket_endpoint' in its extra must be true or false, and needs an endpoint")
     found = {
+        # ratchet's own option, which `ObjectStore.at` removes.
+        "bucket_endpoint": "true" if bucket_endpoint else None,
         "aws_access_key_id": login,
         "aws_secret_access_key": password,
         "aws_session_token": token,
@@ -199,7 +208,7 @@ def _virtual_addressing(bucket: str, options: Mapping[str, str]) -> dict[str, st
     if options.get("aws_virtual_hosted_style_request") != "true" or "aws_endpoint" not in options:
         return {}
     url = urlsplit(options["aws_endpoint"])
-    if url.path.endswith(f"/{bucket}"):
+    if url.path.endswith(f"/{bucket}") or _BUCKET_HOST.match(url.hostname or ""):
         return {}
     with suppress(ValueError):
         ip_address(url.hostname or "")

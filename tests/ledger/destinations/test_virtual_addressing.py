@@ -9,6 +9,7 @@ import obstore
 import pytest
 
 from ratchet.destinations.object_store import ObjectStore, options_of
+from ratchet.errors import SettingsError
 from tests.s3proxy import LOGIN, PASSWORD
 
 from ..staging import appended
@@ -24,6 +25,7 @@ def virtual(endpoint: str) -> dict[str, str]:
         ("http://localhost:9000", "http://bucket.localhost:9000"),
         ("http://bucket.localhost:9000", "http://bucket.localhost:9000"),
         ("http://localhost:9000/bucket", "http://localhost:9000/bucket"),
+        ("http://orders-1.s3-accesspoint.localhost", "http://orders-1.s3-accesspoint.localhost"),
         ("http://127.0.0.1:9000", "http://127.0.0.1:9000/bucket"),
     ],
 )
@@ -40,3 +42,14 @@ def test_an_object_url_names_the_bucket_once(monkeypatch, endpoint, expected):
 def test_virtual_addressing_at_an_ip_address_writes_to_the_declared_bucket(in_store, bucket):
     replace(in_store, where=replace(in_store.where, options=virtual(bucket.endpoint))).run("a")
     assert in_store.rows() == appended(in_store.ledger) != []
+
+
+def test_an_endpoint_declared_as_the_buckets_own_is_used_unchanged(monkeypatch):
+    options = options_of("store", "http://data.localhost", LOGIN, PASSWORD, {"bucket_endpoint": True})
+    monkeypatch.setattr(os, "environ", {})
+    store = ObjectStore.at("s3://bucket/orders", json.dumps(options))
+    monkeypatch.undo()
+    url = obstore.sign(store.connected(), "PUT", "file", timedelta(minutes=1))
+    assert url.partition("?")[0] == "http://data.localhost/orders/file"
+    with pytest.raises(SettingsError, match="needs an endpoint"):
+        options_of("store", None, LOGIN, PASSWORD, {"bucket_endpoint": True})
