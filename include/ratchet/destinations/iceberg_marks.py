@@ -6,12 +6,11 @@ Properties never expire but ignore a rollback, so they count only if nothing in 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 from pyiceberg.expressions import GreaterThanOrEqual
 from pyiceberg.manifest import DataFile
 from pyiceberg.table import Table
-from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
 
 from ratchet.destinations.port import Mark
@@ -32,23 +31,18 @@ def read_mark(table: Table) -> Mark | None:
     for oldest in ancestors_of(table.current_snapshot(), table.metadata):
         if inherited := _mark_in(oldest):
             return inherited
-    if oldest is None or not _may_descend(table, oldest, mark) or _lacks_newest_rows(table):
+    if oldest is None or not _may_descend(table, oldest, mark) or _lacks_newest_rows(table, oldest):
         return None
     return mark
 
 
-def rollback_evidence(metadata: TableMetadata, added: Sequence[DataFile], extends: Mark | None) -> dict[str, str]:
-    """Return the properties that reveal a rollback of the next snapshot after it has expired.
-
-    `extends` is the current marker if the snapshot keeps all of that marker's rows.
-    """
-    txids = [0]
-    if extends is not None and extends == _parse(metadata.properties):
-        txids.append(int(metadata.properties.get(NEWEST_TXID, 0)))
-    if added:
-        column = metadata.schema().find_field(TXID.name).field_id
-        txids += [int.from_bytes(file.upper_bounds.get(column, b""), "little") for file in added]
-    return {SEQUENCE: str(metadata.next_sequence_number()), NEWEST_TXID: str(max(txids))}
+def rollback_evidence(table: Table, added: Sequence[DataFile], dropped: Sequence[DataFile]) -> dict[str, str]:
+    """Return the properties that reveal a rollback of the next snapshot after it has expired."""
+    newest, previous = _newest_txid(table, added), int(table.properties.get(NEWEST_TXID, 0))
+    if newest < previous and TXID.name in table.schema().column_names:
+        # A replay, a deletion or an empty commit: the newest rows may be in files that stay.
+        newest = max(newest, _newest_txid(table, _files_since(table, newest + 1) - set(dropped)))
+    return {SEQUENCE: str(table.metadata.next_sequence_number()), NEWEST_TXID: str(newest)}
 
 
 def _may_descend(table: Table, oldest: Snapshot, mark: Mark) -> bool:
@@ -65,17 +59,34 @@ def _may_descend(table: Table, oldest: Snapshot, mark: Mark) -> bool:
     return first + later + 1 >= table.metadata.next_sequence_number()
 
 
-def _lacks_newest_rows(table: Table) -> bool:
-    """Whether file statistics show older transactions only, as after a rollback followed by a compaction.
+def _lacks_newest_rows(table: Table, oldest: Snapshot) -> bool:
+    """Whether the retained history begins with older transactions only, as after a rollback and a compaction.
 
-    A table without any of the pipeline's rows passes: a retention job empties the table of an idle pipeline.
+    A deletion within that history is no rollback. A table without any of the pipeline's rows also passes: a retention
+    job empties the table of an idle pipeline.
     """
     newest = int(table.properties.get(NEWEST_TXID, 0))
-    return newest > 0 and not _has_rows_since(table, newest) and _has_rows_since(table, 0)
+    if newest == 0 or _files_since(table, newest) or not _files_since(table, 0):
+        return False
+    entries = (
+        entry
+        for manifest in oldest.manifests(table.io)
+        for entry in manifest.fetch_manifest_entry(table.io, discard_deleted=False)
+    )
+    return _newest_txid(table, (entry.data_file for entry in entries)) < newest
 
 
-def _has_rows_since(table: Table, txid: int) -> bool:
-    return any(table.scan(GreaterThanOrEqual(TXID.name, txid)).plan_files())  # pyright: ignore[reportCallIssue]
+def _files_since(table: Table, txid: int) -> set[DataFile]:
+    scan = table.scan(GreaterThanOrEqual(TXID.name, txid))  # pyright: ignore[reportCallIssue]
+    return {task.file for task in scan.plan_files()}
+
+
+def _newest_txid(table: Table, files: Iterable[DataFile]) -> int:
+    """Return the highest txid in the files' statistics, or 0."""
+    if TXID.name not in table.schema().column_names:
+        return 0
+    column = table.schema().find_field(TXID.name).field_id
+    return max((int.from_bytes((file.upper_bounds or {}).get(column, b""), "little") for file in files), default=0)
 
 
 def _parse(values: Mapping[str, str]) -> Mark | None:

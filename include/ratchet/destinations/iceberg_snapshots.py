@@ -1,4 +1,4 @@
-"""Iceberg snapshots that keep the number of manifests and metadata files bounded."""
+"""Iceberg snapshots that keep the number of manifests bounded."""
 
 from __future__ import annotations
 
@@ -7,14 +7,11 @@ from pyiceberg.table import TableProperties, Transaction
 from pyiceberg.table.snapshots import Operation
 from pyiceberg.table.update.snapshot import _MergeAppendFiles, _OverwriteFiles
 
-_ENABLED_BY_DEFAULT = TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED, TableProperties.MANIFEST_MERGE_ENABLED
-
 
 def new_snapshot(transaction: Transaction, summary: dict[str, str], *, overwrites: bool) -> _MergeAppendFiles:
-    """Begin a snapshot, and enable metadata cleanup unless the table's owner has configured it."""
-    properties = transaction.table_metadata.properties
-    if missing := {name: "true" for name in _ENABLED_BY_DEFAULT if name not in properties}:
-        transaction.set_properties(missing)
+    """Begin a snapshot, and enable manifest merging unless the table's owner has configured it."""
+    if TableProperties.MANIFEST_MERGE_ENABLED not in transaction.table_metadata.properties:
+        transaction.set_properties({TableProperties.MANIFEST_MERGE_ENABLED: "true"})
     producer, operation = (_Overwrite, Operation.OVERWRITE) if overwrites else (_Append, Operation.APPEND)
     return producer(operation, transaction, transaction._table.io, snapshot_properties=summary)
 

@@ -27,7 +27,7 @@ from pyiceberg.exceptions import (
 from pyiceberg.expressions import NotNull
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
-from pyiceberg.table import Table, Transaction
+from pyiceberg.table import Table, TableProperties, Transaction
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.update import AssertTableUUID
 from pyiceberg.transforms import parse_transform
@@ -39,7 +39,7 @@ from ratchet.destinations.iceberg import Iceberg, Part
 from ratchet.destinations.iceberg_catalog import has_tables, make_tables, opened
 from ratchet.destinations.iceberg_files import DataFiles
 from ratchet.destinations.iceberg_gone import Gone, OfKeys, OfTransaction
-from ratchet.destinations.iceberg_marks import STEP, TOKEN, read_mark, rollback_evidence
+from ratchet.destinations.iceberg_marks import NEWEST_TXID, STEP, TOKEN, read_mark, rollback_evidence
 from ratchet.destinations.iceberg_snapshots import new_snapshot
 from ratchet.destinations.iceberg_types import (
     as_written,
@@ -64,7 +64,7 @@ class IcebergTable(Outside):
 
     GONE = (
         "there is no such table in the catalog, or it has no mark any more, since somebody has replaced its rows "
-        "or rolled it back"
+        f"or rolled it back (if you only deleted its newest rows, unset the table property {NEWEST_TXID} to resume)"
     )
 
     def __init__(self, declared: Iceberg, owner: Owner, catalog: Catalog):
@@ -153,6 +153,7 @@ class IcebergTable(Outside):
         )
         made = self._declared.name, schema
         properties = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink, "format-version": "2"}
+        properties[TableProperties.METADATA_DELETE_AFTER_COMMIT_ENABLED] = "true"
         try:
             try:
                 return self._catalog.create_table(*made, partition_spec=spec, properties=properties)
@@ -180,7 +181,7 @@ class IcebergTable(Outside):
                     self._fill(files, content, schema, gone)
                 elif _layout(files.metadata) != _layout(step.table_metadata):
                     break
-            self._stage(step, at, to, content, files, gone)
+            self._stage(step, to, content, files, gone)
             try:
                 step.once()
             except CommitFailedException:
@@ -201,7 +202,6 @@ class IcebergTable(Outside):
     def _stage(
         self,
         step: _Once,
-        at: Mark | None,
         to: Mark,
         content: Content | None,
         files: DataFiles | None,
@@ -216,8 +216,7 @@ class IcebergTable(Outside):
             rewritten = DataFiles(files.io, step.table_metadata, self._where)
             dropped = rewritten.without_rows(gone)
             added = [*added, *rewritten.done]
-        extends = at if content is not None and not dropped else None
-        step.set_properties(said | rollback_evidence(step.table_metadata, added, extends))
+        step.set_properties(said | rollback_evidence(step._table, added, dropped))
         # One of appended files alone is one that readers of a stream take.
         snapshot = new_snapshot(step, summary, overwrites=bool(dropped))
         if gone is not None and dropped:

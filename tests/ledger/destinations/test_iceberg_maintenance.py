@@ -90,10 +90,9 @@ def keyed_table(ledger, elsewhere, log, path, **options) -> tuple[Keyed, Iceberg
 
 
 @pytest.mark.parametrize("updates", [True, pytest.param(False, marks=pytest.mark.all)])
-def test_metadata_of_an_existing_table_stays_bounded(bare, elsewhere, log, tmp_path, updates):
+def test_metadata_of_a_new_table_stays_bounded(bare, elsewhere, log, tmp_path, updates):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path, partition_by="k")
     keyed.run("first", {0: row("x", 0)})
-    keep_properties_of("0.1", iceberg)
     limits = {"commit.manifest.min-count-to-merge": "3", "write.metadata.previous-versions-max": "4"}
     iceberg.loaded().transaction().set_properties(limits).commit_transaction()
     for number in range(1, 5):
@@ -135,3 +134,46 @@ def test_a_replay_rewrites_a_file_of_an_earlier_partitioning(iceberg):
     iceberg.loaded().update_spec().add_field("a", "bucket[2]").commit()
     iceberg.run("a", clear_number=1, drop=1)
     assert iceberg.rows() == appended(iceberg.ledger)
+
+
+@pytest.mark.all
+def test_metadata_files_of_an_existing_table_are_not_deleted(in_postgresql, tmp_path):
+    iceberg = in_postgresql
+    iceberg.run("a")
+    keep_properties_of("0.1", iceberg)
+    iceberg.loaded().transaction().set_properties({"write.metadata.previous-versions-max": "1"}).commit_transaction()
+    before = set(tmp_path.rglob("*.metadata.json"))
+    iceberg.run("b")
+    assert before < set(tmp_path.rglob("*.metadata.json"))
+
+
+@pytest.mark.all
+def test_delivery_resumes_without_a_rebuild_after_the_newest_rows_were_deleted(in_postgresql):
+    iceberg = in_postgresql
+    iceberg.run("a")
+    iceberg.run("b")
+    iceberg.loaded().delete('"_txid" = 2')
+    expire_history(iceberg)
+    assert iceberg.mark().step == 2
+    # Once the deletion has expired too, the table looks exactly like one that was rolled back.
+    compact(iceberg)
+    expire_history(iceberg)
+    with pytest.raises(MarkMoved, match="unset the table property ratchet.newest-txid"):
+        iceberg.run("c")
+    detach(iceberg.ledger, "line", iceberg.address, "deletion", "me")
+    iceberg.loaded().transaction().remove_properties("ratchet.newest-txid").commit_transaction()
+    attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ON, "deletion", "me", iceberg.opens)
+    assert iceberg.rows() == [place for place in appended(iceberg.ledger) if place[3] != 2]
+
+
+@pytest.mark.all
+def test_a_replay_does_not_hide_a_rollback(in_postgresql):
+    iceberg = in_postgresql
+    iceberg.run("a")
+    first = iceberg.loaded().current_snapshot().snapshot_id
+    iceberg.run("b")
+    iceberg.run("a", clear_number=1, drop=1)
+    iceberg.loaded().manage_snapshots().set_current_snapshot(first).commit()
+    compact(iceberg)
+    expire_history(iceberg)
+    assert iceberg.mark() is None
