@@ -9,6 +9,7 @@ PIPELINE = Pipeline(
     description="Every aircraft that is registered now; a tombstone takes one off the register.",
     source=Topic("planes", value=Json(COLUMNS), key="tailnum string", tombstones="delete"),
     sinks=[Upsert("aircraft", key="tailnum string", columns=COLUMNS)],
+    on_bad_row="dead_letter",
     runs=Arrivals(),
     max_records=2_000,
     slice_records=1_000,

@@ -35,6 +35,7 @@ PIPELINE = Pipeline(
             order="scheduled",
         ),
     ],
+    on_bad_row="dead_letter",
     runs=Arrivals(),
     max_records=50_000,
     slice_records=25_000,

@@ -342,6 +342,15 @@ EXPLAINED = (
         ),
     ),
     Explained(
+        errors.BadRow,
+        "A sink or destination cannot hold a row of the record that the message names, and `on_bad_row` is `halt`.",
+        "the slice votes no and nothing is committed; the pipeline halts after `max_failures` runs",
+        (
+            'Set `on_bad_row="dead_letter"` in the spec, or raise the limit, or correct the value in the transform.',
+            "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",
+        ),
+    ),
+    Explained(
         errors.DestinationUnreachable,
         "A destination of a sink does not answer when a commit, or the maintenance, sends it what is committed.",
         "what is committed stays so; the line commits nothing more until the destination has it",

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
-from dataclasses import asdict
+from contextlib import ExitStack, suppress
+from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -16,6 +16,7 @@ from ratchet.command import (
     JSON,
     NAME,
     TOPIC,
+    connection_of,
     kafka_properties,
     ledger_of_environment,
     moment_given,
@@ -24,12 +25,15 @@ from ratchet.command import (
     print_json,
     servers,
 )
+from ratchet.errors import RatchetError
 from ratchet.ledger.work import counted
 from ratchet.printing import print_parts
 from ratchet.progress import progress
 
 if TYPE_CHECKING:
+    from ratchet.ledger.row_limits import RowLimits
     from ratchet.spark.preview import Preview
+    from ratchet.spec.pipeline import Pipeline
 
 
 def plan(
@@ -84,6 +88,7 @@ def preview(
                 known = KnownLogs(line.topics) if line else None
                 offsets = brokers.offsets(spec.source, None, known, *times(spec))
                 work = next_records(ledger, spec, offsets, records)
+    work = replace(work, limits=_current_limits(spec))
     url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
@@ -93,6 +98,18 @@ def preview(
         print_json({**asdict(found), "sinks": {name: [*map(_plain, rows)] for name, rows in found.sinks.items()}})
     else:
         print_parts(_shown(found))
+
+
+def _current_limits(spec: Pipeline) -> RowLimits:
+    """Return the limits that the next run would apply. A preview by offset also works without a ledger."""
+    from ratchet.ledger import migrations
+    from ratchet.protocol import row_limits
+
+    reports = row_limits.ask(spec, partial(connection_of, spec))
+    with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
+        migrations.check(conn)
+        return row_limits.current(conn, spec, reports)
+    return row_limits.current(None, spec, reports)
 
 
 def _shown(found: Preview) -> Iterator[Text | Table]:

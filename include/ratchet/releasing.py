@@ -13,6 +13,7 @@ from ratchet.command import (
     NAME,
     REASON,
     check_order,
+    connection_of,
     endpoints,
     ledger_of_environment,
     optional_spark_url,
@@ -59,6 +60,7 @@ def release(
 
 def _try(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool) -> None:
     from ratchet.operate.release import Trial, left_out_lines, trial_lines, trials
+    from ratchet.protocol import row_limits
     from ratchet.spark.engine import session_for
     from ratchet.spark.trial import failing
 
@@ -69,7 +71,8 @@ def _try(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as
         told = stack.enter_context(progress(f"{spec.name}: processing dead letters"))
         session = stack.enter_context(session_for(spec, url)) if url else None
         again = partial(failing, spec, ledger_url=ledger.url, endpoints=endpoints(spec), spark=session)
-        for of in trials(ledger, spec, again, first, last, errors):
+        reports = row_limits.ask(spec, partial(connection_of, spec))
+        for of in trials(ledger, spec, again, first, last, errors, reports):
             lines = trial_lines(of) if isinstance(of, Trial) else left_out_lines(spec.name, [of])
             found += [of] if isinstance(of, Trial) else []
             told.step()

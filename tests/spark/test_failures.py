@@ -355,7 +355,7 @@ def as_wide_as_no_row_can_be(df):
 def test_a_row_that_is_too_big_for_postgresql_is_the_transforms_fault(rig):
     columns = ", ".join(f"c{number} string" for number in range(450))
     spec, work = prepared(rig, as_wide_as_no_row_can_be, sinks=[Append(SINK, columns=columns)])
-    with pytest.raises(TransformError, match=f"sink '{SINK}': PostgreSQL cannot hold a value: row is too big"):
+    with pytest.raises(TransformError, match=f"sink '{SINK}' cannot hold the row: .* 8,160 bytes per row"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)
 

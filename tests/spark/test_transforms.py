@@ -327,6 +327,6 @@ def test_a_value_that_postgresql_cannot_hold_is_final_and_names_the_sink(rig):
     rig.send(topic, *numbered(range(3)))
     spec = spec_of(topic, holds_a_nul)
     (work,) = rig.begin(spec)
-    with pytest.raises(TransformError, match=f"sink '{SINK}': PostgreSQL cannot hold a value: .*0x00"):
+    with pytest.raises(TransformError, match=f"sink '{SINK}' cannot hold the row: .*0x00"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)

@@ -179,7 +179,9 @@ def refuses(orders: pa.Table) -> dict[str, pa.Table]:
 def test_run_raises_what_a_job_would():
     with pytest.raises(Refused, match="not today"):
         run(spec_of(refuses), [order(1)])
-    with pytest.raises(TransformError, match="sink 'orders': column id is declared not null and is null"):
+    with pytest.raises(
+        TransformError, match="sink 'orders' cannot hold the row: column id is declared not null and is null"
+    ):
         run(spec_of(source=Topic("t", value=Json(COLUMNS.replace(" not null", "")))), [order(1, id=None)])
 
 

@@ -28,6 +28,7 @@ class BeginOperator(PipelineOperator):
 
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger
+        from ratchet.protocol import row_limits
         from ratchet.protocol.begin import begin
         from ratchet.protocol.begun import Skipped
         from ratchet.source.kafka import Kafka
@@ -64,6 +65,8 @@ class BeginOperator(PipelineOperator):
                 is_skipped = isinstance(begun, Skipped)
                 with about(spec.name if is_skipped else begun.claim):
                     log.info(begun.message)
+                    if not is_skipped:
+                        row_limits.refresh(ledger, spec, partial(connections.connection_of, spec))
                 # Also where it is skipped: others have left it to this run.
                 start_another(context, ledger, spec, offsets, 0 if is_skipped else begun.claim.txid, besides=1)
             if isinstance(begun, Skipped):

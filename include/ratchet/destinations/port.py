@@ -18,6 +18,8 @@ from ratchet.values.endpoint import Endpoint
 if TYPE_CHECKING:
     from ratchet.checks.rule import Rule
     from ratchet.destinations.content import Change, Content, Puts
+    from ratchet.sinks.port import Sink
+    from ratchet.spec.pipeline import Pipeline
 
 
 @dataclass(frozen=True)
@@ -46,6 +48,10 @@ class Owner:
     """The columns that rows have besides."""
     key: tuple[Column, ...] = ()
     """The columns that make a row one of its kind; none where every row is kept."""
+
+    @classmethod
+    def of(cls, spec: Pipeline, sink: Sink) -> Owner:
+        return cls(spec.name, sink.name, sink.declared, sink.renamed, spec.private, sink.sent, sink.key_columns)
 
     @property
     def columns(self) -> tuple[Column, ...]:

@@ -25,12 +25,15 @@ class RowLimits:
     """The checks of one epoch."""
 
     alternatives: tuple[tuple[RowLimit, ...], ...]
-    """A row must pass one of these sets. A replay has several if releases committed rows under other limits."""
+    """A record must pass one of these sets. A replay has several if releases committed rows under other limits."""
     dead_letter: bool = False
     """Whether a record that fails becomes a dead letter. Otherwise its slice votes no."""
+    filters: tuple[str, ...] = ()
+    """In a recomputation, each later set applies only to errors that contain its text, as its release did."""
 
     def to_json(self) -> dict[str, Any]:
-        return asdict(self)
+        alternatives = [[asdict(limit) for limit in limits] for limits in self.alternatives]
+        return {"alternatives": alternatives, "dead_letter": self.dead_letter}
 
     @classmethod
     def from_json(cls, stored: Mapping[str, Any] | None) -> RowLimits:

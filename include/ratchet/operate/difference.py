@@ -14,6 +14,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork
 from ratchet.operate import replay
+from ratchet.protocol import row_limits
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revise import check
@@ -82,7 +83,8 @@ def _of(ledger: Ledger, spec: Pipeline, again: Again, txid: int) -> Difference:
         be_patient(conn)
         applied = newest_applied(conn, spec.name, txid)
         row = newest_whole(conn, spec.name, txid, State.COMMITTED) or newest_revision(conn, spec.name, txid)
-        work = work_of(conn, spec, row)
+        limits = row_limits.for_replay(conn, spec, txid)
+        work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
         sinks = sinks_of(spec)
         tried = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
         again(work, lambda sink, parts: comparison.copy(conn, tried[sink.name], sink, parts))

@@ -66,6 +66,7 @@ class Draft:
             f"    source=Topic({_text(self.topic)}{key}, value={self.format}({_text(columns)}{given})),",
             *transform,
             f"    sinks=[{kind}({_text(self.name)}, {self._given()})],",
+            '    on_bad_row="dead_letter",',
             ")",
         ]
         return "\n".join(lines) + "\n"

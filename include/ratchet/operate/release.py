@@ -14,7 +14,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replay import spans
-from ratchet.protocol import replays
+from ratchet.protocol import replays, row_limits
 from ratchet.protocol.revise import check_release
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import layout
@@ -139,7 +139,13 @@ def ask(
 
 
 def trials(
-    ledger: Ledger, spec: Pipeline, failing: Failing, first: int | None, last: int | None, errors: str
+    ledger: Ledger,
+    spec: Pipeline,
+    failing: Failing,
+    first: int | None,
+    last: int | None,
+    errors: str,
+    reports: row_limits.Reports | None = None,
 ) -> Iterator[Trial | tuple[int, str]]:
     """What today's code makes of the dead letters that a release would take, one transaction after the other.
 
@@ -152,7 +158,8 @@ def trials(
                 line = read_line(conn, spec.name)
                 assert line is not None, "it has dead letters"
                 applied, number = check_release(conn, spec, line, txid, errors)
-                works = [replace(work, releases=errors) for work in work_of(conn, spec, applied)]
+                limits = row_limits.for_release(conn, spec, reports)
+                works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
         except NotRevisable as error:
             yield txid, _why(spec, txid, error)
             continue

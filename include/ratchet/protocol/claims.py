@@ -173,7 +173,7 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
     if row.state == State.ABORTED:
         why = f"tried again after: {row.reason}"
         epoch = {"epoch": row.epoch + 1, "code_hash": code, "deadline": deadline(spec)}
-        before = dict.fromkeys(("prepared_at", "records", "verdict", "reason"))
+        before = dict.fromkeys(("prepared_at", "records", "verdict", "reason", "row_limits"))
         row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
         copy_cut(conn, row, row.epoch - 1)
     found = conn.execute(

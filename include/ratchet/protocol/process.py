@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from ratchet.errors import Refused
+from ratchet.errors import BadRow, Refused
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
@@ -29,13 +29,17 @@ class Processed:
 def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Processed:
     """Have `run` do the slice's job and cast its vote.
 
-    A transform that refuses is a vote of no: Refused, with the transaction aborted. Whatever else `run` raises leaves
-    no vote.
+    A transform that refuses is a vote of no: Refused, with the transaction aborted. So is BadRow. Whatever else `run`
+    raises leaves no vote.
     """
     try:
         vote = run()
     except Refused as refused:
         vote_no(ledger, work.token, str(refused))
+        raise
+    except BadRow as error:
+        # The next epoch reads the limits and the spec's option again.
+        vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code)
         raise
     for absent in vote.absent or ():
         get_logger().warning(f"{work.token}: {absent}")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from secrets import randbits
 from typing import Any
@@ -16,12 +16,13 @@ from ratchet.errors import Fenced, NotRevisable, OtherCode, Refused
 from ratchet.ledger import history, letters, topic_rows, writers
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import check_try, read_slice
+from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.rows import SliceRow, Transaction, WriterRow
 from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
-from ratchet.protocol import tombstones
+from ratchet.protocol import row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
@@ -95,7 +96,11 @@ def work_of(conn: Connection, spec: Pipeline, row: Transaction) -> list[SliceWor
         .where(slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
         .order_by(slices.c.slice)
     )
-    return [_work(conn, spec, row, part) for part in SliceRow.all(found)]
+    works = [_work(conn, spec, row, part) for part in SliceRow.all(found)]
+    if row.state != State.COMMITTED:
+        return works
+    limits = row_limits.as_committed(conn, row.pipeline, row.txid)
+    return [replace(work, limits=limits) for work in works]
 
 
 @dataclass(frozen=True)
@@ -160,7 +165,7 @@ def cast_vote(ledger: Ledger, spec: Pipeline, token: SliceToken, vote: Vote) -> 
     raise Refused(f"{token.pipeline}: {token}: aborted, {fault}")
 
 
-def vote_no(ledger: Ledger, token: SliceToken, reason: str) -> None:
+def vote_no(ledger: Ledger, token: SliceToken, reason: str, code: str | None = None) -> None:
     """A slice's word that its results cannot be: the transaction is ABORTED with the reason.
 
     Raises Fenced, as for any other vote, when the try is not the current one or has voted.
@@ -169,7 +174,7 @@ def vote_no(ledger: Ledger, token: SliceToken, reason: str) -> None:
         row = read_transaction(conn, token.pipeline, token.txid, token.revision, lock=True)
         current = read_slice(conn, token.pipeline, token.txid, token.epoch, token.slice)
         check_try(row, current, token)
-        said = {"slice": token.slice, "try": token.try_number}
+        said = {"slice": token.slice, "try": token.try_number, **({"code": code} if code else {})}
         move(conn, row, State.ABORTED, who=row.run_id, why=reason, detail=said, reason=reason)
 
 
@@ -218,7 +223,7 @@ def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: Slice
     stage.create(conn, sinks_of(spec), row)
     said = {"slice": taken.slice, "try": taken.try_number}
     history.record(conn, row, who=row.run_id, move="try", detail=said)
-    return _work(conn, spec, row, taken)
+    return _work(conn, spec, row_limits.pin(conn, spec, row), taken)
 
 
 def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
@@ -235,6 +240,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         source=source,
         lineages=lineages(conn, row.pipeline, source),
         releases=row.releases,
+        limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,
     )
 

@@ -12,7 +12,7 @@ from sqlalchemy.dialects.postgresql import insert as upsert
 
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Delta
-from ratchet.sinks.types import TXID
+from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
 from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
@@ -144,6 +144,16 @@ class Accumulate(Keyed, frozen=True):
 
         measures = [(c.name, part, f"{c.name}_{part}") for part in PARTS for c in self.columns_of(part)]
         return combine.accumulated(rows, self.name, self.written, self.key_names, measures, self.count)
+
+    def uncombined(self, rows: pa.Table) -> pa.Table:
+        import pyarrow as pa
+
+        from ratchet.sinks.forms import written_type
+
+        values = [rows[c.name] for part in ("key", *PARTS) for c in self.columns_of(part)]
+        values += [pa.repeat(1, rows.num_rows)] if self.count else []
+        state = {c.name: v.cast(written_type(c.type), safe=False) for c, v in zip(self.written, values, strict=True)}
+        return pa.table({**state, **{c.name: rows[c.name] for c in POSITION}})
 
     def reduced(self, deltas: FromClause, names: Sequence[str]) -> sa.Select:
         keys = [deltas.c[n] for n in self.key_names]

@@ -13,18 +13,40 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.documents import staged
 from ratchet.values.unfit import Unfit
 
+_UNREADABLE = object()
+
 
 def in_one_form(sink: str, rows: pa.Table, columns: Sequence[Column], *, private: bool = False) -> pa.Table:
     """The rows with the values of these columns as they are written, so that equal ones are equal; may be themselves.
 
     TransformError where a value is none of its column's type; `private` keeps the value out of it.
     """
-    for column in columns:
-        if _has_other_forms(column.type):
-            at = rows.schema.get_field_index(column.name)
-            cells = [_written(sink, column, value, private) for value in rows.column(at).to_pylist()]
-            rows = rows.set_column(at, column.name, pa.array(cells, written_type(column.type)))
+    rows, unfit = normalize(rows, columns, private=private)
+    if unfit:
+        raise TransformError(f"sink {sink!r}: {unfit[min(unfit)]}")
     return rows
+
+
+def normalize(rows: pa.Table, columns: Sequence[Column], *, private: bool = False) -> tuple[pa.Table, dict[int, str]]:
+    """Like `in_one_form`, but replace each unfit value with a null and return the reasons by row index."""
+    unfit: dict[int, str] = {}
+    for column in columns:
+        if not _has_other_forms(column.type):
+            continue
+        at, where = rows.schema.get_field_index(column.name), f"column {column.name}"
+        cells = _python_values(rows.column(at))
+        for index, value in enumerate(cells):
+            cells[index] = None
+            try:
+                if value is _UNREADABLE:
+                    raise Unfit("invalid UTF-8 or a year outside 1 to 9999", column.type)
+                cells[index] = staged(column.type, value)
+            except Unfit as error:
+                unfit.setdefault(index, error.said(where, private=private))
+            except RecursionError:
+                unfit.setdefault(index, f"{where} is nested too deeply")
+        rows = rows.set_column(at, column.name, pa.array(cells, written_type(column.type)))
+    return rows, unfit
 
 
 def written_type(kind: Type) -> pa.DataType:
@@ -37,11 +59,13 @@ def written_schema(columns: Sequence[Column]) -> pa.Schema:
     return pa.schema([(c.name, written_type(c.type)) for c in columns])
 
 
-def _written(sink: str, column: Column, value: object, private: bool) -> object:
+def _python_values(values: pa.ChunkedArray) -> list[object]:
+    """Convert a column, bisecting for the values that Python cannot represent."""
     try:
-        return staged(column.type, value)
-    except Unfit as unfit:
-        raise TransformError(f"sink {sink!r}: {unfit.said(f'column {column.name}', private=private)}") from None
+        return values.to_pylist()
+    except (ValueError, OverflowError):
+        half = len(values) // 2
+        return _python_values(values[:half]) + _python_values(values[half:]) if half else [_UNREADABLE]
 
 
 def _has_other_forms(kind: Type) -> bool:

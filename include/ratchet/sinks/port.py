@@ -178,6 +178,10 @@ class Sink(DeclaredSink, ABC, frozen=True):
         """The written columns that are not hidden."""
         return tuple(c for c in self.written if not c.name.startswith("_"))
 
+    def uncombined(self, rows: pa.Table) -> pa.Table:
+        """Return each row with the declared columns, as it would be written if it were the only one of its key."""
+        return rows
+
     def stored_as(self, new: str, old: str) -> dict[str, str]:
         """{column of the tables: what it was called}, of a declared column that was called otherwise."""
         return {new: old}

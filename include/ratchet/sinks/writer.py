@@ -107,14 +107,16 @@ class Writer:
         with self._told():
             self._open.__exit__(kind, raised, trace)
 
-    def write(self, sink: Sink, rows: pa.Table) -> None:
+    def write(self, sink: Sink, rows: pa.Table, *, normalized: bool = False) -> None:
         """Take rows with the columns that the sink needs and their positions, which must be of the slice."""
         if not rows.num_rows:
             return
         check_own(sink, rows, self._into.ranges)
         going = self._going[sink.name]
         going.spans.add(rows)
-        going.waiting.append(in_one_form(sink.name, rows, sink.needed, private=self._into.private))
+        if not normalized:
+            rows = in_one_form(sink.name, rows, sink.needed, private=self._into.private)
+        going.waiting.append(rows)
         waiting = going.waiting
         if sum(t.num_rows for t in waiting) >= BUFFER_ROWS or sum(t.nbytes for t in waiting) >= BUFFER_BYTES:
             self._flush(sink)

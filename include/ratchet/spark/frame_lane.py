@@ -15,6 +15,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, Observation
 from pyspark.sql import functions as F
 
+from ratchet.checks.screen import Screen
 from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into
@@ -22,9 +23,10 @@ from ratchet.spark.decode import END, NO_ROW, SEEN, decode
 from ratchet.spark.failure import is_sparks
 from ratchet.spark.intake import MOST_PARTS, Intake
 from ratchet.spark.result import letters_of, rows_of
+from ratchet.spark.screening import screened
 from ratchet.spark.statements import results, told
 from ratchet.spark.tally import Tally
-from ratchet.spark.writing import write
+from ratchet.spark.writing import CheckFailed, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.transforms.result import check_names, raised
@@ -38,14 +40,16 @@ Step = Callable[[str], AbstractContextManager[None]]
 
 
 def run(
-    given: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, step: Step
+    given: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, screen: Screen, step: Step
 ) -> tuple[dict[str, SinkVote], Tally]:
     """Write a slice, a job for each sink; the first pass over the records also counts them.
 
     1. Read and decode; where several sinks need the records they are kept.
     2. Transform the good ones.
-    3. Write each sink.
-    4. Write the dead letters, if there are any.
+    3. Check and write each sink's rows in one pass, until a row fails.
+    4. If one failed, remove the bad records from every sink. The vote will not name the writers of step 3, so their
+       rows are discarded like those of a repeated Spark task.
+    5. Write the dead letters, and after step 4 all sinks.
     """
     with ExitStack() as kept:
         # Step 1
@@ -63,16 +67,24 @@ def run(
             rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in declared}
         # Step 3
         votes: dict[str, SinkVote] = {}
-        for sink in declared:
-            with step(f"write {sink.name}"), told(spec, sink.name):
-                votes[sink.name] = write(rows[sink.name], sink, into)
+        with suppress(CheckFailed):
+            for sink in declared:
+                with step(f"write {sink.name}"), told(spec, sink.name):
+                    votes[sink.name] = write(rows[sink.name], sink, into, screen)
         tally = _seen(observed, None if spent else observation, spec, work)
-        # Step 4
         dead = dead_letter_rows(spec, observed, result, errors=tally.errors)
-        votes[DEAD_LETTERS] = NOTHING
         if dead is not None:
-            with step(f"write {DEAD_LETTERS}"), told(spec, DEAD_LETTERS):
-                votes[DEAD_LETTERS] = write(dead, dead_letters, into)
+            rows[DEAD_LETTERS] = dead
+        # Step 4
+        if len(votes) < len(declared):
+            with step("screen"):
+                rows, votes = screened(spec, screen, decoded, rows), {}
+        # Step 5
+        for sink in (*declared, dead_letters):
+            if sink.name in rows.keys() - votes.keys():
+                with step(f"write {sink.name}"), told(spec, sink.name):
+                    votes[sink.name] = write(rows[sink.name], sink, into)
+        votes.setdefault(DEAD_LETTERS, NOTHING)
     return votes, tally
 
 

@@ -63,7 +63,7 @@ def _here(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Tab
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
     found: dict[str, pa.Table] = {}
     for sink in sinks_of(spec):
-        batches = list(worker_lane.Giving(spec, intake, work.txn_time, sink.name)(iter([numbers])))
+        batches = list(worker_lane.Giving(spec, intake, work, sink.name)(iter([numbers])))
         if batches:
             found[sink.name] = pa.Table.from_batches(batches)
     return found

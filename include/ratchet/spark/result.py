@@ -11,7 +11,7 @@ from ratchet.spark.data_types import data_type
 from ratchet.spec.columns import Column as Declared
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import WIDER
-from ratchet.transforms.result import GIVEN_UP, RECORD_PARTS, lost_column, missing_column, other_type
+from ratchet.transforms.result import ESCAPED_NUL, GIVEN_UP, RECORD_PARTS, lost_column, missing_column, other_type
 
 
 def rows_of(spec: Pipeline, sink: Sink, frame: DataFrame) -> DataFrame:
@@ -30,15 +30,15 @@ def rows_of(spec: Pipeline, sink: Sink, frame: DataFrame) -> DataFrame:
     return frame.select(*picked, *deleted, *place)
 
 
-def letters_of(spec: Pipeline, frame: DataFrame) -> DataFrame:
+def letters_of(spec: Pipeline, frame: DataFrame, *, trusted: bool = False) -> DataFrame:
     """What the transform gave up, with the record's bytes and its reason as columns of their own."""
     if "_record" not in frame.columns:
         raise lost_column(spec, DEAD_LETTERS, "_record")
     # What the transform says may hold values.
-    has_reason = "error" in frame.columns and not spec.private
+    has_reason = "error" in frame.columns and (trusted or not spec.private)
     reason = F.col("error") if has_reason else F.lit(None).cast("string")
     record = [F.col("_record").getField(part).alias(part) for part in RECORD_PARTS]
-    error = F.coalesce(reason, F.lit(GIVEN_UP)).alias("error")
+    error = F.replace(F.coalesce(reason, F.lit(GIVEN_UP)), *map(F.lit, ESCAPED_NUL)).alias("error")
     place = [F.col(name) for name in ("_partition", "_offset") if name in frame.columns]
     return frame.select(*place, *record, error)
 

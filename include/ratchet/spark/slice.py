@@ -13,6 +13,7 @@ from functools import reduce
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 
+from ratchet.checks.screen import Screen
 from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
 from ratchet.ledger.topics import titled
@@ -31,6 +32,7 @@ from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_instead
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
+from ratchet.spark.screening import screened
 from ratchet.spark.servers import Servers
 from ratchet.spark.statements import told
 from ratchet.spark.tally import Tally
@@ -177,10 +179,11 @@ def _run(
 ) -> tuple[dict[str, SinkVote], Tally]:
     """The slice through the lane of its transform."""
     intake, given = _intake(spark, spec, work, servers, into.ledger_url)
+    screen = Screen(spec, work.limits, work.topics)
     if kind_of(spec).only_spark:
-        return frame_lane.run(given, spec, intake, work, into, clock.step)
+        return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
     with clock.step("work"):
-        return worker_lane.run(given, worker_lane.WorkerLane(spec, spec.code_hash, intake, into, work.txn_time))
+        return worker_lane.run(given, worker_lane.WorkerLane(spec, spec.code_hash, intake, into, work.txn_time, screen))
 
 
 def _given(
@@ -190,14 +193,15 @@ def _given(
     intake, given = _intake(spark, spec, work, servers, ledger_url)
     if not kind_of(spec).only_spark:
         return {
-            sink.name: worker_lane.rows_of(given, worker_lane.Giving(spec, intake, work.txn_time, sink.name))
+            sink.name: worker_lane.rows_of(given, worker_lane.Giving(spec, intake, work, sink.name))
             for sink in sinks_of(spec)
         }
     decoded = decode(given, intake, spec)
     result = frame_lane.transformed(spec, work.txn_time, decoded)
     rows = {sink.name: rows_of(spec, sink_of(spec, sink.name), result[sink.name]) for sink in spec.sinks}
     dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)
-    return rows if dead is None else {**rows, DEAD_LETTERS: dead}
+    outputs = rows if dead is None else {**rows, DEAD_LETTERS: dead}
+    return screened(spec, Screen(spec, work.limits, work.topics), decoded, outputs)
 
 
 def _intake(

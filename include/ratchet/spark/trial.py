@@ -45,6 +45,6 @@ def failing(
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
         intake = Intake.of(spec, work.topics, servers, parts, letters)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-        for batch in worker_lane.Giving(spec, intake, work.txn_time, DEAD_LETTERS)(iter([numbers])):
+        for batch in worker_lane.Giving(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
             found.update(batch.column("error").to_pylist())
     return dict(found)

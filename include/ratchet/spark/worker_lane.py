@@ -12,8 +12,9 @@ from pyspark import TaskContext
 from pyspark.sql import DataFrame
 from pyspark.sql.types import StructField, StructType
 
+from ratchet.checks.screen import Screen
 from ratchet.errors import OtherCode
-from ratchet.ledger.work import SinkVote, Tag
+from ratchet.ledger.work import SinkVote, SliceWork, Tag
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.types import DELETED, POSITION
@@ -39,6 +40,7 @@ class WorkerLane:
     intake: Intake
     into: Into
     txn_time: datetime
+    screen: Screen
 
     @property
     def private(self) -> bool:
@@ -63,8 +65,9 @@ class WorkerLane:
         with Writer(self.into, tag, sinks) as writer:
             for opened in self.intake.opened(given, tally):
                 if opened.rows.num_rows:
-                    for name, rows in transform(records(opened.rows, self.txn_time)).items():
-                        writer.write(by_name[name], rows)
+                    good = records(opened.rows, self.txn_time)
+                    for name, rows in self.screen(good, transform(good), normalized=True).items():
+                        writer.write(by_name[name], rows, normalized=True)
                 if opened.dead.num_rows:
                     writer.write(by_name[DEAD_LETTERS], letters(opened.dead))
             done = writer.finish()
@@ -81,7 +84,7 @@ class Giving:
 
     spec: Pipeline
     intake: Intake
-    txn_time: datetime
+    work: SliceWork
     sink: str
 
     @property
@@ -91,11 +94,12 @@ class Giving:
     @withholding
     def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform = TableTransform(self.spec)
+        transform, screen = TableTransform(self.spec), Screen(self.spec, self.work.limits, self.work.topics)
         for opened in self.intake.opened(given, Tally()):
             tables: list[pa.Table] = []
             if opened.rows.num_rows:
-                made = transform(records(opened.rows, self.txn_time))
+                good = records(opened.rows, self.work.txn_time)
+                made = screen(good, transform(good))
                 tables += [made[self.sink]] if self.sink in made else []
             if opened.dead.num_rows and self.sink == DEAD_LETTERS:
                 tables.append(letters(opened.dead))

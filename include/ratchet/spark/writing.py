@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
 
@@ -9,12 +10,13 @@ import pyarrow as pa
 from pyspark import TaskContext
 from pyspark.sql import DataFrame
 
+from ratchet.checks.screen import Screen
 from ratchet.ledger.work import OffsetRange, SinkVote, Tag
 from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.port import Sink
-from ratchet.sinks.writer import Into, Writer, check_own
+from ratchet.sinks.writer import Into, Writer, Written, check_own
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 
@@ -22,6 +24,11 @@ PART_BYTES = 2**20
 """So much is sent to the driver at once, or one row where that is more."""
 
 _REPORT = "writer bigint, rows bigint, checksum string"
+_CHECK_FAILED = -1
+
+
+class CheckFailed(Exception):
+    """A row failed a check, so the slice must be screened and written again."""
 
 
 @dataclass(frozen=True)
@@ -30,6 +37,7 @@ class Writing:
 
     sink: Sink
     into: Into
+    screen: Screen | None = None
 
     @property
     def private(self) -> bool:
@@ -41,10 +49,20 @@ class Writing:
         task = TaskContext.get()
         assert task is not None
         tag = Tag(task.partitionId(), task.taskAttemptId())
-        with Writer(self.into, tag, (self.sink,)) as writer:
-            for batch in batches:
-                writer.write(self.sink, pa.Table.from_batches([batch]))
-            done = writer.finish()[self.sink.name]
+        try:
+            with Writer(self.into, tag, (self.sink,)) as writer:
+                for batch in batches:
+                    rows = pa.Table.from_batches([batch])
+                    if self.screen:
+                        rows, findings = self.screen.inspect(self.sink.name, rows)
+                        if findings:
+                            raise CheckFailed
+                    writer.write(self.sink, rows, normalized=self.screen is not None)
+                done = writer.finish()[self.sink.name]
+        except CheckFailed:
+            # The writer has rolled back. Spark still has to count the remaining records.
+            deque(batches, maxlen=0)
+            done = Written(rows=_CHECK_FAILED)
         if done.rows:
             cells = [[done.writer], [done.rows], [str(done.checksum)]]
             kinds = [pa.int64(), pa.int64(), pa.string()]
@@ -52,12 +70,15 @@ class Writing:
             yield pa.record_batch(arrays, ["writer", "rows", "checksum"])
 
 
-def write(rows: DataFrame, sink: Sink, into: Into) -> SinkVote:
+def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None) -> SinkVote:
     """Write rows; the vote names only the writers of attempts that Spark accepted.
 
     A task that Spark runs twice writes its rows twice, as two writers; the driver hears of one.
+    Raises CheckFailed if `screen` finds a bad row.
     """
-    reports = rows.mapInArrow(checked(Writing(sink, into)), _REPORT).collect()
+    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()
+    if any(r.rows == _CHECK_FAILED for r in reports):
+        raise CheckFailed
     return SinkVote(
         writers=tuple(sorted(r.writer for r in reports)),
         rows=sum(r.rows for r in reports),

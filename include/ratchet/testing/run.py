@@ -15,13 +15,16 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.checks.screen import Screen
 from ratchet.formats.envelope import Envelope
+from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
+from ratchet.protocol import row_limits
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
-from ratchet.sinks.writer import check_not_null, check_own
+from ratchet.sinks.writer import check_own
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
@@ -104,6 +107,8 @@ def _made(
         made = transformed(spec, opened.rows, txn_time, spark)
     else:
         made = TableTransform(spec)(records(opened.rows, txn_time)) if opened.rows.num_rows else {}
+    screen = Screen(spec, row_limits.current(None, spec), Topics.one(spec.source.title))
+    made = screen(pa.Table.from_batches([opened.rows]), made)
     if opened.dead.num_rows:
         of_transform = [made[DEAD_LETTERS]] if DEAD_LETTERS in made else []
         made = {
@@ -121,7 +126,6 @@ def _rows(table: pa.Table) -> list[Row]:
 def _seen(sink: Sink, table: pa.Table) -> list[Row]:
     """The rows of the sink's table after these; TransformError where it takes one of them not."""
     kept = sink.combine(in_one_form(sink.name, table, sink.needed))
-    check_not_null(sink, kept)
     if DELETED.name in kept.column_names:
         kept = kept.filter(pc.invert(kept.column(DELETED.name)))
     if sink.key_names:

@@ -18,6 +18,8 @@ RECORD_PARTS = ("timestamp", "key", "value", "headers")
 """What a dead letter keeps of its record, from `_record`."""
 GIVEN_UP = "given up by the transform"
 """The reason of a dead letter for which the transform gives none."""
+ESCAPED_NUL = "\0", "\\u0000"
+"""A reason may quote a NUL character, which PostgreSQL's text cannot hold."""
 
 
 def check_names(spec: Pipeline, result: object, kind: type[T] | Any, noun: str) -> dict[str, T]:

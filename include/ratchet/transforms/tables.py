@@ -17,6 +17,7 @@ from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import NAMED, WIDER
 from ratchet.transforms.result import (
+    ESCAPED_NUL,
     GIVEN_UP,
     RECORD_PARTS,
     check_names,
@@ -120,7 +121,8 @@ def _letters(spec: Pipeline, table: pa.Table) -> pa.Table:
     has_reason = "error" in table.column_names and not spec.private
     error = table.column("error") if has_reason else pa.chunked_array([nothing])
     place = {name: table.column(name) for name in ("_partition", "_offset") if name in table.column_names}
-    return pa.table({**given, "error": pc.fill_null(error.cast(pa.string()), GIVEN_UP), **place})
+    error = pc.replace_substring(pc.fill_null(error.cast(pa.string()), GIVEN_UP), *ESCAPED_NUL)
+    return pa.table({**given, "error": error, **place})
 
 
 def _or_default(table: pa.Table, column: Column, otherwise: object) -> pa.ChunkedArray:

@@ -1,0 +1,166 @@
+"""Which limits an epoch's rows are checked against.
+
+New work and releases use the current limits. A replay uses those that the transaction committed with, so that a limit
+added later never turns committed rows into dead letters.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import replace
+from hashlib import sha256
+from typing import Any, cast
+
+from sqlalchemy import Connection, exists, select, update
+
+from ratchet.destinations.port import Destination, Owner
+from ratchet.errors import RatchetError
+from ratchet.ledger import steps
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.row_limits import RowLimit, RowLimits
+from ratchet.ledger.rows import DestinationRow, Transaction
+from ratchet.ledger.schema import destinations, slices, transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_row
+from ratchet.logs import get_logger
+from ratchet.sinks.lookup import sinks_of
+from ratchet.spec.pipeline import Pipeline
+
+Reports = Mapping[str, dict[str, Any]]
+"""The limits that destinations reported, by address, in the form of the ledger's `destinations.limits`."""
+ConnectionOf = Callable[[Destination], str]
+
+
+def current(conn: Connection | None, spec: Pipeline, reports: Reports | None = None) -> RowLimits:
+    """Return the limits of the sinks and the attached destinations.
+
+    A destination's limits come from `reports`, else from its last report in the ledger, else from the spec alone.
+    """
+    known, limits = _known(conn, spec), _of_sinks(conn, spec)
+    reports = {**{address: row.limits for address, row in known.items() if row.limits}, **(reports or {})}
+    for destination, owner in _attached(spec, known):
+        report = reports.get(destination.address)
+        if report and report["declaration"] == _digest(destination, owner):
+            rules = report["rules"]
+        else:
+            rules = [rule.to_json() for rule in destination.limits(owner)]
+        limits += [RowLimit(owner.sink, destination.address, rule) for rule in rules]
+    return RowLimits((tuple(limits),), spec.on_bad_row == "dead_letter")
+
+
+def ask(spec: Pipeline, connection_of: ConnectionOf, known: Mapping[str, DestinationRow] | None = None) -> Reports:
+    """Ask the attached destinations for their limits. One that does not answer is left out, with a warning."""
+    reports: dict[str, dict[str, Any]] = {}
+    for destination, owner in _attached(spec, known or {}):
+        try:
+            rules = destination.read_limits(owner, connection_of(destination))
+        except RatchetError as error:
+            get_logger().warning(f"Using the last known limits of {destination.address}: {error}")
+            continue
+        stored = [rule.to_json() for rule in (destination.limits(owner) if rules is None else rules)]
+        reports[destination.address] = {"declaration": _digest(destination, owner), "rules": stored}
+    return reports
+
+
+def refresh(ledger: Ledger, spec: Pipeline, connection_of: ConnectionOf) -> None:
+    """Record the destinations' limits for the epochs that start from now on. No lock is held while they are asked."""
+    if not any(sink.destinations for sink in spec.sinks):
+        return
+    with ledger.begin() as conn:
+        known = _known(conn, spec)
+    for address, report in ask(spec, connection_of, known).items():
+        if address in known and known[address].limits != report:
+            with ledger.begin() as conn:
+                mine = (destinations.c.pipeline == spec.name, destinations.c.destination == address)
+                conn.execute(update(destinations).where(*mine).values(limits=report))
+
+
+def pin(conn: Connection, spec: Pipeline, row: Transaction) -> Transaction:
+    """Store the epoch's limits at its first attempt, so that all slices use the same. The caller has locked `row`."""
+    if row.row_limits is not None:
+        return row
+    if row.releases is not None:
+        limits = for_release(conn, spec)
+    elif row.revision:
+        limits = for_replay(conn, spec, row.txid)
+    else:
+        limits = current(conn, spec)
+    (first, *_) = limits.alternatives
+    if any(limit.destination for limit in first) and _has_votes(conn, row):
+        # An older release cast those votes without asking the destinations, and a replay must keep their rows.
+        limits = replace(limits, alternatives=(tuple(limit for limit in first if not limit.destination),))
+    pinning = update(transactions).where(is_row(row)).values(row_limits=limits.to_json())
+    return Transaction.one(conn.execute(pinning.returning(transactions)))
+
+
+def for_release(conn: Connection, spec: Pipeline, reports: Reports | None = None) -> RowLimits:
+    """Return the limits of a release, in which a record that fails stays a dead letter whatever the spec says."""
+    return replace(current(conn, spec, reports), dead_letter=True)
+
+
+def for_replay(conn: Connection, spec: Pipeline, txid: int) -> RowLimits:
+    """Return the limits under which the transaction's rows committed, or the current ones if it was voided."""
+    parts = _committed_parts(conn, spec.name, txid)
+    if not parts:
+        return current(conn, spec)
+    alternatives: list[tuple[RowLimit, ...]] = []
+    for limits in _combined(parts).alternatives:
+        alternatives = [*(earlier for earlier in alternatives if earlier != limits), limits]
+    # The spec may have relaxed a sink since, for example to let the transform return nulls.
+    relaxed = (*_of_sinks(conn, spec), *(limit for limit in alternatives[-1] if limit.destination))
+    alternatives = alternatives if relaxed in alternatives else [relaxed, *alternatives]
+    had_option = RowLimits.from_json(parts[0].row_limits).dead_letter
+    return RowLimits(tuple(alternatives), had_option or spec.on_bad_row == "dead_letter")
+
+
+def as_committed(conn: Connection, pipeline: str, txid: int) -> RowLimits:
+    """Return the checks that reproduce a committed transaction's rows and dead letters exactly."""
+    return _combined(_committed_parts(conn, pipeline, txid))
+
+
+def _committed_parts(conn: Connection, pipeline: str, txid: int) -> list[Transaction]:
+    """Return the last committed revision of the whole transaction, followed by its releases."""
+    c = transactions.c
+    query = select(transactions).where(c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
+    committed = Transaction.all(conn.execute(query.order_by(c.revision)))
+    return committed[max((at for at, part in enumerate(committed) if part.releases is None), default=0) :]
+
+
+def _combined(parts: Sequence[Transaction]) -> RowLimits:
+    stored = [(part.releases or "", RowLimits.from_json(part.row_limits)) for part in parts]
+    return RowLimits(
+        alternatives=tuple(limits for _, each in stored for limits in each.alternatives),
+        dead_letter=any(each.dead_letter for _, each in stored),
+        filters=tuple(text for text, each in stored for _ in each.alternatives),
+    )
+
+
+def _of_sinks(conn: Connection | None, spec: Pipeline) -> list[RowLimit]:
+    # Commit tasks import this module and do not need Arrow.
+    from ratchet.checks.postgres_tables import sink_rules
+
+    return [RowLimit(s.name, None, rule.to_json()) for s in sinks_of(spec)[:-1] for rule in sink_rules(s, conn)]
+
+
+def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]:
+    if conn is None or not any(sink.destinations for sink in spec.sinks):
+        return {}
+    return {row.destination: row for row in steps.destinations_of(conn, spec.name)}
+
+
+def _attached(spec: Pipeline, known: Mapping[str, DestinationRow]) -> Iterator[tuple[Destination, Owner]]:
+    for sink in sinks_of(spec):
+        for destination in sink.destinations:
+            if destination.address not in known or known[destination.address].is_attached:
+                yield cast(Destination, destination), Owner.of(spec, sink)
+
+
+def _digest(destination: Destination, owner: Owner) -> str:
+    """Identify what a report was made for, so that a changed spec does not use it."""
+    return sha256(f"{destination!r} {owner!r}".encode()).hexdigest()[:16]
+
+
+def _has_votes(conn: Connection, row: Transaction) -> bool:
+    c = slices.c
+    voted = exists().where(c.pipeline == row.pipeline, c.txid == row.txid, c.epoch == row.epoch, c.voted_at.isnot(None))
+    return conn.execute(select(voted)).scalar_one()
