@@ -149,6 +149,22 @@ def test_the_schema_decides(server, declared, schema, value, expected, options):
             check(actual, result)
 
 
+@pytest.mark.parametrize(
+    ("declared", "schema", "value", "expected"),
+    [
+        ("array<decimal(10,2)>", array(decimal(2)), ["BOI=", "Yw=="], [Decimal("12.50"), Decimal("0.99")]),
+        ("array<decimal(10,2)>", array(decimal(2)), ["1234"], [Decimal("-26588.24")]),
+        ("array<date>", array(DATE), [19844], [DAY]),
+        ("array<timestamp>", array(temporal("MicroTimestamp")), [MILLIS * 1000], [AT]),
+        ("array<json>", array(JSON), ['{"a":1}'], ['{"a": 1}']),
+        ("array<binary>", array(plain("bytes")), ["AQI="], [b"\1\2"]),
+        ("array<boolean>", array(plain("boolean")), [True], [True]),
+    ],
+)
+def test_array_elements_follow_their_schema(server, declared, schema, value, expected):
+    assert list(readings(server, declared, schema, value, {})) == [expected] * 6
+
+
 def test_non_finite_floats_are_read(server):
     assert [math.isnan(each) for each in readings(server, "double", plain("double"), "NaN", {})] == [True] * 6
     assert set(readings(server, "float", plain("double"), "-Infinity", {})) == {-math.inf}
@@ -164,6 +180,9 @@ def test_non_finite_floats_are_read(server):
         ("array<date>", [19844], [DAY], {}),
         ("array<json>", ['{"a":1}'], ['{"a": 1}'], {}),
         ("struct<wkb: binary, srid: int>", {"wkb": "AQI=", "srid": 4326}, {"wkb": b"\1\2", "srid": 4326}, {}),
+        ("binary from v.wkb", {"wkb": "AQI=", "srid": 4326}, b"\1\2", {}),
+        ("array<binary>", ["AQI="], [b"\1\2"], {}),
+        ("boolean", True, True, {}),
         ("bigint", {"scale": 0, "value": "Fg=="}, 22, {}),
         ("bigint", "Fg==", 22, {"scales": {"v": 0}}),
         ("string", "__unchanged__", Rejected("REPLICA IDENTITY"), {"placeholder": "__unchanged__"}),
@@ -189,6 +208,8 @@ def test_an_envelope_column_is_converted_only_if_it_comes_from_a_row():
         ("bigint not null", plain("int64"), 1, Rejected("KafkaConnect")),
         ("bigint from payload.v", DATE, 1, 1),
         ("decimal(12,2) from payload.v", decimal(2), "1234", Rejected("KafkaConnect")),
+        ("decimal(12,2) from payload.v", decimal(2), "BOI=", Rejected("KafkaConnect")),
+        ("date from payload.v", DATE, 19844, Rejected("wanted date")),
         ("decimal(12,2) from payload.v", decimal(2), 12, Decimal(12)),
         ("array<decimal(12,2)> from payload.v", array(decimal(2)), ["1234"], Rejected("KafkaConnect")),
         ("timestamp(micros) from payload.v", temporal("Timestamp"), MILLIS, Rejected("time.Timestamp")),

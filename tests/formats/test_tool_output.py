@@ -66,6 +66,10 @@ def test_booleans_of_postgresql_python_and_excel():
     assert rows == [(True,)] * 3 + [(False,)] * 3 and list(letters) == [6]
 
 
+def test_a_quoted_timestamp_names_the_option():
+    assert "quoted_numbers=True" in load(Json("t timestamp(millis)"), {"t": "1714557600000"})[1][0]
+
+
 def test_quoted_numbers_are_exact_at_any_depth():
     declared = Json("id bigint, t timestamp(millis), a array<double>, s string", quoted_numbers=True)
     record = {"id": "9007199254740993", "t": "1714557600000", "a": ["1.5", 2], "s": "07"}

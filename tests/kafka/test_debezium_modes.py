@@ -2,25 +2,36 @@
 
 # ruff: noqa: S608 (statements are built from constants)
 
+import json
 from concurrent.futures import ThreadPoolExecutor
+from datetime import time
+from decimal import Decimal
+from functools import partial
 from threading import Event
 from uuid import uuid4
 
 import psycopg
 import pytest
+from psycopg.rows import dict_row
+from psycopg.types.json import set_json_loads
+from psycopg.types.string import TextLoader
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert
 from ratchet.dev.stack import Stack
+from ratchet.operate.migrate import migrate
 from ratchet.source.kafka import Kafka
 from ratchet.testing import Record, run
 from tests.apicurio import Apicurio
 from tests.formats.recording import sent
 from tests.mariadb import PASSWORD, MariaDB
+from tests.spark.conftest import rig, session
 from tests.spark.connector import Connector, in_avro, logical, of_mysql, of_postgres
+from tests.spark.test_cut_logs import drain
 from tests.until import until
 
 from .debezium_columns import INFINITE, MARIADB, POSTGRES
 
+__all__ = ["rig", "session"]
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
 MODES = [
@@ -76,8 +87,26 @@ def worker(home, kafka, sources):
         connector.kill()
 
 
+def replicate(rig, name, source, columns):
+    """Load the topic into a new PostgreSQL table, and return its rows."""
+    sink = Upsert(name, key="id bigint", columns=columns)
+    spec = Pipeline(name=name, source=source, sinks=[sink])
+    migrate(rig.ledger.url, [spec])
+    drain(rig, spec, name)
+    with psycopg.connect(rig.ledger.url, row_factory=dict_row) as conn:
+        conn.adapters.register_loader("uuid", TextLoader)
+        set_json_loads(partial(json.loads, parse_float=Decimal), conn)
+        assert conn.execute("select error from ratchet.dead_letters").fetchall() == []
+        rows = conn.execute(f"select * from {name} order by id").fetchall()
+    return [{column.name: comparable(row[column.name]) for column in sink.declared} for row in rows]
+
+
+def comparable(value):
+    return value.isoformat("microseconds") if isinstance(value, time) else value
+
+
 @pytest.mark.parametrize(("database", "decimals", "times", "binaries", "avro"), MODES)
-def test_the_sink_equals_the_source(worker, sources, kafka, registry, database, decimals, times, binaries, avro):
+def test_the_sink_equals_the_source(rig, worker, sources, kafka, registry, database, decimals, times, binaries, avro):
     execute, settings, schema = sources[database]
     columns = MARIADB if database == "mariadb" else POSTGRES | INFINITE
     table = f"t{uuid4().hex[:8]}"
@@ -93,19 +122,17 @@ def test_the_sink_equals_the_source(worker, sources, kafka, registry, database, 
     declared = ", ".join(["version int", *(f"{name} {column[2]}" for name, column in columns.items())])
     options = {"decimals": decimals, "binaries": binaries, "infinity": "clamp", "registry": avro}
     source = Topic(topic, key=KafkaConnect("id bigint not null", registry=avro), value=Debezium(declared, **options))
-    spec = Pipeline(name="p", source=source, sinks=[Upsert("o", key="id bigint", columns=declared)])
     keys_only = Pipeline(
         name="p",
         source=Topic(topic, key=source.key, value=Debezium("version int", envelope="op string", registry=avro)),
         sinks=[Upsert("o", key="id bigint", columns="version int, op string")],
     )
 
-    def load(pipeline, since=0):
-        records = [Record(value, key) for key, value in sent(kafka, topic)[since:]]
-        return run(pipeline, records, endpoints={"registry": registry})
+    rig.endpoints = {"registry": registry}
 
     def operations(key):
-        return [row["op"] for row in load(keys_only).given["o"] if row["id"] == key]
+        result = run(keys_only, [Record(value, key) for key, value in sent(kafka, topic)], endpoints=rig.endpoints)
+        return [row["op"] for row in result.given["o"] if row["id"] == key]
 
     def write():
         while not done.wait(0.05):
@@ -142,10 +169,9 @@ def test_the_sink_equals_the_source(worker, sources, kafka, registry, database, 
         finally:
             done.set()
 
-    result = load(spec)
-    assert set(result.dead_letters.values()) == set()
-    expected = {name: column[3] for name, column in columns.items()}
+    values = {name: column[3] for name, column in columns.items()}
     versions = execute(f"select id, version from {table} order by id")
-    assert result["o"] == [{"id": int(key), "version": int(version), **expected} for key, version in versions]
+    expected = [{"id": int(key), "version": int(version), **values} for key, version in versions]
+    assert replicate(rig, "original", source, declared) == expected
     # The documented repair: a new sink needs nothing from before the second snapshot.
-    assert load(spec, since=history)["o"] == result["o"]
+    assert replicate(rig, "repaired", source.model_copy(update={"begin": {0: history}}), declared) == expected

@@ -15,7 +15,7 @@ import pytest
 from kafka import KafkaConsumer, TopicPartition
 from psycopg import sql
 
-from ratchet import Debezium, Pipeline, Topic, Upsert
+from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert
 from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import recompute, verify
@@ -72,10 +72,8 @@ def test_the_table_of_the_changes_is_the_table_that_changed_whoever_is_killed(
     until("changes are published", lambda: -1000 in published(rig, changed), 180)
     spec = Pipeline(
         name="p",
-        source=Topic(
-            changed, value=Debezium(f"id bigint not null, {COLUMNS}", envelope="lsn bigint from source.lsn not null")
-        ),
-        sinks=[Upsert("things_here", key="id bigint", columns=f"{COLUMNS}, lsn bigint", order="lsn")],
+        source=Topic(changed, key=KafkaConnect("id bigint not null"), value=Debezium(COLUMNS)),
+        sinks=[Upsert("things_here", key="id bigint", columns=COLUMNS)],
         max_records=100,
         slice_records=50,
     )
