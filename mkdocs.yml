@@ -49,6 +49,7 @@ nav:
       - guides/formats.md
       - guides/debezium.md
       - guides/destinations.md
+      - guides/bad-rows.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/extending.md

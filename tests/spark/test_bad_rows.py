@@ -16,7 +16,6 @@ from ratchet.operate.verify import recompute, verify
 from ratchet.protocol import row_limits
 from ratchet.protocol.commit import commit
 from ratchet.protocol.failures import last_code
-from ratchet.protocol.follow import follow
 from ratchet.protocol.process import process_slice
 from ratchet.spark import slice as slices
 from ratchet.spark.preview import preview
@@ -64,8 +63,7 @@ def finish(rig, spec, works):
 
     for work in works:
         process_slice(rig.ledger, spec, work, lambda work=work: rig.run(spec, work))
-    commit(rig.ledger, spec, rig.claim)
-    follow(rig.ledger, spec, opens)
+    commit(rig.ledger, spec, rig.claim, opens=opens)
 
 
 def query(rig, statement):

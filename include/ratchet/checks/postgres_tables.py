@@ -46,7 +46,7 @@ def sink_rules(sink: Sink, conn: sa.Connection | None = None) -> list[Rule]:
     deletions = [name for name in sink.deletes_by if name in required or name not in sink.key_names]
     tables = [[c.name for c in table.columns] for table in sink.tables]
     if sink.stages:
-        tables.append([c.name for c in (*sink.added, *sink.written)])
+        tables.append([c.name for c in sink.stored])
     indexes = [index for table in sink.tables for index in _declared_indexes(table)]
     return table_rules(columns, tables, indexes, required, deletions, conn, [place(table) for table in sink.tables])
 
