@@ -14,6 +14,7 @@ from pyarrow import csv
 
 from ratchet.destinations import rendered
 from ratchet.destinations.content import Content
+from ratchet.destinations.fitting import as_rendered
 from ratchet.errors import DestinationRefused, StageMismatch
 from ratchet.formats.json_decoder import JsonDecoder
 from ratchet.sinks.types import TXID
@@ -21,7 +22,7 @@ from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Binary, Date, Map, Struct, Time, Timestamp, Type
 from ratchet.values.arrow import arrow_schema, arrow_type
 
-_NESTED, _UNFIT = "nested", "unfit"
+_NESTED, _UNFIT = "_ratchet_nested", "_ratchet_unfit"
 
 
 def arrow_rows(content: Content, columns: Sequence[Column], where: str) -> Generator[pa.RecordBatch]:
@@ -31,7 +32,7 @@ def arrow_rows(content: Content, columns: Sequence[Column], where: str) -> Gener
     """
     # A number first: of a text at the beginning the reader would take a byte-order mark away.
     plain = sorted((c for c in columns if not _is_nested(c.type)), key=lambda column: column.name != TXID.name)
-    nested = tuple(column for column in columns if _is_nested(column.type))
+    nested = tuple(as_rendered(column) for column in columns if _is_nested(column.type))
     asked = [_plain(column.type, sql.Identifier(column.name)) for column in plain]
     names, types = [column.name for column in plain], [_carried(column.type) for column in plain]
     checked = [*nested, *(column for column in plain if isinstance(column.type, Date))]

@@ -15,6 +15,7 @@ from fastavro import parse_schema, schemaless_writer
 from psycopg import sql
 
 from ratchet.destinations import rendered
+from ratchet.destinations.fitting import as_rendered
 from ratchet.destinations.record_values import Record, RecordValues, Refused, Row
 from ratchet.formats.json_decoder import JsonDecoder
 from ratchet.spec.columns import Column
@@ -36,7 +37,7 @@ class AvroValues(RecordValues):
         nested = [column for column in fields if _is_nested(column.type)]
         self._plain, self._nested = [column.name for column in plain], [column.name for column in nested]
         # As with all columns, null is no reason to stop here.
-        self._read = JsonDecoder(tuple(replace(c, type=_open(c.type), nullable=True) for c in nested))
+        self._read = JsonDecoder(tuple(map(as_rendered, nested)))
         # Readers know no later years, whatever unit a moment came in.
         moments = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
         self.asked = [
@@ -88,19 +89,6 @@ class AvroValues(RecordValues):
 
 def _is_nested(kind: Type) -> bool:
     return isinstance(kind, Array | Map | Struct)
-
-
-def _open(kind: Type) -> Type:
-    """The type, of which any part may be null."""
-    match kind:
-        case Array(element):
-            return Array(_open(element))
-        case Map(value):
-            return Map(_open(value))
-        case Struct(members):
-            return Struct(tuple(replace(member, type=_open(member.type), nullable=True) for member in members))
-        case _:
-            return kind
 
 
 def _asked(kind: Type, value: sql.Composable) -> sql.Composable:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from ratchet.spec.columns import Column
-from ratchet.spec.types import Array, Map, Struct, Timestamp, Type, is_scalar
+from ratchet.spec.types import Array, Map, Struct, Timestamp, Type, as_stored, is_scalar
 
 
 def unfit_for_json(kind: Type) -> str | None:
@@ -24,3 +26,20 @@ def unfit_for_json(kind: Type) -> str | None:
 def unfit_for_key(column: Column) -> str | None:
     """Why a column cannot be the key, in a line; None where it can."""
     return None if is_scalar(column.type) else f"a {column.type} has no one text; a key is a column of a single value"
+
+
+def as_rendered(column: Column) -> Column:
+    """Return the declaration that reads a nested column's JSON back: any part may be null, and timestamps are text."""
+    return replace(column, type=_rendered_type(column.type), nullable=True)
+
+
+def _rendered_type(kind: Type) -> Type:
+    match kind:
+        case Array(element):
+            return Array(_rendered_type(element))
+        case Map(value):
+            return Map(_rendered_type(value))
+        case Struct(members):
+            return Struct(tuple(map(as_rendered, members)))
+        case _:
+            return as_stored(kind)

@@ -10,7 +10,7 @@ at a time where the table is divided; what it knows of metrics and options is us
 from __future__ import annotations
 
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
@@ -21,7 +21,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pyiceberg.expressions.visitors import ROWS_MUST_MATCH, _StrictMetricsEvaluator
 from pyiceberg.io import FileIO
-from pyiceberg.io.pyarrow import ParquetFormatWriter, pyarrow_to_schema
+from pyiceberg.io.pyarrow import DataFileStatistics, ParquetFormatWriter, pyarrow_to_schema
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.partitioning import PartitionField
 from pyiceberg.schema import Schema
@@ -37,7 +37,7 @@ from pyiceberg.transforms import (
     YearTransform,
 )
 from pyiceberg.typedef import Record
-from pyiceberg.types import DateType, DoubleType, FloatType
+from pyiceberg.types import BinaryType, DateType, DoubleType, FloatType, NestedField, StringType, StructType
 
 from ratchet.destinations.iceberg_gone import Gone
 from ratchet.errors import DestinationRefused
@@ -51,6 +51,7 @@ _ROWS = 1 << 16
 _ROWS_TOLD = 1 << 20
 """And so many of the columns alone by which rows are told."""
 _MICROS_OF_DAY, _MICROS_OF_HOUR = 86_400_000_000, 3_600_000_000
+_STATISTICS_BYTES = 4096
 _Key = tuple[Any, ...]
 
 
@@ -125,9 +126,13 @@ class DataFiles:
         path = location.new_data_location(f"00000-{next(self._numbers)}-{self._write}.parquet")
         output = self.io.new_output(path)
         writer = ParquetFormatWriter(output, schema, self.metadata.properties)
+        unbounded: set[int] = set()
         with writer:
             for rows in _grouped(batches, BYTES):
                 writer.write(rows)
+                unbounded.update(_fields_without_bounds(rows.columns, schema.fields))
+        statistics = writer.result()
+        _correct_bounds(statistics, unbounded)
         return DataFile.from_args(
             content=DataFileContent.DATA,
             file_path=path,
@@ -138,7 +143,7 @@ class DataFiles:
             spec_id=spec_id,
             equality_ids=None,
             key_metadata=None,
-            **writer.result().to_serialized_dict(),
+            **statistics.to_serialized_dict(),
         )
 
     def _divided(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
@@ -172,6 +177,25 @@ class DataFiles:
                 return _in_time(part.transform, values, isinstance(kind, DateType))
             case transform:
                 return transform.pyarrow_transform(kind)(values)
+
+
+def _fields_without_bounds(columns: Sequence[pa.ChunkedArray], fields: Sequence[NestedField]) -> Iterator[int]:
+    """Yield the ids of fields that have a value too long for Parquet's statistics."""
+    for values, column in zip(columns, fields, strict=True):
+        if isinstance(column.field_type, StructType):
+            yield from _fields_without_bounds(values.flatten(), column.field_type.fields)
+        elif isinstance(column.field_type, StringType | BinaryType):
+            if (pc.max(pc.binary_length(values)).as_py() or 0) > _STATISTICS_BYTES:
+                yield column.field_id
+
+
+def _correct_bounds(statistics: DataFileStatistics, unbounded: set[int]) -> None:
+    """Drop the bounds that pyiceberg gets wrong."""
+    for field_id, bounds in list(statistics.column_aggregates.items()):
+        # It ignores row groups without bounds, so filters would skip their rows. It also rounds a long string up by
+        # incrementing a character, and fails on U+D7FF, which a surrogate follows.
+        if field_id in unbounded or (isinstance(bounds.current_max, str) and "\ud7ff" in bounds.current_max):
+            del statistics.column_aggregates[field_id]
 
 
 def _physical(values: pa.Array) -> pa.Array:
