@@ -8,6 +8,7 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
+from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.directory import directory_of, undivided
 from ratchet.destinations.object_store import ObjectStore, check_connection, is_in_store, spelt
@@ -66,6 +67,17 @@ class DeltaLake(Destination, frozen=True):
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         unfit = undivided(self.partition_by, fields)
         return f"{self.address}: {unfit}" if unfit else None
+
+    def limits(self, owner: Owner) -> Sequence[Rule]:
+        from ratchet.destinations.lake_limits import declared_rules
+
+        return declared_rules(self)
+
+    def read_limits(self, owner: Owner, by: str) -> Sequence[Rule] | None:
+        require("delta", f"Destination {self.address}")
+        from ratchet.destinations.lake_limits import read_rules
+
+        return read_rules(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

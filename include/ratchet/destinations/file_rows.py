@@ -14,20 +14,17 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.checks.partitions import NAME_BYTES, NULL_PARTITION
 from ratchet.destinations import rendered
 from ratchet.destinations.arrow_rows import arrow_rows, read_csv
 from ratchet.destinations.content import Content
-from ratchet.destinations.files import LEVELS, FileFormat
+from ratchet.destinations.files import LEVELS, Files
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.types import SENT, TXID
 from ratchet.spec.columns import Column
 
 LINE, _UNFIT = "_ratchet_line", "_ratchet_unfit"
 """The one column of rows that are text."""
-_NO_VALUE = "__HIVE_DEFAULT_PARTITION__"
-"""What every reader of directories takes for null."""
-_LONGEST = 255
-"""So many bytes the name of a directory may have."""
 
 
 def kept(fields: Sequence[Column], by: Sequence[str]) -> tuple[Column, ...]:
@@ -42,12 +39,13 @@ def header_of(fields: Sequence[Column], by: Sequence[str]) -> bytes:
     return written.getvalue().encode()
 
 
-def rows_of(content: Content, form: FileFormat, by: Sequence[str], where: str) -> Generator[tuple[str, pa.RecordBatch]]:
+def rows_of(content: Content, declared: Files, where: str) -> Generator[tuple[str, pa.RecordBatch]]:
     """The directory of some rows, below that of their version, and the rows; DestinationRefused for what is not kept
     as it is.
     """
+    form, by = declared.format, declared.partition_by
     columns = kept(content.fields, by)
-    with closing(_arrow(content, by, where) if form == "parquet" else _lines(content, form, by, where)) as batches:
+    with closing(_arrow(content, by, where) if form == "parquet" else _lines(content, declared, where)) as batches:
         for batch in batches:
             for place, part in _divided(batch, by, where):
                 names = [column.name for column in columns] if form == "parquet" else [LINE]
@@ -58,11 +56,12 @@ def _arrow(content: Content, by: Sequence[str], where: str) -> Generator[pa.Reco
     return arrow_rows(content, content.columns, where)
 
 
-def _lines(content: Content, form: FileFormat, by: Sequence[str], where: str) -> Generator[pa.RecordBatch]:
+def _lines(content: Content, declared: Files, where: str) -> Generator[pa.RecordBatch]:
+    form, by = declared.format, declared.partition_by
     known = {column.name: column for column in content.fields}
     divided = (TXID, *(known[name] for name in by))
     columns = kept(content.fields, by)
-    line = rendered.json_of(columns) if form == "json" else rendered.csv_of(columns)
+    line = rendered.json_of(columns) if form == "json" else rendered.csv_of(columns, declared.spreadsheet_safe)
     keys = [rendered.key_of(column) for column in divided]
     # A number first: of a text at the beginning the reader would take a byte-order mark away.
     names, types = [*(column.name for column in divided), _UNFIT, LINE], [pa.int64(), *[pa.string()] * (len(by) + 2)]
@@ -102,16 +101,16 @@ def _named(level: str, values: pa.Array, where: str) -> pa.Array:
 
 
 def _text(level: str, value: str | None, where: str) -> str:
-    if value == "" or value == _NO_VALUE:
+    if value == "" or value == NULL_PARTITION:
         said = value or "an empty text"
         raise DestinationRefused(
             f"{where}: column {level}, by which the files are divided, has {said}, which readers do not tell from "
             "null; nothing was sent; have the transform write null, or another text"
         )
-    name = f"{level}={_NO_VALUE if value is None else quote(value, safe='')}"
-    if len(name.encode()) > _LONGEST:
+    name = f"{level}={NULL_PARTITION if value is None else quote(value, safe='')}"
+    if len(name.encode()) > NAME_BYTES:
         raise DestinationRefused(
             f"{where}: column {level}, by which the files are divided, has a text of {len(value or ''):,} characters, "
-            f"and the name of a directory has {_LONGEST} at most; nothing was sent; divide by another column"
+            f"and the name of a directory has {NAME_BYTES} at most; nothing was sent; divide by another column"
         )
     return name

@@ -169,7 +169,7 @@ class Tree(Outside):
         header = file_rows.header_of(content.fields, by) if form == "csv" else b""
         writers = Writers(directory, form, header)
         try:
-            with closing(file_rows.rows_of(content, form, by, self._where)) as rows:
+            with closing(file_rows.rows_of(content, self._declared, self._where)) as rows:
                 for place, batch in rows:
                     writers.write(place, batch)
             files = writers.finish()

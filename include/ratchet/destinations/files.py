@@ -6,8 +6,9 @@ from collections.abc import Generator, Sequence
 from contextlib import contextmanager
 from typing import ClassVar, Literal
 
-from pydantic import field_validator
+from pydantic import field_validator, model_validator
 
+from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.directory import directory_of, undivided
 from ratchet.destinations.fitting import unfit_for_json
@@ -18,6 +19,8 @@ from ratchet.spec.destination import ReachedBy
 LEVELS = "ratchet_version", "ratchet_txid"
 """Of the directories of files, from above: what readers of directories take for columns."""
 FileFormat = Literal["parquet", "csv", "json"]
+_LONGEST_FILE = "_ratchet/incoming/999999999-0123456789abcdef/ratchet_txid=999999999/part-00000"
+"""The path of a file before it is published, without partition directories."""
 
 
 class Files(Destination, frozen=True):
@@ -34,6 +37,14 @@ class Files(Destination, frozen=True):
     partition_by: tuple[str, ...] = ()
     """Columns by which files are divided into directories, `day=2013-01-01`, and which the files then lack: dates,
     booleans, numbers without fraction, or strings, of few values each."""
+    spreadsheet_safe: bool = False
+    """For CSV: put an apostrophe before text that a spreadsheet would run as a formula. Numbers are unchanged."""
+
+    @model_validator(mode="after")
+    def _escapes_only_csv(self) -> Files:
+        if self.spreadsheet_safe and self.format != "csv":
+            raise ValueError('spreadsheet_safe applies only to CSV. Set format="csv", or remove the option')
+        return self
 
     @field_validator("name")
     @classmethod
@@ -81,6 +92,16 @@ class Files(Destination, frozen=True):
             if unfit:
                 return f"{self.address}: column {column.name!r}: {unfit}"
         return None
+
+    def limits(self, owner: Owner) -> Sequence[Rule]:
+        from ratchet.checks.output_values import OutputValues
+        from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
+
+        rules: list[Rule] = [OutputValues(format=self.format)]
+        if self.partition_by:
+            room = PATH_BYTES - len(f"{self.name}/{_LONGEST_FILE}.{self.format}".encode())
+            rules.append(PartitionPath(columns=self.partition_by, name_bytes=NAME_BYTES, path_bytes=room))
+        return rules
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

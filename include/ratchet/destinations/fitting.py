@@ -40,6 +40,6 @@ def _rendered_type(kind: Type) -> Type:
         case Map(value):
             return Map(_rendered_type(value))
         case Struct(members):
-            return Struct(tuple(map(as_rendered, members)))
+            return Struct(tuple(replace(member, type=_rendered_type(member.type), nullable=True) for member in members))
         case _:
             return as_stored(kind)

@@ -10,6 +10,7 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator
 
+from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
 from ratchet.extras import require
@@ -154,6 +155,15 @@ class Iceberg(Destination, frozen=True):
                 )
         columns = [part.column for part in self.parts]
         return f"{self.address}: partition_by names a column twice" if len(set(columns)) != len(columns) else None
+
+    def limits(self, owner: Owner) -> Sequence[Rule]:
+        from ratchet.checks.destination_rules import OutputValues, TruncatedNumber
+
+        rules: list[Rule] = [OutputValues(format="iceberg")]
+        for part in self.parts:
+            if part.transform == "truncate" and part.size:
+                rules.append(TruncatedNumber(column=part.column, width=part.size))
+        return rules
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

@@ -13,6 +13,7 @@ from time import monotonic
 
 from confluent_kafka import KafkaError, KafkaException, Message, Producer, ThrottleEvent
 
+from ratchet.destinations.kafka_topic import PRODUCER_MAX_BYTES
 from ratchet.destinations.port import no_answer
 from ratchet.errors import DestinationRefused, SettingsError
 from ratchet.source.properties import librdkafka_settings
@@ -27,7 +28,7 @@ _REQUEST_SECONDS = 300
 """librdkafka's longest request timeout. Under a quota, a request waits for all earlier ones on its connection."""
 _AT_ONCE = 1_000_000
 """A request holds so many bytes of records of a partition at most, unless one record is longer."""
-_SMALLEST, _LARGEST = 1_000, 1_000_000_000
+_SMALLEST, _LARGEST = 1_000, PRODUCER_MAX_BYTES
 """What librdkafka takes as the length of a record."""
 
 HEADER = "ratchet"
@@ -91,7 +92,7 @@ class TransactionalProducer:
                     "compression.type": "lz4",
                     "linger.ms": 20,
                     "message.max.bytes": max(min(longest, _LARGEST), _SMALLEST),
-                    "batch.size": max(min(longest, _AT_ONCE), _SMALLEST),
+                    "batch.size": max(min(longest, _AT_ONCE), 1),
                     "queue.buffering.max.messages": 100_000,
                     "queue.buffering.max.kbytes": (_QUEUE_BYTES + min(longest, _LARGEST)) // 1024,
                     "delivery.report.only.error": True,

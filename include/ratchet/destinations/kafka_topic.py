@@ -10,6 +10,7 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
+from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.fitting import unfit_for_json, unfit_for_key
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
@@ -20,6 +21,13 @@ from ratchet.spec.subscription import MARKS
 
 _LEGAL = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 TopicFormat = Literal["json", "avro"]
+PRODUCER_MAX_BYTES = 1_000_000_000
+"""librdkafka's limit for one record."""
+_DEFAULT_MAX_BYTES = 1_048_588
+"""Kafka's default max.message.bytes."""
+_APPEND_HEADER = '{"pipeline":"","txid":999999999,"source":99999,"partition":,"offset":,"n":}'
+_KEYED_HEADER = '{"pipeline":"","step":999999999,"txid":999999999}'
+"""Record headers, with room for the numbers that a row check does not know."""
 
 
 class KafkaTopic(Destination, frozen=True):
@@ -124,6 +132,31 @@ class KafkaTopic(Destination, frozen=True):
     def keyed(self, fields: Sequence[Column]) -> Column | None:
         """The column that is the records' key."""
         return next((column for column in fields if column.name == self.key), None)
+
+    def limits(self, owner: Owner) -> Sequence[Rule]:
+        return self._rules(owner, _DEFAULT_MAX_BYTES, compacted=False)
+
+    def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
+        from ratchet.destinations.kafka_marks import Marks
+
+        with Marks(json.loads(by), f"{owner}: {self.address}") as brokers:
+            # This reports a missing topic at once, whereas a request for its settings would be retried.
+            brokers.topic_id(self.name)
+            return self._rules(owner, brokers.longest_record(self.name), compacted=brokers.is_compacted(self.name))
+
+    def _rules(self, owner: Owner, max_bytes: int, *, compacted: bool) -> Sequence[Rule]:
+        from ratchet.checks.destination_rules import OutputValues, RecordKey, RecordSize
+
+        header = _KEYED_HEADER if owner.key else _APPEND_HEADER
+        size = RecordSize(
+            format=self.format,
+            key=(self.key,) if self.key else tuple(column.name for column in owner.key),
+            max_bytes=min(max_bytes, PRODUCER_MAX_BYTES),
+            header_bytes=len(header) + len(owner.pipeline),
+            header_has_position=not owner.key,
+        )
+        key = [RecordKey(column=self.key)] if compacted and self.key else []
+        return [OutputValues(format=self.format), *key, size]
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

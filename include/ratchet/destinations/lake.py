@@ -21,6 +21,7 @@ import pyarrow.compute as pc
 from deltalake import CommitProperties, DeltaTable, QueryBuilder, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
+from ratchet.checks.partitions import NULL_PARTITION
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.lake_statistics import STATS_COLUMNS, corrected_stats_columns
@@ -375,6 +376,11 @@ class _Rows(Iterator[pa.RecordBatch]):
                 raise DestinationRefused(
                     f"{self._where}: column {name}, by which the table is divided, has an empty text, which Delta Lake "
                     "does not tell from null; nothing was sent; have the transform write null, or another text"
+                )
+            if name in batch.schema.names and pc.any(pc.equal(batch.column(name), NULL_PARTITION)).as_py():
+                raise DestinationRefused(
+                    f"{self._where}: partition column {name} has Hive's name for null, which delta-rs confuses with "
+                    "null, and nothing was sent. Replace that value in the transform."
                 )
 
 

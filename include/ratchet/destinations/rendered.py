@@ -34,6 +34,7 @@ Expression = sql.Composable
 """Of SQL, over the columns of a row."""
 
 _NULL = sql.SQL("null::text")
+_FORMULA_STARTS = "=+-@\t\r\n\uff1d\uff0b\uff0d\uff20"
 
 
 def of_rows(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
@@ -64,12 +65,13 @@ def json_of(fields: Sequence[Column]) -> Expression:
     return sql.SQL("'{{' || {} || '}}'").format(sql.SQL(" || ',' || ").join(members))
 
 
-def csv_of(fields: Sequence[Column]) -> Expression:
+def csv_of(fields: Sequence[Column], spreadsheet_safe: bool = False) -> Expression:
     """The text of a line of CSV with all of these columns, in their order.
 
     A null is nothing; whatever may be an empty text, or have a separator in it, is in quotes.
     """
-    return sql.SQL(" || ',' || ").join([sql.SQL("coalesce({}, '')").format(_field(column)) for column in fields])
+    cells = [sql.SQL("coalesce({}, '')").format(_field(column, spreadsheet_safe)) for column in fields]
+    return sql.SQL(" || ',' || ").join(cells)
 
 
 def key_of(column: Column) -> Expression:
@@ -132,7 +134,7 @@ def _json(column: Column) -> Expression:
             return sql.SQL("'\"' || {} || '\"'").format(_text(kind, name))
 
 
-def _field(column: Column) -> Expression:
+def _field(column: Column, spreadsheet_safe: bool) -> Expression:
     match column.type:
         case String():
             text = sql.Identifier(column.name)
@@ -142,7 +144,17 @@ def _field(column: Column) -> Expression:
             text = _json(column)
         case kind:
             return _text(kind, sql.Identifier(column.name))
+    if spreadsheet_safe and isinstance(column.type, String | Binary):
+        text = _escape_formula(text)
     return sql.SQL("""'"' || replace({}, '"', '""') || '"'""").format(text)
+
+
+def _escape_formula(text: Expression) -> Expression:
+    """Put an apostrophe before text that a spreadsheet would evaluate, also after trimming spaces."""
+    # Compared as bytes, since the database's encoding may lack the full-width characters.
+    starts = sql.SQL(", ").join(sql.Literal(character.encode()) for character in _FORMULA_STARTS)
+    escaped = sql.SQL("case when convert_to(left(ltrim({0}), 1), 'UTF8') in ({1}) then {2} || {0} else {0} end")
+    return escaped.format(text, starts, sql.Literal("'"))
 
 
 def _text(kind: Type, value: Expression) -> Expression:

@@ -1,0 +1,66 @@
+"""The rules for the records of a Kafka destination."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import ClassVar, Literal
+
+import numpy as np
+import pyarrow as pa
+
+from ratchet.checks import encoded_sizes as sizes
+from ratchet.checks.rule import Rule, Violation
+from ratchet.checks.vectors import true_indexes
+from ratchet.sinks.types import DELETED, POSITION
+from ratchet.spec.columns import Column
+
+_BATCH_HEADER = 61
+_RECORD_FIELDS = 12
+"""Attributes, timestamp delta, offset delta, header count, and the header name `ratchet` with its length."""
+_FRAMING_BOUND = 150
+"""More than those two, all length prefixes, the registry's framing and the digits of a position together."""
+
+
+class RecordKey(Rule, frozen=True):
+    """A compacted topic rejects records without a key."""
+
+    name: ClassVar[str] = "kafka_record_key"
+    column: str
+
+    def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
+        if self.column in rows.column_names:
+            for index in true_indexes(rows.column(self.column).is_null()):
+                yield index, f"key column {self.column} is null, and the topic is compacted"
+
+
+class RecordSize(Rule, frozen=True):
+    """A record fits into a batch of its own without compression, since the producer measures it uncompressed."""
+
+    name: ClassVar[str] = "kafka_record_size"
+    format: Literal["json", "avro"]
+    key: tuple[str, ...]
+    max_bytes: int
+    header_bytes: int
+    """The size of the header's value, without the digits of the row's position."""
+    header_has_position: bool
+
+    def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
+        key = [column for column in columns if column.name in self.key]
+        bound = np.full(rows.num_rows, _FRAMING_BOUND + self.header_bytes, np.int64)
+        for column in (*columns, *key):
+            bound += sizes.size_bounds(rows.column(column.name)) + len(f'"{column.name}":,')
+        for index in np.flatnonzero(bound > self.max_bytes).tolist():
+            row = {name: sizes.python_value(rows.column(name)[index]) for name in rows.column_names}
+            size = self._batch_size(row, columns, key)
+            if size > self.max_bytes:
+                yield index, f"its record needs {size:,} bytes, and max.message.bytes allows {self.max_bytes:,}"
+
+    def _batch_size(self, row: sizes.Row, columns: Sequence[Column], key: Sequence[Column]) -> int:
+        value_size = sizes.json_size if self.format == "json" else sizes.avro_size
+        position = POSITION if self.header_has_position else ()
+        lengths = (
+            sizes.json_size(key, row) if len(key) > 1 else sum(sizes.text_size(c.type, row[c.name]) for c in key),
+            0 if row.get(DELETED.name) else value_size(columns, row),
+            self.header_bytes + sum(len(str(row[column.name])) for column in position),
+        )
+        return _BATCH_HEADER + sizes.prefixed_size(_RECORD_FIELDS + sum(map(sizes.prefixed_size, lengths)))

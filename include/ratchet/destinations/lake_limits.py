@@ -1,0 +1,67 @@
+"""The row checks of a Delta Lake table, from the spec or from the table's metadata."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from ratchet.checks.not_null import NotNull
+from ratchet.checks.output_values import OutputValues
+from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
+from ratchet.checks.rule import Rule
+from ratchet.destinations.lake_storage import Storage
+from ratchet.destinations.object_store import ObjectStore, is_in_store, place_of
+from ratchet.destinations.port import Owner
+from ratchet.errors import DestinationUnreachable
+
+if TYPE_CHECKING:
+    from ratchet.destinations.delta_lake import DeltaLake
+
+_S3_KEY_BYTES = 1024
+_DATA_FILE = "/part-00000-00000000-0000-0000-0000-000000000000-c000.snappy.parquet"
+_QUICK = {"timeout": "5s", "max_retries": "1", "retry_timeout": "5s"}
+
+
+def declared_rules(declared: DeltaLake) -> list[Rule]:
+    """Return the rules of the table that ratchet would create."""
+    return [OutputValues(format="delta"), *_partition_rules(declared.name, declared.partition_by, {})]
+
+
+def read_rules(declared: DeltaLake, owner: Owner, store: ObjectStore | None) -> list[Rule] | None:
+    """Return the rules of the existing table, or None if there is none yet."""
+    from deltalake import DeltaTable
+    from deltalake.exceptions import TableNotFoundError
+
+    from ratchet.destinations.store_errors import said
+
+    storage = Storage.of(declared.name, store)
+    options = storage.options and storage.options | _QUICK
+    try:
+        table = DeltaTable(storage.place, storage_options=options)
+        metadata, fields = table.metadata(), table.schema().fields
+    except TableNotFoundError:
+        return None
+    except Exception as error:
+        # delta-rs raises some errors without a class of its own.
+        raise DestinationUnreachable(f"{owner}: {declared.address}: {said(error, owner.private)}") from error
+    required = tuple(field.name for field in fields if not field.nullable)
+    return [
+        OutputValues(format="delta"),
+        *_partition_rules(declared.name, metadata.partition_columns, metadata.configuration),
+        *([NotNull(columns=required)] if required else []),
+    ]
+
+
+def _partition_rules(location: str, columns: Sequence[str], properties: dict[str, str]) -> list[Rule]:
+    if not columns:
+        return []
+    change_data = "/_change_data" if properties.get("delta.enableChangeDataFeed", "").lower() == "true" else ""
+    if properties.get("delta.columnMapping.mode", "none").lower() != "none":
+        # Such a table has random directory names.
+        name_bytes = path_bytes = None
+    elif is_in_store(location):
+        name_bytes, path_bytes = None, _S3_KEY_BYTES - len(place_of(location)[1] + change_data + _DATA_FILE)
+    else:
+        # A local file has a suffix while it is written.
+        name_bytes, path_bytes = NAME_BYTES, PATH_BYTES - len(f"{location}{change_data}{_DATA_FILE}#1".encode())
+    return [PartitionPath(columns=tuple(columns), name_bytes=name_bytes, path_bytes=path_bytes)]
