@@ -10,6 +10,7 @@ from ratchet.sinks.port import Sink
 from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from tests.proof.reference import LATEST, NEWEST, ROWS, TOTALS, Make, transform
+from tests.proof.simulate.bad_rows import defect_of
 from tests.proof.simulate.shapes import SHAPES, SIZES
 
 VERSIONS = ("one", "two", "bad")
@@ -34,14 +35,34 @@ OF_CODE = {spec.code_hash: (spec, version) for spec, version in _ALL}
 
 
 def make_of(spec: Pipeline, version: str) -> Make:
-    """What a version of the code makes of a record for the sinks of a spec."""
+    """What a version of the code makes of a record for the sinks of a spec, after the row checks."""
     return _all_dead if version == "bad" else partial(_some, spec, version)
+
+
+def unchecked_of(spec: Pipeline, version: str) -> Make:
+    """Return the same before the row checks: a bad record has a row in every sink, and one of them has a defect."""
+    return _all_dead if version == "bad" else partial(_unchecked, spec, version)
+
+
+def _unchecked(spec: Pipeline, version: str, partition: int, offset: int) -> dict[str, list[dict]]:
+    expected = _some(spec, version, partition, offset)
+    defect = defect_of(spec, version, partition, offset) if DEAD_LETTERS in expected else None
+    if defect is None:
+        return expected
+    values = {"k": f"{partition}-x", **dict.fromkeys(("a", "at", "a_sum", "a_min", "a_max", "n"), 1)}
+    rows = {
+        sink.name: [_row(sink, values | {"_deleted": False} if isinstance(sink, Upsert) else values, version)]
+        for sink in spec.sinks
+    }
+    rows[defect.sink][0] |= defect.values
+    return rows
 
 
 def _some(spec: Pipeline, version: str, partition: int, offset: int) -> dict[str, list[dict]]:
     made = transform(version, partition, offset)
     if DEAD_LETTERS in made:
-        return made
+        defect = defect_of(spec, version, partition, offset)
+        return {DEAD_LETTERS: [{"error": defect.error}]} if defect else made
     b = f"{version} {(partition + offset) % 2}"
     return {sink.name: [_row(sink, row, b) for row in made.get(_like(sink), [])] for sink in spec.sinks}
 

@@ -27,6 +27,7 @@ _SETTINGS = {
     # What is not qualified is looked for there first: the ledger's clock.
     "search_path": "schedule, pg_catalog, public",
     "synchronous_commit": "off",
+    "jit": "off",
     "deadlock_timeout": "100ms",
 }
 
@@ -50,6 +51,7 @@ class Database:
         specs = [shape.specs[0] for shape in SHAPES.values()]
         migrate(url, specs)
         sending.make(url)
+        self._conn.execute("create index on elsewhere.rich_sent (b)")
         # Each schedule says for itself whether it has one.
         self._conn.execute("delete from ratchet.destinations")
         self._conn.execute(_CLOCK)

@@ -7,6 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
+from sqlalchemy.util import LRUCache
+
 from ratchet.errors import Halted, LedgerUnreachable, Locked, OutcomeUnknown, RatchetError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
@@ -18,13 +20,16 @@ from ratchet.operate.outcome import Move, Outcome
 from ratchet.operate.pauses import resume
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol import compact as compaction
+from ratchet.protocol import row_limits
 from ratchet.protocol.another import wants_another_run
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begun import Skip, Skipped
 from ratchet.protocol.commit import Committed, Waits
+from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.simulate import logs, restores, sending
 from tests.proof.simulate.actors import COMMIT, FOREVER, Actor, End, Killed, Troupe
-from tests.proof.simulate.code import make_of, spec_of
+from tests.proof.simulate.bad_rows import REFUSAL, screened
+from tests.proof.simulate.code import spec_of, unchecked_of
 from tests.proof.simulate.database import Database
 from tests.proof.simulate.logs import Logs, of_line, place_in
 from tests.proof.simulate.maintenance import maintain
@@ -57,6 +62,10 @@ class Theatre:
         self.troupe = Troupe(url, actors)
         self.watch = Watch(url)
         self.ledger = Ledger(url)
+        # Each engine's own cache holds too few statements for all shapes.
+        compiled = LRUCache(10_000)
+        for ledger in (self.ledger, *(actor.ledger for actor in self.troupe.actors)):
+            ledger.engine.update_execution_options(compiled_cache=compiled)
         self.migrated: set[str] = set()
         """The shapes whose tables are migrated further than at the beginning."""
         self.openings = Openings(self.database)
@@ -89,6 +98,7 @@ class Schedule:
         theatre.reset()
         if SHAPES[shape].is_sent:
             theatre.database.register(shape)
+            row_limits.refresh(theatre.ledger, SHAPES[shape].specs[0], lambda _: theatre.url)
         of = SHAPES[shape]
         self.world = World(shape, Logs.of(of.specs[0].source, of.topics, of.partitions))
         theatre.watch.forget(of.sinks(0), lambda line, ranges: self.world.logs.records(line, ranges))
@@ -264,6 +274,9 @@ class Schedule:
             raise AssertionError(f"after {ROUNDS} more runs there is still work: {self._theatre.watch.look()}")
         self._nothing_is_left()
         self._count("finished")
+        for *_, error in self._theatre.watch.last.contents[DEAD_LETTERS]:
+            if error.endswith(REFUSAL):
+                self._count(f"records that a {error.split()[0]} cannot hold")
         self._count("transactions", self._theatre.watch.last.last_txid)
         self._count("releases", sum(row.releases is not None for row in self._theatre.watch.last.transactions.values()))
         self._count("revisions", len(self._theatre.watch.last.transactions) - self._theatre.watch.last.last_txid)
@@ -414,13 +427,17 @@ class Schedule:
         assert self._theatre.database.unmerged(self.world.spec) == []
         assert self._theatre.database.neighbours() == self._theatre.neighbours, "another line is not what it was"
         spec, done = self.world.spec, set()
-        make = make_of(spec, self.world.version)
+        make = unchecked_of(spec, self.world.version)
 
         def run(works: Sequence[SliceWork]) -> dict[str, tuple[int, int]]:
+            outputs = {}
             for work in works:
                 assert work.token not in done, f"{work.token} is recomputed twice"
                 done.add(work.token)
-            return recomputed(spec, self.world.logs.records_of(works), of_line(make, seen.names))
+                records = self.world.logs.records_of([work])
+                checked = screened(spec, work, records, of_line(make, seen.names))
+                outputs |= {position: checked(*position) for position in records}
+            return recomputed(spec, list(outputs), lambda *position: outputs[position])
 
         again = recompute(ledger, spec, run)
         assert [fault for check in [*verify(ledger, spec), again] for fault in check.faults] == []

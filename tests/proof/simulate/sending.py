@@ -17,7 +17,7 @@ TABLES = {"rich_sent": sql.Identifier("elsewhere", "rich_sent"), "marks": sql.Id
 TOLD = (r"^line: rich_rows: elsewhere:elsewhere\.rich_sent: .*; what is committed waits for it",)
 """What whoever sends may be told, when it loses its connection there."""
 _STEPS = "select s.step from ratchet.steps s where s.pipeline = 'line' and s.txid = r._txid and s.step"
-_COLUMNS = "a, _partition, _offset, _n, _txid"
+_COLUMNS = "a, b, _partition, _offset, _n, _txid"
 # Asked in a snapshot of the ledger: of what the destination has taken wholly it has what readers see here; of other
 # transactions what it had before, and nothing of those of which it has taken no step.
 FAULTS = f"""

@@ -24,9 +24,9 @@ MAKE_OWN = (
     "_n int not null, _txid bigint not null)"
 )
 
-EVERY = Append(ROWS, columns="a bigint")
+EVERY = Append(ROWS, columns="a bigint, b string not null")
 FOR_SOME_TIME = Append(KEPT, columns="a bigint", keep=KEEP)
-SENT = (Append(ROWS, columns="a bigint", to=Table("elsewhere.rich_sent", database="elsewhere")),)
+SENT = (Append(ROWS, columns=EVERY.columns, to=Table("elsewhere.rich_sent", database="elsewhere")),)
 COPIED = Append(OWN, columns="a bigint", existing=True)
 ACCUMULATED = Accumulate(TOTALS, key="k string", sum="a bigint", min="a bigint", max="a bigint", count="n")
 SUMMED = Accumulate(SUMS, key="k string", sum="a bigint")
@@ -79,6 +79,7 @@ def _spec(
         max_failures=3,
         keep_deltas=KEEP_DELTAS,
         private=private,
+        on_bad_row="dead_letter",
     )
 
 

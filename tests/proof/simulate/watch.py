@@ -90,7 +90,11 @@ _OF_LEDGER = {
     "expired": "select name, max(until_txid) from ratchet.expired where pipeline = {} group by name",
     "clock": "select schedule.clock_timestamp() where {} is not null",
 }
-_DEAD_LETTERS = 'select topic, partition, "offset", txid, error from ratchet.dead_letters where pipeline = {}'
+_DEAD_LETTERS = (
+    """select topic, partition, "offset", txid, split_part(error, ': ', 1) """
+    "from ratchet.dead_letters where pipeline = {}"
+)
+"""The error of a bad row is compared up to its reason."""
 
 
 Sinks = dict[str, DeclaredSink]

@@ -31,7 +31,8 @@ from ratchet.protocol.votes import NothingToDo, take_try, vote_no
 from ratchet.spec.pipeline import Pipeline
 from tests.ledger.staging import records_of
 from tests.proof.reference import PER_TOPIC
-from tests.proof.simulate.code import VERSIONS, make_of, spec_of
+from tests.proof.simulate.bad_rows import screened
+from tests.proof.simulate.code import VERSIONS, spec_of, unchecked_of
 from tests.proof.simulate.logs import Logs, of_line
 from tests.proof.simulate.maintenance import maintain
 from tests.proof.simulate.seen import Seen
@@ -207,7 +208,7 @@ class World:
             if isinstance(work, NothingToDo):
                 return work.message
             records = self.logs.records_of([work]) if work.releases is None else records_of(ledger, work)
-            make = of_line(make_of(spec, version), work.topics.names)
+            make = screened(spec, work, records, of_line(unchecked_of(spec, version), work.topics.names))
             with errors_recorded(ledger, work.token):
                 process(ledger, spec, work, records, make, attempts)
             return work.token
