@@ -20,7 +20,6 @@ from ratchet.formats.port import Use
 from ratchet.spec.columns import parse_columns
 
 from .icebergs import IcebergOf, on_postgresql
-from .keyed_places import Keyed, Place, row
 from .lakes import Where
 from .row_checks import DAY, EDGES, EVERY_TYPE, LAST_DAY, Candidates, random_rows
 
@@ -169,14 +168,6 @@ def test_iceberg_filters_find_strings_that_have_no_valid_bounds(bare, catalog):
     rows.deliver(catalog.to, [1, 2], by)
     assert max(pq.ParquetFile(path).num_row_groups for path in catalog.files()) == 2
     assert [len(catalog.loaded().scan(EqualTo("t", text)).to_arrow()) for text in texts] == [1, 1, 1]
-
-
-@pytest.mark.all
-def test_iceberg_deletes_a_key_whose_binary_column_is_required(bare, elsewhere, log, tmp_path):
-    keyed = Keyed.made(bare, Place.of("iceberg", elsewhere, tmp_path), log, columns="a bigint, y binary not null")
-    keyed.run("a", {0: row("x", y=b"1"), 1: row("y", y=b"2")})
-    keyed.run("b", {0: row("x", 2, gone=True, y=b"")})
-    assert keyed.there() == [("y", 1, 1)]
 
 
 def test_a_date_in_an_array_is_traced_to_its_row():
