@@ -29,6 +29,7 @@ _TOLD = (
     "Outcome",
     "Pruned",
     "Released",
+    "SkippedRows",
     "Status",
     "Upcoming",
 )
@@ -50,6 +51,7 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.prune import Pruned
     from ratchet.operate.release import Released, Trial
     from ratchet.operate.replay import Asked
+    from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
     from ratchet.operate.snapshot.letters import Letter
     from ratchet.operate.snapshot.places import Origins, Where
@@ -68,6 +70,7 @@ def answers() -> dict[str, Any]:
         **sent,
         "replay": Asked | list[Difference],
         "release": Released | list[Trial],
+        "skip-row": SkippedRows,
         "status": list[Status],
         "history": list[Event],
         "show": Whole,

@@ -40,6 +40,7 @@ from ratchet.command import (
 )
 from ratchet.commands.archive import archive
 from ratchet.commands.demo import demo
+from ratchet.commands.skip_row import skip_row
 from ratchet.comparing import columns
 from ratchet.dev.stack.cli import stack_app
 from ratchet.errors import RatchetError, SpecError
@@ -68,7 +69,7 @@ app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kaf
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, erase, prune, drop, exporter, archive, demo,
+    attach, skip_row, erase, prune, drop, exporter, archive, demo,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)

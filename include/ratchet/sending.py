@@ -33,10 +33,13 @@ def attach(
     name: Annotated[str, NAME],
     destination: Annotated[str, DESTINATION],
     reason: Annotated[str, REASON],
-    anew: Annotated[bool, typer.Option("--anew", help="Replace its rows by all that the ledger shows.")] = False,
+    anew: Annotated[
+        bool, typer.Option("--anew", help="Replace its rows with the sink's, which also removes expired rows from it.")
+    ] = False,
     from_here: Annotated[
         bool, typer.Option("--from-here", help="Leave what it has, and send what is committed from now on.")
     ] = False,
+    with_skipped: Annotated[bool, typer.Option("--with-skipped", help="With --anew, also send skipped rows.")] = False,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -46,8 +49,21 @@ def attach(
 
     if anew and from_here:
         raise typer.BadParameter("either --anew or --from-here")
+    if with_skipped and not anew:
+        raise typer.BadParameter("--with-skipped needs --anew")
     how = destinations.How.ANEW if anew else destinations.How.FROM_HERE if from_here else destinations.How.ON
     spec, why = load_pipeline(name), reason_given(reason)
     with ledger_of_environment() as ledger, progress(f"{name}: {destination}") as told:
-        done = destinations.attach(ledger, spec, destination, how, why, who(), opener(spec), told.say, dry_run=dry_run)
+        done = destinations.attach(
+            ledger,
+            spec,
+            destination,
+            how,
+            why,
+            who(),
+            opener(spec),
+            told.say,
+            with_skipped=with_skipped,
+            dry_run=dry_run,
+        )
     print_done(done, destinations.lines_of(done), as_json)

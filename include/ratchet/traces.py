@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime
@@ -124,7 +125,12 @@ def dlq(
     name: Annotated[str, NAME],
     reason: Annotated[str | None, typer.Option(help="Only those with this reason.", show_default=False)] = None,
     txid: Annotated[int | None, typer.Option(help="Only those of this transaction.", min=1, show_default=False)] = None,
-    limit: Annotated[int, typer.Option(help="At most so many letters; 0 gives counts alone.", min=0)] = 20,
+    limit: Annotated[
+        int | None,
+        typer.Option(
+            help="At most so many letters; 0 gives counts alone.", min=0, show_default="20, or all with --out"
+        ),
+    ] = None,
     raw: Annotated[bool, typer.Option("--raw", help="Keys and values as base64, whatever they are.")] = False,
     out: Annotated[
         Path | None, typer.Option(help="Write the letters there, as JSON lines.", dir_okay=False, show_default=False)
@@ -136,6 +142,8 @@ def dlq(
     from ratchet.spec.loading import load_pipeline
 
     named = load_pipeline(name).name
+    if limit is None:
+        limit = 20 if out is None else sys.maxsize
     with ledger_of_environment() as ledger:
         found = each(ledger, named, reason, txid, limit)
         if out is not None:

@@ -118,3 +118,17 @@ def test_dead_letters_are_counted_shown_and_written_out(ledger, log, ratchet, tm
     assert ratchet("dlq", "line", "--txid", "2", "--json").split() == ["[", "]"]
     with pytest.raises(SettingsError, match="none/letters cannot be written"):
         ratchet("dlq", "line", "--out", str(tmp_path / "none" / "letters"))
+
+
+def test_an_export_has_all_dead_letters_unless_it_is_limited(ledger, log, ratchet, tmp_path):
+    log.stable = {0: 20, 1: 20}
+    letter = {"timestamp": WHEN, "key": None, "value": b"?", "headers": None, "error": "bad"}
+    for run in "ab":
+        begun = start(ledger, SPEC, log, run)
+        do(ledger, SPEC, begun, lambda *_: {DEAD_LETTERS: [letter]})
+        commit(ledger, SPEC, begun.claim)
+    out = tmp_path / "letters.jsonl"
+    for options, lines in (((), 40), (("--limit", "3"), 3)):
+        ratchet("dlq", "line", "--out", str(out), *options)
+        assert len(out.read_text().splitlines()) == lines
+    assert len(json.loads(ratchet("dlq", "line", "--json"))) == 20

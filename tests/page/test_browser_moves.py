@@ -5,15 +5,19 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import Locator, Page, expect
 
+from ratchet.errors import DestinationRefused
 from ratchet.ledger import history
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run
+from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, Waits, commit
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.ledger.destinations.elsewhere import SENT, sent
+from tests.ledger.destinations.test_skip_row import CHECK
 from tests.ledger.staging import SPEC, Log, appended, do, is_whole, prepare, start, state
 
 from .browsing import SIZES, axe_of, settled, shot
@@ -249,3 +253,20 @@ def test_a_destination_that_is_behind_is_found_and_detached(open_, behind, size:
     expect(page.get_by_role("button", name="Detach")).to_have_count(0)
     assert axe_of(page) == 0
     shot(page, f"detached-{size}")
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_a_refusal_shows_the_error_the_record_and_the_command(open_, ledger, log, elsewhere, size: str):
+    migrate(ledger.url, [SENT])
+    sent(ledger, elsewhere, log, "a")
+    elsewhere.ask(CHECK)
+    with pytest.raises(DestinationRefused):
+        sent(ledger, elsewhere, log, "b")
+    page = settled(open_("/ratchet/", size=size))
+    expect(page.get_by_text("warehouse:copied refuses 2")).to_be_visible()
+    page.get_by_role("link", name="line", exact=True).click()
+    alert = page.get_by_role("alert").filter(has_text="t-1 offset 13")
+    expect(alert).to_contain_text('violates check constraint "odd"')
+    expect(alert.locator("code").filter(has_text="ratchet skip-row line warehouse:copied --row 2-")).to_be_visible()
+    assert axe_of(page) == 0 and page.evaluate("document.documentElement.scrollWidth") <= SIZES[size][0]
+    shot(page, f"refusal-{size}")

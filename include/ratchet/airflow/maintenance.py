@@ -119,7 +119,6 @@ class Pass:
         self._until = monotonic() + PASS_SECONDS
         self._wanted: dict[str, str] = {}
         """Why a run should be started, of the pipelines of which one should."""
-        self._halted: set[str] = set()
         self.failed: dict[str, str] = {}
         self.needy = self.started = 0
 
@@ -151,7 +150,7 @@ class Pass:
                 self._kafka(ledger, kafka, list(of), standings)
             self._start_wanted(specs, standings)
             # Whom they tell may take long to answer.
-            for spec in [spec for spec in some if spec.name in self._halted]:
+            for spec in some:
                 if monotonic() < self._until:
                     with self._for(spec):
                         halted.tell(ledger, spec, "maintenance")
@@ -182,7 +181,6 @@ class Pass:
             halt = halts.halt(conn, spec.name)
         if halt:
             get_logger().warning(why_halted(halt))
-            self._halted.add(spec.name)
         wanted = abandoned_work(ledger, spec, self._is_active) or asked_revision(ledger, spec)
         if wanted:
             self._wanted[spec.name] = wanted.message

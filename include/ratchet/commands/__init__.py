@@ -1,4 +1,4 @@
 """Subcommands of the `ratchet` command.
 
-Imports: dev, errors, extras, spark, spec.
+Imports: command, dev, errors, extras, operate, sending, spark, spec.
 """

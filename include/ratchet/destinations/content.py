@@ -11,6 +11,7 @@ import psycopg
 from psycopg import sql
 from sqlalchemy.dialects import postgresql
 
+from ratchet.destinations import row_ids
 from ratchet.errors import LedgerUnreachable, StageMismatch
 from ratchet.ledger.work import Relation, counted, name_of
 from ratchet.sinks.types import SENT, sql_type
@@ -22,6 +23,10 @@ UTF8 = "set local client_encoding to 'UTF8'"
 _AT_A_TIME = 5_000
 """So many rows are in memory."""
 _BYTES_AT_A_TIME = 1 << 20
+
+
+class TrialEnded(StageMismatch):
+    """All rows of a trial delivery have been read, and the destination must discard them."""
 
 
 @dataclass(frozen=True)
@@ -42,6 +47,10 @@ class Content:
     """The columns that each row has besides."""
     key: tuple[Column, ...] = field(default=(), kw_only=True)
     """The columns that make a row one of its kind; none where every row is kept."""
+    skipped: tuple[str, ...] = field(default=(), kw_only=True)
+    """The ids of rows to omit."""
+    trial: range | None = field(default=None, kw_only=True)
+    """In a trial delivery, the indexes of the rows to offer. Reading raises TrialEnded after the last one."""
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -58,7 +67,7 @@ class Content:
             cursor.execute(UTF8)
             with cursor.copy(statement) as rows:
                 yield from rows
-            self._check(cursor.rowcount)
+            self._finish(cursor.rowcount)
 
     def as_csv(self, columns: Sequence[sql.Composable]) -> Generator[bytes]:
         """The same as CSV in UTF-8, without a header, whole rows at a time: a null is nothing, an empty text is quoted.
@@ -80,7 +89,7 @@ class Content:
                         held.clear()
                 if held:
                     yield bytes(held)
-            self._check(cursor.rowcount)
+            self._finish(cursor.rowcount)
 
     def selected(self, columns: Sequence[sql.Composable]) -> Generator[tuple[Any, ...]]:
         """These expressions of each row, some at a time; LedgerUnreachable.
@@ -89,20 +98,56 @@ class Content:
         amid a COPY it would not.
         """
         with self._told(), self.conn.cursor(name="step") as cursor:
+            if self.skipped:
+                self.conn.execute(UTF8)
             cursor.itersize = _AT_A_TIME
             cursor.execute(self._query(columns, in_order=True))
             found = 0
             for row in cursor:
                 found += 1
                 yield row
-            self._check(found)
+            self._finish(found)
+
+    def matching(
+        self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
+    ) -> list[tuple[Any, ...]]:
+        """Evaluate expressions for up to `limit` rows that meet a condition."""
+        query = sql.SQL("select {} from (select * from {}) offered where {} limit {}")
+        with self._told():
+            self.conn.execute(UTF8)
+            selected = sql.SQL(", ").join(columns)
+            return self.conn.execute(query.format(selected, self._offered, condition, limit)).fetchall()
+
+    def count(self, ids: Sequence[str] | None = None) -> int:
+        """Count all rows, or those that have one of the ids."""
+        condition = sql.SQL("true") if ids is None else row_ids.among(ids, self.key, self.fields)
+        return self.matching([sql.SQL("count(*)")], condition, 1)[0][0]
 
     def _query(self, columns: Sequence[sql.Composable], *, in_order: bool) -> sql.Composed:
-        query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), self._rows)
-        if not in_order:
-            return query
+        query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), self._offered)
+        return query + self._order if in_order else query
+
+    @property
+    def _order(self) -> sql.Composed:
         by = [column.name for column in self.key] or ["_txid", "_partition", "_offset", "_n"]
-        return query + sql.SQL(" order by ") + sql.SQL(", ").join(map(sql.Identifier, by))
+        return sql.SQL(" order by ") + sql.SQL(", ").join(map(sql.Identifier, by))
+
+    @property
+    def _offered(self) -> sql.Composed:
+        """`_rows` without those that are skipped or outside the trial."""
+        rows = self._rows
+        if self.skipped:
+            skipped = row_ids.among(self.skipped, self.key, self.fields)
+            rows = sql.SQL("(select * from {}) pending where not {}").format(rows, skipped)
+        if self.trial is not None:
+            window = sql.SQL("(select * from {}{} offset {} limit {}) trial")
+            rows = window.format(rows, self._order, self.trial.start, len(self.trial))
+        return rows
+
+    def _finish(self, found: int) -> None:
+        if self.trial is not None:
+            raise TrialEnded
+        self._check(found)
 
     @property
     def _is_sorted(self) -> bool:
@@ -213,8 +258,8 @@ class Change(Content):
             raise StageMismatch(
                 f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(found, 'row')} of it, "
                 f"and its votes say {self.rows:,}: rows have expired, were erased, or are missing, which `ratchet "
-                "verify` tells; nothing was sent; `ratchet attach --anew` sends what is there, `ratchet detach` lets "
-                "the line go on"
+                "verify` tells; nothing was sent; `ratchet attach NAME DESTINATION --anew --reason …` sends what is "
+                "there, `ratchet detach NAME DESTINATION --reason …` lets the line go on"
             )
 
 

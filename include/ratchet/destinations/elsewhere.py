@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 
 import psycopg
 from psycopg import sql
@@ -30,7 +30,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.schema import CreateSchema
 
-from ratchet.destinations.content import UTF8, Change, Content, Puts
+from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
@@ -116,6 +116,9 @@ class Elsewhere(Outside):
                 self._put(conn, change)
             else:
                 self._add(conn, change)
+            if change.trial is not None:
+                conn.execute(text("set constraints all immediate"))
+                raise TrialEnded
             moved = {"step": to.step, "token": to.token, "txid": change.until, "at": func.clock_timestamp()}
             conn.execute(update(marks).where(*self._mine).values(moved))
         return True
@@ -181,7 +184,7 @@ class Elsewhere(Outside):
             gone = sql.SQL("delete from {} where _txid = {}").format(self._place, change.txid)
             driver_of(conn).execute(gone)
         kept = self._copy(conn, change, self._place)
-        if kept != change.rows:
+        if kept != (change.rows if change.trial is None else len(change.trial)):
             raise DestinationRefused(
                 f"{self._where}: PostgreSQL has kept {kept:,} of {counted(change.rows, 'row')}; a trigger on the "
                 "table must leave them alone; nothing was sent"
@@ -237,7 +240,8 @@ class Elsewhere(Outside):
         columns = _names(content.columns)
         writing = sql.SQL("copy {} ({}) from stdin (format binary)").format(into, sql.SQL(", ").join(columns))
         with driver_of(conn).cursor() as cursor:
-            with cursor.copy(writing) as copying:
+            # PostgreSQL checks some constraints after the last row, so `apply` ends a trial later.
+            with cursor.copy(writing) as copying, suppress(TrialEnded):
                 for block in content.copied(columns):
                     copying.write(block)
             return cursor.rowcount
@@ -307,7 +311,7 @@ class Elsewhere(Outside):
             return no_answer(self._where, said)
         return DestinationRefused(
             f"{self._where}: {said}; nothing was sent; correct that there, or `ratchet detach "
-            f"{self._owner.pipeline} {self._address}`"
+            f"{self._owner.pipeline} {self._address} --reason …`"
         )
 
 

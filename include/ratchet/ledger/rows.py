@@ -9,6 +9,7 @@ from typing import Any, Self
 
 from sqlalchemy import Result, RowMapping
 
+from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, name_of, turn_of
@@ -233,6 +234,13 @@ class DestinationRow(_Row):
     detached_by: str | None
     detached_why: str | None
     limits: dict[str, Any] | None = None
+    refusal: Refusal | None = None
+    skips: tuple[Skip, ...] = ()
+
+    @classmethod
+    def _columns(cls, row: RowMapping) -> dict[str, Any]:
+        refusal = Refusal.from_json(row["refusal"]) if row["refusal"] else None
+        return {**super()._columns(row), "refusal": refusal, "skips": tuple(Skip(**s) for s in row["skips"])}
 
     @property
     def is_attached(self) -> bool:

@@ -430,6 +430,8 @@ destinations = Table(
     Column("detached_by", Text),
     Column("detached_why", Text),
     Column("limits", JSONB(none_as_null=True), comment="the limits that the destination last reported"),
+    Column("refusal", JSONB(none_as_null=True), comment="why it refuses the next delivery; null once that succeeds"),
+    Column("skips", JSONB, nullable=False, server_default="[]", comment="rows excluded from its deliveries"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import asdict
 from datetime import datetime
 from itertools import groupby
 from secrets import randbits
 
 from sqlalchemy import ColumnElement, Connection, and_, exists, func, insert, select, update
 
+from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import destinations, pipelines, steps, transactions
 
@@ -117,8 +119,19 @@ def reached(conn: Connection, of: DestinationRow, step: int, token: int) -> None
     """
     known = exists().where(steps.c.pipeline == of.pipeline, steps.c.step == step, steps.c.token == token)
     forward = (*_is(of), destinations.c.detached_at.is_(None), destinations.c.step < step, known)
-    values = {"step": step, "token": token, "reached_at": func.clock_timestamp()}
+    values = {"step": step, "token": token, "reached_at": func.clock_timestamp(), "refusal": None}
     conn.execute(update(destinations).where(*forward).values(values))
+
+
+def set_refusal(conn: Connection, of: DestinationRow, refusal: Refusal) -> None:
+    """Store a destination's refusal. The caller has locked its row."""
+    conn.execute(update(destinations).where(*_is(of)).values(refusal=refusal.to_json()))
+
+
+def add_skips(conn: Connection, of: DestinationRow, skips: Sequence[Skip]) -> None:
+    """Exclude rows from a destination and clear its refusal. The caller has locked its row."""
+    stored = [asdict(skip) for skip in (*of.skips, *skips)]
+    conn.execute(update(destinations).where(*_is(of)).values(skips=stored, refusal=None))
 
 
 def are_there(conn: Connection, pipeline: str, after: int, last: int) -> bool:

@@ -18,7 +18,10 @@ from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, utc
 from ratchet.protocol.follow import Open, follow, opened
+from ratchet.protocol.halt import command_for
 from ratchet.protocol.sending import whole
+from ratchet.sinks import retention
+from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -73,7 +76,7 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             False,
             of.step,
             last,
-            f"is detached at step {of.step}; {lacks}; `ratchet attach` brings it back",
+            f"is detached at step {of.step}; {lacks}; `{command_for('attach', pipeline, address)}` brings it back",
             dry_run,
         )
 
@@ -88,6 +91,7 @@ def attach(
     opens: Open,
     say: Callable[[str], None] = lambda _: None,
     *,
+    with_skipped: bool = False,
     dry_run: bool = False,
 ) -> Moved:
     """Bring a destination back, also one that is attached and whose mark somebody has moved.
@@ -95,13 +99,14 @@ def attach(
     ON needs a mark that is a step of this ledger; the steps behind it are sent as the ledger has them now. ANEW and
     FROM_HERE take whatever mark there is, compare it in the change that replaces it, and are tried again where
     something is committed meanwhile. Raises IllegalMove, also where somebody else has detached it meanwhile, MarkMoved,
-    and what destinations raise.
+    and what destinations raise. ANEW omits skipped rows, unless `with_skipped` cancels the skips.
     """
     with ledger.begin() as conn:
-        known = _known(conn, spec.name, address)
+        known = known_destination(conn, spec.name, address)
     while True:
+        omitted: list[str] = []
         with ledger.begin() as conn:
-            of = _known(conn, spec.name, address)
+            of = known_destination(conn, spec.name, address)
         # The mark before what the ledger shows, and that in one snapshot with its last step: else rows of a later step
         # could pass for those of an earlier one.
         with opened(spec, opens, of) as (sink, _, outside):
@@ -115,13 +120,16 @@ def attach(
                     if not steps.are_there(conn, spec.name, to.step, last):
                         raise MarkMoved(
                             f"{spec.name}: {address} has step {to.step} of {last}, and some of the others are pruned; "
-                            "`ratchet attach --anew` makes it anew, `--from-here` leaves what it has"
+                            f"{_restarts(of)}"
                         )
                 else:
                     since = line.head if line else 0
                     # Where no step was decided yet, its start has a token of its own.
                     to = Mark(last, step.token if step else steps.new_token())
-                    content = whole(conn, sink, line.head if line else 0) if how is How.ANEW else None
+                    content = None
+                    if how is How.ANEW:
+                        content = whole(conn, sink, since, () if with_skipped else of.skips)
+                        omitted = _omitted(conn, spec.name, sink, since, content.skipped)
                     if not dry_run and not outside.restart(at, to, content):
                         say(f"{address}: its mark has moved meanwhile; once more")
                         continue
@@ -135,10 +143,13 @@ def attach(
             if how is not How.ON and (now.step if now else 0) != last:
                 say(f"{address}: something was committed meanwhile; once more")
                 continue
-            back = {"detached_at": None, "detached_by": None, "detached_why": None}
+            back: dict[str, object] = {"detached_at": None, "detached_by": None, "detached_why": None, "refusal": None}
+            cancels = with_skipped and how is How.ANEW
+            if cancels:
+                back["skips"] = []
             reached = {"step": to.step, "token": to.token, "started": at is not None or how is not How.ON}
             _set(conn, of, **back, **reached, since=since, reached_at=func.clock_timestamp())
-            _record(conn, now, of, who, "attach", f"{how}: {reason}")
+            _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}")
         try:
             sent = [] if dry_run else follow(ledger, spec, opens)
         except (StageMismatch, DestinationRefused, MarkMoved, Fenced) as error:
@@ -156,7 +167,25 @@ def attach(
             sent = [f"another one fails: {error}"]
         lacks = last - to.step
         said = [f"is attached at step {to.step}, {how}", *([f"lacks {counted(lacks, 'step')}"] if lacks else []), *sent]
-        return Moved(spec.name, address, True, to.step, last, "; ".join(said), dry_run)
+        return Moved(spec.name, address, True, to.step, last, "; ".join([*said, *omitted]), dry_run)
+
+
+def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tuple[str, ...]) -> list[str]:
+    """Describe the committed rows that a rebuilt destination lacks."""
+    notes: list[str] = []
+    if expired := retention.until(conn, pipeline, [sink.table]):
+        notes.append(
+            f"WARNING: rows of transactions up to {expired} have expired from {sink.name}, so the rebuild removes them "
+            "from the destination too"
+        )
+    if skipped and (count := whole(conn, sink, head).count(skipped)):
+        notes.append(f"the rebuild omits {counted(count, 'skipped row')}, which --with-skipped would send")
+    return notes
+
+
+def _restarts(of: DestinationRow) -> str:
+    rebuild = command_for("attach", of.pipeline, of.destination, "--anew")
+    return f"`{rebuild}` makes it anew, `--from-here` leaves what it has"
 
 
 def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
@@ -169,11 +198,12 @@ def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
             return at
     raise MarkMoved(
         f"{of.pipeline}: {of.destination}: its mark is {at or 'gone'}, which is no step of this ledger, so nobody "
-        "knows which rows it has; `ratchet attach --anew` makes it anew, `--from-here` leaves what it has"
+        f"knows which rows it has; {_restarts(of)}"
     )
 
 
-def _known(conn: Connection, pipeline: str, address: str, *, lock: bool = False) -> DestinationRow:
+def known_destination(conn: Connection, pipeline: str, address: str, *, lock: bool = False) -> DestinationRow:
+    """Read a destination from the ledger. Raises IllegalMove if there is none."""
     of = steps.destination(conn, pipeline, address, lock=lock)
     if of is None:
         known = ", ".join(each.destination for each in steps.destinations_of(conn, pipeline))
@@ -183,7 +213,7 @@ def _known(conn: Connection, pipeline: str, address: str, *, lock: bool = False)
 
 def _locked(conn: Connection, pipeline: str, address: str) -> tuple[Line | None, DestinationRow]:
     line = lock_pipeline(conn, pipeline)
-    return line, _known(conn, pipeline, address, lock=True)
+    return line, known_destination(conn, pipeline, address, lock=True)
 
 
 def _set(conn: Connection, of: DestinationRow, **values: object) -> None:

@@ -16,6 +16,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.operate.naming import TOPIC, key_in_line
+from ratchet.operate.remaining_copies import RemainingCopy, remaining_copies
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures, layout
@@ -40,6 +41,7 @@ class Erased:
     head: int
     beyond: int
     dry_run: bool = False
+    copies: tuple[RemainingCopy, ...] = ()
 
 
 def lines_of(done: Erased) -> list[str]:
@@ -59,6 +61,9 @@ def lines_of(done: Erased) -> list[str]:
         ]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
+    if done.copies:
+        said.append("Copies may remain in these locations:")
+        said += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in done.copies]
     if done.beyond:
         said.append(
             f"{counted(done.beyond, 'transaction or revision is', 'transactions and revisions are')} not committed "
@@ -125,7 +130,8 @@ def erase(
         beyond = conn.execute(select(func.count()).select_from(transactions).where(*_under_way(spec.name)))
         waiting = replays.waiting(conn, spec.name)
         rows = {txid: rows for txid, (rows, _) in sorted(gone.items())}
-        return Erased(spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, dry_run)
+        copies = tuple(remaining_copies(conn, spec, line, of))
+        return Erased(spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, dry_run, copies)
 
 
 def _gone(

@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 
 from psycopg import sql
 from sqlalchemy import Connection
 
+from ratchet.destinations import row_ids
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import RatchetError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.faults import Faults
-from ratchet.ledger.rows import Line
+from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted
 from ratchet.protocol.follow import Open, look, opened
+from ratchet.protocol.sending import whole
+from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Check, Sink
 from ratchet.spec.pipeline import Pipeline
@@ -27,6 +31,18 @@ _TRIES = 3
 
 Say = Callable[[str], None]
 """Told how far it has come, in a line."""
+
+
+@dataclass(frozen=True)
+class _Allowance:
+    """The audited differences between a destination and the committed row counts."""
+
+    skipped: Counter[int]
+    """Rows by txid. They may be present: a delivery that began before the skip can still succeed."""
+    erased: Counter[int]
+    """Rows by txid, which are present until the operator deletes them."""
+    stale_keys: int
+    """How many keys may have kept an earlier version, whose txid is unknown."""
 
 
 def tally(ledger: Ledger, spec: Pipeline, opens: Open, since: int = 1, say: Say = lambda _: None) -> Iterator[Check]:
@@ -61,6 +77,7 @@ def _tally(ledger: Ledger, spec: Pipeline, opens: Open, address: str, since: int
                 return Check(f"{address}: it lacks steps, and is not counted", 0, ())
             first = max(since, line.pruned + 1, of.since + 1)
             wanted = _wanted(conn, sink_of(spec, of.sink), line, first)
+            allowance = _allowance(conn, sink_of(spec, of.sink), line, of, first)
         try:
             # Not within the snapshot: to count takes a while.
             if look(ledger, spec, opens, of) != Mark(of.step, of.token):
@@ -74,7 +91,7 @@ def _tally(ledger: Ledger, spec: Pipeline, opens: Open, address: str, since: int
                     continue
         except Undecided:
             continue
-        return _compared(address, first, line, wanted, there)
+        return _compared(address, first, line, wanted, there, allowance)
     return Check(f"{address}: it takes one step after the other, and was not counted", 0, ())
 
 
@@ -94,12 +111,43 @@ def _sum(found: Iterable[tuple[int, int]]) -> Counter[int]:
     return there
 
 
-def _compared(address: str, first: int, line: Line, wanted: Counter[int], found: Counter[int]) -> Check:
+def _allowance(conn: Connection, sink: Sink, line: Line, destination: DestinationRow, first: int) -> _Allowance:
+    sums = erasures.of(conn, line.pipeline, sink.table, first, line.head)
+    erased = Counter({txid: rows for txid, (rows, _) in sums.items()})
+    ids = {skip.row for skip in destination.skips}
+    if not ids:
+        return _Allowance(Counter(), erased, 0)
+    current = row_ids.any_version(ids, sink.key_columns)
+    rows = whole(conn, sink, line.head).matching([sql.Identifier("_txid")], current, len(ids))
+    skipped = Counter[int](txid for (txid,) in rows)
+    if sink.key_columns:
+        deletions = {row_ids.identity_of(each) for each in ids if not row_ids.txid_of(each)}
+        return _Allowance(skipped, erased, skipped.total() + len(deletions))
+    expired = retention.until(conn, line.pipeline, [sink.table])
+    skipped.update(txid for txid in map(row_ids.txid_of, ids) if txid <= expired)
+    return _Allowance(skipped, erased, 0)
+
+
+def _compared(
+    address: str, first: int, line: Line, wanted: Counter[int], found: Counter[int], allowance: _Allowance
+) -> Check:
     faults = Faults()
-    for txid in sorted(wanted.keys() | found.keys()):
-        if first <= txid and wanted[txid] != found[txid]:
+    stale_keys, skipped, retained = allowance.stale_keys, 0, 0
+    for txid in sorted(txid for txid in wanted.keys() | found.keys() if txid >= first):
+        missing, excused = wanted[txid] - found[txid], allowance.skipped[txid] + allowance.erased[txid]
+        if 0 <= missing <= excused:
+            skipped += min(missing, allowance.skipped[txid])
+            retained += min(excused - missing, allowance.erased[txid])
+        elif 0 < -missing <= stale_keys and txid <= line.head:
+            stale_keys += missing
+        else:
             has = f"{counted(found[txid], 'row')} of transaction {txid}"
-            faults.add(f"{address} has {has}, and {wanted[txid]:,} are committed")
+            audited = f", including {excused:,} skipped or erased" if excused else ""
+            faults.add(f"{address} has {has}, and {wanted[txid]:,} are committed{audited}")
     left_out = f"; 1 to {first - 1} are left out" if first > 1 else ""
     said = f"{address}: rows of transactions {first} to {line.head}{left_out}"
+    if skipped:
+        said += f"; it lacks {counted(skipped, 'skipped row')}"
+    if retained:
+        said += f"; it still has {counted(retained, 'erased row')}"
     return Check(said, wanted.total(), tuple(faults.lines))

@@ -18,6 +18,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
+from ratchet.operate.skip_row import verify_skips
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
@@ -72,7 +73,7 @@ def verify(ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: 
             Check("history", events, tuple(history.verify(conn, spec.name, since, before, say))),
             _tiling(conn, line, since, say),
         ]
-        checks += _destinations(conn, line)
+        checks += _destinations(conn, line, since)
         for sink in sinks_of(spec):
             check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")
@@ -97,7 +98,7 @@ def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Pru
     return Check(said, line.last_txid - since + 1, faults)
 
 
-def _destinations(conn: Connection, line: Line) -> Iterator[Check]:
+def _destinations(conn: Connection, line: Line, since: int) -> Iterator[Check]:
     """That every commit since there are destinations is a step, and how far each destination has come."""
     known = steps.destinations_of(conn, line.pipeline)
     if not known:
@@ -108,8 +109,11 @@ def _destinations(conn: Connection, line: Line) -> Iterator[Check]:
         faults.add(f"{name_of(txid, revision)} is committed, and no step of destinations")
     for of in known:
         if of.is_attached and of.step < line.step:
-            faults.add(f"{of.destination} has step {of.step} of {line.step}; the maintenance sends it the rest")
+            rest = "it refuses the rest, see `ratchet status`" if of.refusal else "the maintenance sends it the rest"
+            faults.add(f"{of.destination} has step {of.step} of {line.step}; {rest}")
     yield Check("steps of destinations", count, tuple(faults.lines))
+    for of in known:
+        yield from verify_skips(conn, line, of, since)
 
 
 def recompute(

@@ -239,6 +239,7 @@ def _line(spec: Pipeline, of: Status, may_move: bool) -> dict[str, object]:
         "is_private": spec.private,
         "may_move": may_move,
         "halted_why": words.halt_of(of),
+        "refused_why": words.refusals_of(of),
         "asked": words.asked_of(of),
         "paused_why": words.pause_of(of),
         "said": words.lines_of(of),

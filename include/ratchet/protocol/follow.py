@@ -3,19 +3,30 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from math import inf
+from time import monotonic
 from typing import Literal, cast
 
+from sqlalchemy import func, select
+
 from ratchet.destinations.port import Destination, Mark, Outside, Owner, Reach
-from ratchet.errors import MarkMoved, RatchetError, SettingsError
+from ratchet.errors import DestinationRefused, MarkMoved, RatchetError, SettingsError, StageMismatch
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import read_line
 from ratchet.protocol import sending
+from ratchet.protocol.halt import command_for
+from ratchet.protocol.refused_row import identify
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
+
+SEARCH_SECONDS = 30
+"""The search for a refused row stops this long after the failed delivery began."""
 
 Open = Callable[[Destination, Owner], Reach]
 """Opens a destination by its connection."""
@@ -42,7 +53,7 @@ def follow(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
 
     One that fails holds up no other; then the first error is raised: MarkMoved, DestinationUnreachable,
     DestinationRefused, or SettingsError where the spec has no such destination. What was applied stays, and the next
-    call goes on from there.
+    call goes on from there. The ledger keeps a refusal until the delivery succeeds.
     """
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
@@ -77,30 +88,80 @@ def opened(spec: Pipeline, opens: Open, of: DestinationRow) -> Generator[tuple[S
     """A destination that the ledger knows, open, and the sink whose rows it gets; SettingsError where the spec has no
     such.
     """
-    declared = {each.address: (sink.name, each) for sink in spec.sinks for each in sink.destinations}
-    sink_name, destination = declared.get(of.destination, ("", None))
+    sink, destination = declared(spec, of)
+    with opens(destination, sending.owner_of(spec, sink)) as outside:
+        yield sink, destination, outside
+
+
+def declared(spec: Pipeline, of: DestinationRow) -> tuple[Sink, Destination]:
+    """Look up a destination and its sink in the spec. Raises SettingsError if it is not there."""
+    by_address = {each.address: (sink.name, each) for sink in spec.sinks for each in sink.destinations}
+    sink_name, destination = by_address.get(of.destination, ("", None))
     if destination is None or sink_name != of.sink:
         raise SettingsError(
             f"{spec.name}: the ledger knows {of.destination} as a destination of {of.sink}, and the spec does not; "
-            f"deploy the spec that declares it, or `ratchet detach {spec.name} {of.destination}`"
+            f"deploy the spec that declares it, or `{command_for('detach', spec.name, of.destination)}`"
         )
-    sink = sink_of(spec, of.sink)
-    found = cast(Destination, destination)
-    with opens(found, sending.owner_of(spec, sink)) as outside:
-        yield sink, found, outside
+    return sink_of(spec, of.sink), cast(Destination, destination)
+
+
+def find_refused(
+    ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow, seconds: float = inf
+) -> RowReference | None:
+    """Identify a row of the next delivery that the destination refuses, without delivering anything."""
+    at = Mark(of.step, of.token)
+    with opened(spec, opens, of) as (sink, destination, outside):
+        with ledger.snapshot() as conn:
+            pending = sending.next_of(conn, of, sink, destination, at)
+        return identify(ledger, spec, outside, at, pending[1], seconds) if pending else None
+
+
+def _record_refusal(
+    ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow, error: RatchetError, seconds: float
+) -> None:
+    """Store the error and the row that causes it. `of` is the destination as the failed delivery saw it."""
+    # It may quote control characters, which jsonb rejects or a terminal would obey.
+    message = "".join(character if character.isprintable() else " " for character in str(error))
+    if of.refusal is not None and of.refusal.error == message:
+        return
+    row = None
+    if isinstance(error, DestinationRefused) and seconds > 0:
+        with suppress(RatchetError):
+            row = find_refused(ledger, spec, opens, of, seconds)
+    with ledger.begin() as conn:
+        current = steps.destination(conn, of.pipeline, of.destination, lock=True)
+        line, step = read_line(conn, of.pipeline), steps.step_of(conn, of.pipeline, of.step + 1)
+        if current is None or line is None or (current.step, current.skips) != (of.step, of.skips):
+            # A delivery or a skip has made the error obsolete.
+            return
+        now = conn.execute(select(func.clock_timestamp())).scalar_one()
+        refusal = Refusal(now, step.txid if step else line.head, error.code, message, row)
+        earlier = current.refusal
+        if earlier is not None and (row is None or earlier.row in (None, row)):
+            # Messages can differ between attempts, and that must not notify again.
+            refusal = replace(refusal, since=earlier.since, notified=earlier.notified)
+        steps.set_refusal(conn, current, refusal)
 
 
 def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> list[str]:
-    with opened(spec, opens, of) as (sink, destination, outside):
-        at = _mark(ledger, outside, of)
-        while True:
-            with ledger.begin() as conn:
-                steps.reached(conn, of, at.step, at.token)
-            taken = _take(ledger, of, sink, destination, outside, at)
-            if taken is None:
-                break
-            # Where it was not taken somebody else was quicker, or has written there.
-            at = taken or _mark(ledger, outside, of)
+    at, deadline = Mark(of.step, of.token), monotonic() + SEARCH_SECONDS
+    try:
+        with opened(spec, opens, of) as (sink, destination, outside):
+            at = _mark(ledger, outside, of)
+            while True:
+                with ledger.begin() as conn:
+                    steps.reached(conn, of, at.step, at.token)
+                taken = _take(ledger, of, sink, destination, outside, at)
+                if taken is None:
+                    break
+                # Where it was not taken somebody else was quicker, or has written there.
+                at = taken or _mark(ledger, outside, of)
+    except (DestinationRefused, MarkMoved, StageMismatch) as error:
+        attempted = of if at.step == of.step else replace(of, step=at.step, token=at.token, refusal=None)
+        # If the ledger fails now, the next attempt records the refusal.
+        with suppress(RatchetError):
+            _record_refusal(ledger, spec, opens, attempted, error, deadline - monotonic())
+        raise
     return [f"{of.destination} is at step {at.step}, {at.step - of.step} further"] if at.step > of.step else []
 
 
@@ -129,7 +190,7 @@ def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | 
         found = f"its mark is {mark}, which is no step of this ledger; the ledger has it at {start}"
     raise MarkMoved(
         f"{where}: {found}; somebody else has written there, or one of the two was restored; nothing was sent; "
-        f"`ratchet detach {of.pipeline} {of.destination}` lets the line go on without it"
+        f"`{command_for('detach', of.pipeline, of.destination)}` lets the line go on without it"
     )
 
 
@@ -151,7 +212,7 @@ def _take(
         now = steps.destination(conn, of.pipeline, of.destination)
         if now is None or not now.is_attached:
             return None
-        following = sending.next_of(conn, of, sink, destination, at)
+        following = sending.next_of(conn, now, sink, destination, at)
         if following is None:
             return None
         to, change = following

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
+from ratchet.errors import DestinationRefused
+from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.work import utc
 
 
@@ -41,6 +44,8 @@ class Halt:
 
     `code` is that of the error that the last try met, RAT-405 where none has said anything. `dag_id` and `run_id` are
     of the run that had the transaction last. Of a private pipeline the reason has no values of records.
+
+    If a destination refuses a committed transaction, `destination` is its address and `row` the refused row, if known.
     """
 
     pipeline: str
@@ -51,14 +56,50 @@ class Halt:
     code: str
     dag_id: str
     run_id: str
+    destination: str | None = None
+    row: RowReference | None = None
 
     @property
     def ways_out(self) -> tuple[WayOut, ...]:
         """What a person can do, the usual first."""
+        if self.destination is not None:
+            return refusal_ways_out(self.pipeline, self.destination, self.code, self.row)
         return ways_out(self.pipeline, self.txid, self.run_id)
 
     def __str__(self) -> str:
+        if self.destination is not None:
+            refusal = Refusal(self.halted_at, self.txid, self.code, self.reason, self.row)
+            return why_refused(self.pipeline, self.destination, refusal)
         return why_halted(self)
+
+
+def command_for(action: str, pipeline: str, destination: str, *arguments: str) -> str:
+    """Format a command that acts on a destination, with a placeholder for the required reason."""
+    return f"{shlex.join(['ratchet', action, pipeline, destination, *arguments])} --reason …"
+
+
+def refusal_ways_out(pipeline: str, destination: str, code: str, row: RowReference | None) -> tuple[WayOut, ...]:
+    """List the operator's options when a destination refuses a delivery."""
+    repair = WayOut("correct the cause", "delivery resumes automatically")
+    detach = WayOut(
+        "detach the destination", "the pipeline continues without it", command_for("detach", pipeline, destination)
+    )
+    if code != DestinationRefused.code:
+        return repair, detach
+    what, selector = ("skip the row", ("--row", row.id)) if row else ("name a row to skip", ("COLUMN=VALUE",))
+    command = command_for("skip-row", pipeline, destination, *selector)
+    return repair, WayOut(what, "the destination receives all other rows", command), detach
+
+
+def why_refused(pipeline: str, destination: str, refusal: Refusal) -> str:
+    """Describe a refusal in one line: the row, the error and the command to run."""
+    _, alternative, *_ = refusal_ways_out(pipeline, destination, refusal.code, refusal.row)
+    subject = refusal.row or f"transaction {refusal.txid} (no single row was identified as the cause)"
+    return (
+        f"{destination} has not accepted {subject} since {utc(refusal.since)}. "
+        f"{refusal.code}: {refusal.error.rstrip('.')}. "
+        f"Correct the cause, or {alternative.what} with `{alternative.command}`"
+    )
 
 
 def ways_out(pipeline: str, txid: int, run_id: str) -> tuple[WayOut, ...]:

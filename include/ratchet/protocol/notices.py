@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection, func, select, text
 
-from ratchet.ledger import history
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger, be_patient, be_quick
 from ratchet.ledger.rows import Transaction
-from ratchet.ledger.schema import events
+from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.transactions import read_transaction
 from ratchet.protocol import halts
 from ratchet.protocol.halt import Halt
@@ -42,9 +42,40 @@ def tell(ledger: Ledger, spec: Pipeline, who: str, call: Call) -> list[Notice]:
     Whoever meets a halt calls it: settle, which may have made it, begin, and maintenance. The history says who was
     told. That is written after the call, since a halt of which nobody hears is worse than one of which somebody hears
     twice: whoever is killed between the two leaves it to the next one. Who raises is told again, MOST_TRIES at most.
+    The refusal of an attached destination counts as a halt.
     """
     made = [_tell(ledger, spec, name, who, call) for name in spec.on_halt]
+    if spec.on_halt and any(sink.destinations for sink in spec.sinks):
+        with ledger.begin() as conn:
+            refusing = [each.destination for each in steps.destinations_of(conn, spec.name) if each.refusal]
+        made += [_notify_refusal(ledger, spec, address, name, call) for address in refusing for name in spec.on_halt]
     return [notice for notice in made if notice is not None]
+
+
+def _notify_refusal(ledger: Ledger, spec: Pipeline, address: str, name: str, call: Call) -> Notice | None:
+    """Call one callback about a destination's refusal, which stores the result."""
+    with ledger.begin() as conn:
+        destination = steps.destination(conn, spec.name, address) if _alone(conn, spec.name) else None
+        if destination is None or destination.refusal is None or not destination.is_attached:
+            return None
+        refusal = destination.refusal
+        results = refusal.notified.get(name, [])
+        if None in results or len(results) >= MOST_TRIES:
+            return None
+        c = transactions.c
+        runs = select(c.dag_id, c.run_id).where(c.pipeline == spec.name, c.txid == refusal.txid)
+        dag_id, run_id = conn.execute(runs.order_by(c.revision.desc())).first() or (spec.name, "")
+        halt = Halt(
+            spec.name, refusal.txid, refusal.since, 1, refusal.error, refusal.code, dag_id, run_id, address, refusal.row
+        )
+        be_patient(conn)
+        error = call(name, halt)
+        be_quick(conn)
+        current = steps.destination(conn, spec.name, address, lock=True)
+        if current is not None and current.refusal is not None and current.refusal.since == refusal.since:
+            notified = {**refusal.notified, name: [*results, error]}
+            steps.set_refusal(conn, current, replace(current.refusal, notified=notified))
+    return Notice(name, halt, error)
 
 
 def _tell(ledger: Ledger, spec: Pipeline, name: str, who: str, call: Call) -> Notice | None:

@@ -7,17 +7,20 @@ from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection, and_, exists, func, select
 
+from ratchet.destinations import row_ids
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.port import Destination, Mark, Owner
 from ratchet.errors import StageMismatch
 from ratchet.ledger import schema, steps
 from ratchet.ledger.connection import driver_of
+from ratchet.ledger.refusals import Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted_of
+from ratchet.protocol.halt import command_for
 from ratchet.protocol.votes import SinkVote, read_votes, rows_of, vote_from_json
 from ratchet.sinks import delta
 from ratchet.sinks.port import Sink
@@ -30,10 +33,11 @@ def owner_of(spec: Pipeline, sink: Sink) -> Owner:
     return Owner(spec.name, sink.name, sink.declared, sink.renamed, spec.private, sink.sent, sink.key_columns)
 
 
-def whole(conn: Connection, sink: Sink, head: int) -> Content:
+def whole(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -> Content:
     """All rows of a sink that readers see, as a destination that is made anew gets them."""
     relation = sink.table if sink.key_columns else sink.home
-    return Content(driver_of(conn), relation, head, sink.declared, added=sink.sent, key=sink.key_columns)
+    ids = tuple(skip.row for skip in skips)
+    return Content(driver_of(conn), relation, head, sink.declared, added=sink.sent, key=sink.key_columns, skipped=ids)
 
 
 def next_of(
@@ -50,11 +54,16 @@ def next_of(
             raise _gone(of, at.step, line)
         return None
     if not sink.key_columns:
-        return Mark(step.step, step.token), _change(conn, step, sink, destination)
+        return Mark(step.step, step.token), _without(_change(conn, step, sink, destination), of.skips)
     last = steps.step_of(conn, of.pipeline, line.step)
     if last is None or not steps.are_there(conn, of.pipeline, at.step, line.step):
         raise _gone(of, at.step, line)
     return Mark(last.step, last.token), _puts(conn, of, sink, line, at.step, last)
+
+
+def _without(change: Change, skips: Sequence[Skip]) -> Change:
+    ids = tuple(skip.row for skip in skips if row_ids.txid_of(skip.row) == change.txid)
+    return replace(change, skipped=ids, rows=change.rows - change.count(ids)) if ids else change
 
 
 def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destination) -> Change:
@@ -80,7 +89,7 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
         raise StageMismatch(
             f"{of.pipeline}: {of.destination} has step {after} of {last.step}, and which keys transaction {lost} has "
             f"touched nobody knows any more: the deltas up to {line.compacted} are merged into a base; nothing was "
-            f"sent; `ratchet attach {of.pipeline} {of.destination} --anew` sends the whole state"
+            f"sent; `{_rebuild(of)}` sends the whole state"
         )
     newest = {one.txid: one.revision for one in touching if not one.is_release}
     # Of what a later revision has replaced the keys are noted beside the deltas.
@@ -102,6 +111,8 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
         steps=(after, last.step),
         added=sink.sent,
         key=sink.key_columns,
+        # All deletions of a key have the same id, so the skip of one must not outlast its delivery.
+        skipped=tuple(skip.row for skip in of.skips if row_ids.txid_of(skip.row) or skip.step > after),
     )
 
 
@@ -140,8 +151,8 @@ def _check_deltas(
     if found != rows:
         raise StageMismatch(
             f"{of.pipeline}: {of.destination}: {'.'.join(sink.home)} has {counted(found, 'row')} of what it lacks, and "
-            f"votes say {rows:,}, as `ratchet verify` tells; nothing was sent; `ratchet attach --anew` sends the state "
-            "as it is, `ratchet detach` lets the line go on"
+            f"votes say {rows:,}, as `ratchet verify` tells; nothing was sent; `{_rebuild(of)}` sends the state "
+            f"as it is, `{command_for('detach', of.pipeline, of.destination)}` lets the line go on"
         )
 
 
@@ -151,10 +162,14 @@ def _fields(conn: Connection, step: StepRow, sink: Sink) -> tuple[Column, ...]:
     return (noted and noted.columns) or sink.declared
 
 
+def _rebuild(of: DestinationRow) -> str:
+    return command_for("attach", of.pipeline, of.destination, "--anew")
+
+
 def _gone(of: DestinationRow, step: int, line: Line) -> StageMismatch:
     return StageMismatch(
         f"{of.pipeline}: {of.destination} has step {step} of {line.step}, and a later one is gone from "
-        f"ratchet.steps; `ratchet attach {of.pipeline} {of.destination} --anew` makes it anew"
+        f"ratchet.steps; `{_rebuild(of)}` makes it anew"
     )
 
 

@@ -115,7 +115,7 @@ def test_a_mark_that_somebody_has_moved_is_set_again_by_a_person(ledger, log, el
     elsewhere.ask("delete from copied where _offset < 5")
     elsewhere.ask(mark)
     left = elsewhere.rows()
-    with pytest.raises(MarkMoved, match="so nobody knows which rows it has; `ratchet attach --anew`"):
+    with pytest.raises(MarkMoved, match="so nobody knows which rows it has; `ratchet attach .* --anew --reason …`"):
         back(ledger, elsewhere)
     assert back(ledger, elsewhere, how, dry_run=True).dry_run and elsewhere.rows() == left
     back(ledger, elsewhere, how)

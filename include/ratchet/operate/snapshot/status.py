@@ -12,6 +12,7 @@ from sqlalchemy import Connection, func, select, true
 
 from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.refusals import Refusal
 from ratchet.ledger.rows import DestinationRow, Line, Pause, Replay, Transaction
 from ratchet.ledger.schema import events, heads, pipelines, ranges, slices, targets, topics, transactions
 from ratchet.ledger.states import State
@@ -19,6 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import Standing as Position
 from ratchet.operate.attention import standings
 from ratchet.protocol import replays
+from ratchet.protocol.halt import WayOut, refusal_ways_out
 from ratchet.protocol.plan import Course
 from ratchet.protocol.sources import ends_of
 from ratchet.spec.pipeline import DEAD_LETTERS
@@ -127,6 +129,8 @@ class Reached:
 
     `waits_since` is since when it gets nothing although it lacks a step: since that was decided, or since it took the
     one before, whichever was later; None where it has all.
+
+    `refusal` is why the next delivery fails, and `ways_out` has the commands for that. `skipped` counts skipped rows.
     """
 
     destination: str
@@ -138,6 +142,9 @@ class Reached:
     detached_at: datetime | None
     detached_by: str | None
     detached_why: str | None
+    refusal: Refusal | None = None
+    ways_out: tuple[WayOut, ...] = ()
+    skipped: int = 0
 
 
 @dataclass(frozen=True)
@@ -261,7 +268,10 @@ def _migrated(conn: Connection, names: Sequence[str]) -> set[str]:
 def _reached(of: DestinationRow, last: int, decided_at: datetime | None) -> Reached:
     detached = of.detached_at, of.detached_by, of.detached_why
     waits_since = max(of.reached_at, decided_at or of.reached_at) if of.step < last else None
-    return Reached(of.destination, of.sink, of.step, last, of.reached_at, waits_since, *detached)
+    ways = refusal_ways_out(of.pipeline, of.destination, of.refusal.code, of.refusal.row) if of.refusal else ()
+    return Reached(
+        of.destination, of.sink, of.step, last, of.reached_at, waits_since, *detached, of.refusal, ways, len(of.skips)
+    )
 
 
 def _unfinished(conn: Connection, names: Sequence[str]) -> dict[str, list[tuple[Transaction, int, int]]]:

@@ -10,7 +10,7 @@ from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
-from ratchet.protocol.halt import why_halted
+from ratchet.protocol.halt import command_for, why_halted, why_refused
 from ratchet.protocol.pause import behind_of, why_paused
 from ratchet.protocol.turns import behind
 
@@ -22,6 +22,7 @@ def lines_of(of: Status) -> list[str]:
         said.append(f"  its tables are missing: `ratchet migrate {of.pipeline}` makes them")
     halt = halt_of(of)
     said += [f"  HALTED: {halt}"] if halt else []
+    said += [f"  REFUSED: {refusal}" for refusal in refusals_of(of)]
     pause = pause_of(of)
     said += [f"  PAUSED: {pause}"] if pause else []
     said += [f"  {line}" for line in (unattended_of(of),) if line]
@@ -43,6 +44,11 @@ def halt_of(of: Status) -> str | None:
 def halt_at(row: Standing) -> str | None:
     """Why a line is halted at this transaction, and the ways out; None where it is not."""
     return why_halted(row) if row.waits == Waits.PERSON else None
+
+
+def refusals_of(of: Status) -> list[str]:
+    """Describe each delivery that a destination refuses."""
+    return [why_refused(of.pipeline, each.destination, each.refusal) for each in of.destinations if each.refusal]
 
 
 def pause_of(of: Status) -> str | None:
@@ -94,15 +100,16 @@ def destination_of(pipeline: str, of: Reached) -> str:
         lacks = f", and lacks {counted(of.last - of.step, 'step')}" if of.last > of.step else ""
         return (
             f"{of.destination}, of {of.sink}: DETACHED since {utc(of.detached_at)} by {of.detached_by}: "
-            f"{of.detached_why}; it has step {of.step}{lacks}; `ratchet attach {pipeline} {of.destination}` brings it "
-            "back"
+            f"{of.detached_why}; it has step {of.step}{lacks}; `{command_for('attach', pipeline, of.destination)}` "
+            "brings it back"
         )
     if of.last > of.step:
         return (
             f"{of.destination}, of {of.sink}: BEHIND, at step {of.step} of {of.last}, since {utc(of.waits_since)}; "
             "nothing more is committed until it has the rest"
         )
-    return f"{of.destination}, of {of.sink}: has all, step {of.step}"
+    skipped = f"; {counted(of.skipped, 'row was', 'rows were')} skipped" if of.skipped else ""
+    return f"{of.destination}, of {of.sink}: has all, step {of.step}{skipped}"
 
 
 def notices_of(of: Status) -> Iterator[str]:

@@ -11,7 +11,7 @@ export interface Standing {
 export interface Pause { txid: number; who: string; reason: string; at: string }
 export interface Reached {
   destination: string; sink: string; step: number; last: number; reached_at: string; waits_since: string | null;
-  detached_at: string | null; said: string;
+  detached_at: string | null; said: string; refusal: { txid: number } | null;
 }
 export interface Line {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
@@ -19,7 +19,7 @@ export interface Line {
   rate: { seconds: number; transactions: number; records: number };
   halt: number | null; unattended: string | null; replays: number; releases: number; asked: string | null; unfinished: Standing[];
   sinks: string[]; is_private: boolean; may_move: boolean; halted_why: string | null; said: string[];
-  pause: Pause | null; paused_why: string | null; destinations: Reached[];
+  pause: Pause | null; paused_why: string | null; destinations: Reached[]; refused_why: string[];
 }
 export interface Unknown { pipelines: string[]; code: string; message: string }
 export interface Lines { pipelines: Line[]; unknown: Unknown[] }

@@ -9,6 +9,8 @@ const PATIENCE = 60_000;
 
 function stands(line: Line): [string, string] {
   if (line.halt !== null) return ["halted", `halted at ${line.halt}`];
+  const refusing = line.destinations.find((of) => !of.detached_at && of.refusal);
+  if (refusing?.refusal) return ["halted", `${refusing.destination} refuses ${refusing.refusal.txid}`];
   if (line.pause) return ["waits", line.pause.txid ? `paused behind ${line.pause.txid}` : "paused"];
   const behind = line.destinations.find((of) => !of.detached_at && of.waits_since && Date.parse(line.at) - Date.parse(of.waits_since) > PATIENCE);
   if (behind) return ["waits", `${behind.destination} is behind`];

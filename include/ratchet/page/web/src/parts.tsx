@@ -27,7 +27,7 @@ export function Answer({ error, waits }: { error: Error | null; waits: boolean }
  * A whole command, of those that the server's sentences name and that take nothing away for good: plain words on one
  * line, of which a shell makes nothing else.
  */
-const COMMAND = /`(ratchet (?:abort|accept-loss|attach|detach|dlq|doctor|explain|history|lag|migrate|origin|pause-at|plan|preview|release|repartitioned|replay|resume|retry|show|status|validate|verify|void|where)(?: (?:[\w.:/@+-]+|…))*)`/;
+const COMMAND = /`(ratchet (?:abort|accept-loss|attach|detach|dlq|doctor|explain|history|lag|migrate|origin|pause-at|plan|preview|release|repartitioned|replay|resume|retry|show|skip-row|status|validate|verify|void|where)(?: (?:[\w.:/@+=-]+|…))*)`/;
 
 /**
  * A sentence of the server's, in which backticks stand around what is typed. It quotes records, errors and reasons of

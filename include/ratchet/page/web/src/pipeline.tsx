@@ -32,6 +32,7 @@ export function PipelinePage({ name }: { name: string }) {
       <h1>{name}</h1>
       <Answer error={seen.error} waits={false} />
       {line.halted_why && <p role="alert" className="fault"><Words of={line.halted_why} /></p>}
+      {line.refused_why.map((why) => <p key={why} role="alert" className="fault"><Words of={why} /></p>)}
       {line.paused_why && <p role="status" className="note"><Words of={line.paused_why} /></p>}
       {line.asked && <p role="status" className="note">{line.asked}.</p>}
       <Facts of={[
@@ -76,7 +77,7 @@ export function PipelinePage({ name }: { name: string }) {
               <tr key={each.destination}>
                 <th scope="row">{each.destination}</th>
                 <td>{each.sink}</td>
-                <td><Badge kind={each.detached_at ? "waits" : each.step < each.last ? "works" : "fine"}>{each.detached_at ? "detached" : each.step < each.last ? "behind" : "has all"}</Badge></td>
+                <td><Badge kind={each.detached_at ? "waits" : each.refusal ? "halted" : each.step < each.last ? "works" : "fine"}>{each.detached_at ? "detached" : each.refusal ? "refuses" : each.step < each.last ? "behind" : "has all"}</Badge></td>
                 <td className="n">{number(each.step)} of {number(each.last)}</td>
                 <td className="text"><Words of={each.said} /></td>
                 {line.may_move && (

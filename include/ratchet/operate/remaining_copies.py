@@ -1,0 +1,124 @@
+"""The copies that `ratchet erase` cannot reach, and how to remove each."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Literal
+
+from psycopg import sql
+from sqlalchemy import Connection
+
+from ratchet.destinations.delta_lake import DeltaLake
+from ratchet.destinations.files import Files
+from ratchet.destinations.iceberg import Iceberg
+from ratchet.destinations.kafka_topic import KafkaTopic
+from ratchet.destinations.table import Table
+from ratchet.ledger import steps
+from ratchet.ledger.rows import DestinationRow, Line
+from ratchet.protocol.halt import command_for
+from ratchet.sinks import retention
+from ratchet.sinks.kept import Kept
+from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.port import Sink
+from ratchet.spec.destination import DeclaredDestination
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+
+_TRUNCATE = (
+    "Wait for the topic's retention.ms or, once every consumer has passed the records, truncate it with "
+    "kafka-delete-records.sh, which also deletes all earlier records of the partition."
+)
+_COMPACTION = "Compaction removes a key's values after its tombstone; max.compaction.lag.ms limits the delay."
+
+
+@dataclass(frozen=True)
+class RemainingCopy:
+    """A location that may still hold the erased data. `command` is the rebuild that `removal` recommends, if any."""
+
+    kind: Literal["destination", "sink", "source", "database", "logs"]
+    location: str
+    removal: str
+    command: str | None = None
+
+
+def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink) -> Iterator[RemainingCopy]:
+    """List the locations from the spec and the ledger, without searching them or quoting a value."""
+    sinks = {sink.name: sink for sink in sinks_of(spec)}
+    for sink in sinks.values():
+        if sink.name != erased.name:
+            yield RemainingCopy("sink", sink.name, _from_sink(spec, sink))
+    for destination in steps.destinations_of(conn, spec.name):
+        yield _in_destination(conn, destination, sinks.get(destination.sink), erased)
+    for topic in line.topics.names:
+        removal = f"Produce a tombstone for each key. {_COMPACTION}" if spec.source.compacted else _TRUNCATE
+        yield RemainingCopy("source", topic, removal)
+    yield RemainingCopy(
+        "database",
+        "the ledger's data files, WAL, standbys and backups",
+        "Vacuum the database, let WAL archives and backups expire, and repeat the erasure after a restore.",
+    )
+    yield RemainingCopy(
+        "logs",
+        "error messages in the ledger's history and in Airflow, Spark and PostgreSQL logs",
+        f"Let the logs expire, and remove old history with `ratchet prune {spec.name} --reason …`.",
+    )
+
+
+def _from_sink(spec: Pipeline, sink: Sink) -> str:
+    erase = f"ratchet erase {spec.name} {shlex.quote(sink.name)}"
+    if sink.name == DEAD_LETTERS:
+        return (
+            f"Search the export of `ratchet dlq {spec.name} --out FILE`, and remove each match with "
+            f"`{erase} _topic=TOPIC _partition=N _offset=N --reason …`."
+        )
+    if isinstance(sink, Kept):
+        return f"Run `{erase} COLUMN=VALUE --reason …`."
+    return (
+        "Send a deletion for the key of an Upsert; its earlier values remain for keep_deltas. For an Accumulate, "
+        "replay with a transform that omits the key, which is impossible once the transaction has erased rows."
+    )
+
+
+def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, erased: Sink) -> RemainingCopy:
+    declared = next((each for each in (sink.destinations if sink else ()) if each.address == row.destination), None)
+    if sink is None or declared is None:
+        removal = "The spec no longer declares it. Delete the rows and their old versions there directly."
+        return RemainingCopy("destination", row.destination, removal)
+    advice = [] if row.is_attached else ["It is detached."]
+    command = None
+    if sink.name != erased.name:
+        advice.append(f"First remove the data from sink {sink.name}.")
+    if sink.key_columns:
+        advice.append("The change is delivered automatically while the destination is attached.")
+    elif declared.can_revise:
+        if retention.until(conn, row.pipeline, [sink.table]):
+            advice.append("Delete the rows there directly, because a rebuild would also remove all expired rows.")
+        else:
+            command = command_for("attach", row.pipeline, row.destination, "--anew")
+            action = "rebuild" if row.is_attached else "rebuild and attach"
+            advice.append(f"Delete the rows there directly, or {action} it with `{command}`.")
+    advice.append(_cleanup(declared, keyed=bool(sink.key_columns)))
+    return RemainingCopy("destination", row.destination, " ".join(advice), command)
+
+
+def _cleanup(destination: DeclaredDestination, *, keyed: bool) -> str:
+    versions = "In a versioned bucket, also expire old object versions."
+    match destination:
+        case Table():
+            table = sql.Identifier(*destination.place).as_string(None)
+            return f"Then run `vacuum {table}` there, and let its WAL archives and backups expire."
+        case DeltaLake():
+            vacuum = f"DeltaTable({destination.name!r}).vacuum(dry_run=False, full=True)"
+            return f"Then run `{vacuum}` after the table's retention period, and let its log expire. {versions}"
+        case Iceberg():
+            return (
+                "Then run rewrite_data_files, expire_snapshots and remove_orphan_files on the table; after a direct "
+                f"deletion, first wait until ratchet has delivered new rows. {versions}"
+            )
+        case Files():
+            return "Then remove file system snapshots and backups."
+        case KafkaTopic():
+            return f"{_COMPACTION} If the topic is not compacted: {_TRUNCATE}" if keyed else _TRUNCATE
+        case _:
+            return "Remove any remaining rows, old versions and backups with that system's own tools."

@@ -1,0 +1,113 @@
+"""Identification of the row that a destination refuses, by bisection with trial deliveries.
+
+A trial offers some of the rows and raises TrialEnded after the last one. Every destination must leave its data
+unchanged when reading fails, so trials work for any destination that checks rows as it reads them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache
+from math import inf
+from time import monotonic
+
+from psycopg import sql
+
+from ratchet.destinations import row_ids
+from ratchet.destinations.content import Change, Content, Puts, TrialEnded
+from ratchet.destinations.elsewhere import Elsewhere
+from ratchet.destinations.port import Mark, Outside
+from ratchet.errors import DestinationRefused
+from ratchet.ledger import steps
+from ratchet.ledger.connection import Ledger, driver_of
+from ratchet.ledger.refusals import RowReference
+from ratchet.ledger.topics import Topics
+from ratchet.ledger.transactions import read_line
+from ratchet.sinks.types import POSITION
+from ratchet.spec.pipeline import Pipeline
+
+_KEY_CHARACTERS = 80
+
+
+class _Abandoned(Exception):
+    """The search ran out of time, or another process delivered the rows."""
+
+
+def identify(
+    ledger: Ledger, spec: Pipeline, outside: Outside, at: Mark, change: Change | Puts, seconds: float = inf
+) -> RowReference | None:
+    """Find a row of the change that the destination refuses. No trial starts after `seconds`."""
+    deadline = monotonic() + seconds
+    # If a faulty destination commits a trial, this unknown marker stops delivery instead of losing the other rows.
+    unknown = Mark(at.step + 1, steps.new_token())
+
+    @cache
+    def refuses(rows: range) -> bool:
+        if monotonic() > deadline:
+            raise _Abandoned
+        try:
+            with ledger.snapshot() as conn:
+                outside.apply(at, unknown, replace(change, conn=driver_of(conn), trial=rows))
+        except TrialEnded:
+            return False
+        except DestinationRefused:
+            return True
+        raise _Abandoned
+
+    with ledger.snapshot() as conn:
+        total = replace(change, conn=driver_of(conn)).count()
+    try:
+        index = search(total, refuses, exact=isinstance(outside, Elsewhere))
+    except _Abandoned:
+        return None
+    if index is None:
+        return None
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+        row = replace(change, conn=driver_of(conn), trial=range(index, index + 1))
+        return next(iter(references(row, spec, line.topics, sql.SQL("true"), 1)), None) if line else None
+
+
+def search(total: int, refuses: Callable[[range], bool], *, exact: bool = False) -> int | None:
+    """Return the index of a refused row, or None if the refusal does not depend on a particular row.
+
+    `exact` means that a trial never misses a refusal. Otherwise a row is blamed only if it is refused by itself,
+    because an asynchronous check reports its error some rows late.
+    """
+    if not total or refuses(range(0)) or not refuses(range(total)):
+        return None
+    samples = sorted({(total - 1) * eighth // 8 for eighth in range(9)})
+    if total > 1 and all(refuses(range(index, index + 1)) for index in samples):
+        # A full disk or a missing privilege refuses every row, and skipping one would only lose it.
+        return None
+    # Halves are cheaper than prefixes, but miss a conflict between two rows, as under a unique constraint.
+    for by_prefix in (False, True) if exact else (False,):
+        low, high = 0, total
+        while high - low > 1:
+            middle = (low + high) // 2
+            low, high = (low, middle) if refuses(range(0 if by_prefix else low, middle)) else (middle, high)
+        # A row that fails only when it is alone, as under a self-referencing foreign key, is not the cause.
+        if (by_prefix or refuses(range(low, high))) and refuses(range(high)):
+            return low
+    return None
+
+
+def references(
+    content: Content, spec: Pipeline, topics: Topics, condition: sql.Composable, limit: int
+) -> list[RowReference]:
+    """Describe up to `limit` rows that meet the condition."""
+    present = {column.name for column in content.added}
+    key = [] if spec.private else [column.name for column in content.key]
+    columns = [
+        row_ids.expression(content.key, content.fields),
+        sql.Identifier("_txid"),
+        *(sql.Identifier(column.name) if column.name in present else sql.NULL for column in POSITION),
+        *(sql.SQL("left({}::text, {})").format(sql.Identifier(name), _KEY_CHARACTERS + 1) for name in key),
+    ]
+    rows: list[RowReference] = []
+    for row_id, txid, partition, offset, n, *values in content.matching(columns, condition, limit):
+        topic, number = (None, None) if partition is None else topics.place(partition)
+        shown = [value if len(value) <= _KEY_CHARACTERS else f"{value[:-1]}…" for value in values]
+        rows.append(RowReference(row_id, txid, topic, number, offset, n, dict(zip(key, shown, strict=True)) or None))
+    return rows
