@@ -18,6 +18,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
 from ratchet.sinks.binary import encoder_of, wire_batch
+from ratchet.sinks.checksum import batch_checksum
 from ratchet.values.arrow import arrow_type
 
 
@@ -52,13 +53,14 @@ def is_refused(conn, sink, row):
     for name, kind in ("_txid", pa.int64()), ("_writer", pa.int64()), ("_source", pa.int16()):
         batch = batch.append_column(name, pa.array([1], kind))
     try:
+        batch_checksum(sink.written, batch)
         for table in sink.tables:
             wired = wire_batch(batch, sink.written).select([c.name for c in table.columns])
             encoder = encoder_of(wired.schema, sink.written)
             statement = sql.SQL("copy {} from stdin (format binary)").format(sql.Identifier(table.schema, table.name))
             with conn.cursor().copy(statement) as copy:
                 copy.write(encoder.write_header() + encoder.write_batch(wired) + encoder.finish())
-    except (psycopg.DataError, psycopg.IntegrityError, psycopg.errors.ProgramLimitExceeded):
+    except (psycopg.DataError, psycopg.IntegrityError, psycopg.errors.ProgramLimitExceeded, OverflowError):
         return True
     finally:
         conn.rollback()
@@ -141,6 +143,8 @@ FIRST_DAY = -2_440_588
         ("string", ["", "a\0", None, "ä", "\0"]),
         ("string", pa.array([b"a", b"\xff", "ä".encode(), b"\xed\xa0\x80"]).view(pa.string())),
         ("array<string>", [["a"], None, [], ["b", None, "\0"], ["c"]]),
+        ("array<date>", [[-719_163], [-719_162, 2_932_896], [None, 2_932_897]]),
+        ("array<timestamp>", [[2_932_897 * 86_400_000_000 - 1], [2_932_897 * 86_400_000_000]]),
         ("date", [FIRST_DAY - 1, FIRST_DAY, 0, 2_145_042_905, 2_145_042_906]),
         ("timestamp", [FIRST_DAY * 86_400_000_000 - 1, FIRST_DAY * 86_400_000_000, 2**63 - 1]),
         ("decimal(3,1)", pa.array(map(Decimal, ["99.9", "100.0"]), pa.decimal128(9, 1)).view(pa.decimal128(3, 1))),

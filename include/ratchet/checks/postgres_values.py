@@ -16,8 +16,11 @@ from ratchet.checks.rule import Rule, Violation
 from ratchet.spec.columns import Column
 from ratchet.spec.types import is_document
 
-_FIRST_DAY, _LAST_DAY = -2_440_588, 2_145_042_905
-"""4714 BC and 5874897 AD, in days since 1970. Arrow's timestamps end before PostgreSQL's."""
+_COLUMN_DAYS = -2_440_588, 2_145_042_905
+"""4714 BC and 5874897 AD, in days since 1970."""
+_ELEMENT_DAYS = -719_162, 2_932_896
+"""The years 1 to 9999: the checksum reads an array's elements as Python values."""
+_DAY = 86_400_000_000
 _DOCUMENT_BYTES, _VALUE_BYTES = 2**28 - 2**10, 2**30 - 2**20
 
 
@@ -36,19 +39,16 @@ class PostgresValues(Rule, frozen=True):
                     yield start + index, f"column {column.name} {problem}"
                 start += len(chunk)
 
-    def _problems(self, values: pa.Array, longest: int) -> Iterator[Violation]:
+    def _problems(self, values: pa.Array, longest: int, days: tuple[int, int] = _COLUMN_DAYS) -> Iterator[Violation]:
         kind = values.type
         if pa.types.is_list(kind):
-            if problems := list(self._problems(values.flatten(), longest)):
+            if problems := list(self._problems(values.flatten(), longest, _ELEMENT_DAYS)):
                 ends = np.cumsum(pc.fill_null(values.value_lengths(), 0).to_numpy())
                 yield from ((int(np.searchsorted(ends, index, "right")), problem) for index, problem in problems)
         elif pa.types.is_date32(kind):
-            days = values.view(pa.int32())
-            outside = pc.or_(pc.less(days, _FIRST_DAY), pc.greater(days, _LAST_DAY))
-            yield from _where(outside, "has a date outside PostgreSQL's range")
+            yield from _outside(values.view(pa.int32()), *days)
         elif pa.types.is_timestamp(kind):
-            outside = pc.less(values.view(pa.int64()), _FIRST_DAY * 86_400_000_000)
-            yield from _where(outside, "has a timestamp outside PostgreSQL's range")
+            yield from _outside(values.view(pa.int64()), days[0] * _DAY, min((days[1] + 1) * _DAY, 2**63) - 1)
         elif pa.types.is_decimal(kind):
             yield from _invalid(values, "has more digits than declared")
         elif pa.types.is_string(kind):
@@ -75,6 +75,10 @@ class PostgresValues(Rule, frozen=True):
 
 def _where(mask: pa.Array, problem: str) -> list[Violation]:
     return [(index, problem) for index in pc.indices_nonzero(mask).to_pylist()]
+
+
+def _outside(numbers: pa.Array, least: int, greatest: int) -> list[Violation]:
+    return _where(pc.or_(pc.less(numbers, least), pc.greater(numbers, greatest)), "has a year that is out of range")
 
 
 def _invalid(values: pa.Array, problem: str, start: int = 0) -> list[Violation]:
