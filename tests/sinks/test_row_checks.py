@@ -14,12 +14,15 @@ from ratchet import Accumulate, Append, Json, Pipeline, Table, Topic, Upsert
 from ratchet.checks.compression import compressed_size
 from ratchet.checks.screen import Screen
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.topics import Topics
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import batch_checksum
 from ratchet.values.arrow import arrow_type
+
+from .seen import Seen
 
 
 def text(rng, length, alphabet=string.ascii_letters + string.digits):
@@ -35,13 +38,13 @@ def pipeline(sink):
     return Pipeline(name="p", source=Topic("t", value=Json("a int")), transform="tests.spark.rig:every", sinks=[sink])
 
 
-def inspect(spec, limits, values):
+def inspect(spec, limits, values, deletions=False):
     """Return the normalized rows and {row: error}."""
     (sink,) = spec.sinks
     count = len(next(iter(values.values())))
     columns = {c.name: pa.array(values[c.name], arrow_type(c.type)) for c in sink.needed}
     zeros = pa.array([0] * count, pa.int32())
-    deleted = {"_deleted": [False] * count} if sink.takes_deletions else {}
+    deleted = {"_deleted": [deletions] * count} if sink.takes_deletions else {}
     rows = pa.table({**columns, **deleted, "_partition": zeros, "_offset": list(range(count)), "_n": zeros})
     rows, findings = Screen(spec, limits, Topics.one("t")).inspect(sink.name, rows)
     return rows, {finding.offset: finding.error for finding in findings}
@@ -196,3 +199,39 @@ def test_a_table_destination_reports_its_limits_and_keeps_them_while_unreachable
                 _, errors = inspect(spec, row_limits.current(conn, spec), values)
             assert sorted(errors) == [1, 2]
             assert all(error.startswith("destination other:copy cannot hold the row") for error in errors.values())
+
+
+def test_a_table_whose_trigger_may_repair_rows_adds_no_limits(ledger_url):
+    spec = pipeline(Upsert("s", key="k int", columns="v string", order="v"))
+    migrate(ledger_url, [spec])
+    with Ledger(ledger_url) as ledger, ledger.begin() as conn:
+        conn.exec_driver_sql("alter table s alter v set not null")
+        assert list(inspect(spec, row_limits.current(conn, spec), {"k": [1], "v": [None]})[1]) == [0]
+        conn.exec_driver_sql(
+            "create function fill() returns trigger language plpgsql as 'begin new.v := 1; return new; end';"
+            "create trigger fill before insert on s for each row execute function fill()"
+        )
+        assert inspect(spec, row_limits.current(conn, spec), {"k": [1], "v": [None]})[1] == {}
+
+
+def test_a_deletion_needs_only_its_key_and_order(ledger_url):
+    spec = pipeline(Upsert("s", key="k int", columns="o int, v string not null", order="o"))
+    migrate(ledger_url, [spec])
+    with Ledger(ledger_url) as ledger, ledger.begin() as conn:
+        conn.exec_driver_sql("create index on s (v)")
+        limits = row_limits.current(conn, spec)
+    values = {"k": [1, 2, 3], "o": [1, 1, None], "v": [text(random.Random(1), 4000), None, "a"]}
+    assert sorted(inspect(spec, limits, values)[1]) == [0, 1]
+    assert sorted(inspect(spec, limits, values, deletions=True)[1]) == [2]
+
+
+def test_stored_limits_follow_a_renamed_column():
+    (stored,) = row_limits.current(None, pipeline(Append("s", columns="a string not null", indexes=["a"]))).alternatives
+    limits = RowLimits((tuple(limit.renamed({"a": "b"}) for limit in stored),))
+    values = {"b": ["x", None, text(random.Random(1), 4000)]}
+    assert sorted(inspect(pipeline(Append("s", columns="b string")), limits, values)[1]) == [1, 2]
+
+
+def test_a_custom_sink_is_checked_on_the_columns_that_it_passes_through():
+    spec = pipeline(Seen("s", key="k string"))
+    assert list(inspect(spec, row_limits.current(None, spec), {"k": ["a", "\0"]})[1]) == [1]

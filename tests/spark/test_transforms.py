@@ -270,7 +270,7 @@ def test_a_null_in_a_not_null_column_is_named(rig):
     rig.send(topic, *numbered(range(4)))
     spec = spec_of(topic, null_where_it_must_not_be, value="a int not null")
     (work,) = rig.begin(spec)
-    with pytest.raises(TransformError, match=f"^p: transaction 1, slice 0, try 1: sink '{SINK}': column a is declared"):
+    with pytest.raises(TransformError, match=f"^p: record .*: sink '{SINK}' cannot hold the row: column a is declared"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)
 

@@ -97,8 +97,8 @@ def no_uuid(df):
 @pytest.mark.parametrize(
     ("transform", "column", "said"),
     [
-        (no_json, "j json", "sink 'rows': column j: found {no json, wanted json"),
-        (no_uuid, "u uuid", "sink 'rows': column u: found zz, wanted uuid"),
+        (no_json, "j json", "sink 'rows' cannot hold the row: column j: found {no json, wanted json"),
+        (no_uuid, "u uuid", "sink 'rows' cannot hold the row: column u: found zz, wanted uuid"),
     ],
 )
 def test_a_value_of_a_transform_that_is_none_of_its_type_is_named(rig, transform, column, said):

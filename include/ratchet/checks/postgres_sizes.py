@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 
 from ratchet.checks.compression import compressed_size
 from ratchet.checks.rule import Rule, Violation
+from ratchet.sinks.types import DELETED
 from ratchet.spec import types
 from ratchet.spec.columns import Column
 from ratchet.values.jsonb import Document, Number, parsed
@@ -33,6 +34,8 @@ class TupleSize(Rule, frozen=True):
     fields: tuple[str | int, ...]
     """The values in storage order: a column's name, or the width of a value that the row does not supply."""
     compression: str = "pglz"
+    deletions: bool = True
+    """Whether the limit applies to deletions."""
 
     @abstractmethod
     def _header(self, *, has_nulls: bool) -> int: ...
@@ -59,6 +62,8 @@ class TupleSize(Rule, frozen=True):
                 bound = np.where(field[0].is_valid().to_numpy(), self._bound(bound, *field), bound)
             elif isinstance(field, int):
                 bound += field + 7
+        if not self.deletions and DELETED.name in rows.column_names:
+            bound[rows.column(DELETED.name).to_numpy()] = 0
         for index in np.flatnonzero(bound > self.limit).tolist():
             sizes = [
                 self._size(field[0][index], field[1]) if isinstance(field, tuple) else (field, min(field, 8))
@@ -122,7 +127,8 @@ class TableRow(TupleSize, frozen=True):
         if length < _INLINE:
             return length + 1, 1
         if not data:
-            return _INLINE, 4
+            # The length may be an upper bound, so a value that seems a little longer can still stay in the row.
+            return _INLINE if length < 2 * _INLINE else _POINTER, 1
         # Only a very repetitive value compresses enough to stay in the row.
         compressed = compressed_size(data, self.compression, _INLINE) if len(set(data[:64])) < 14 else None
         return (compressed, 4) if compressed else (_POINTER, 1)

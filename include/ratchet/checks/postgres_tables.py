@@ -36,6 +36,8 @@ _CATALOG = sa.text("""
     from unnest(cast(:schemas as text[]), cast(:names as text[])) as wanted (schema, name)
     join pg_namespace n on n.nspname = wanted.schema
     join pg_class t on t.relnamespace = n.oid and t.relname = wanted.name
+    -- A row-level BEFORE trigger may repair the row.
+    where not exists (select from pg_trigger where tgrelid = t.oid and tgtype & 3 = 3)
 """)
 
 
@@ -48,7 +50,15 @@ def sink_rules(sink: Sink, conn: sa.Connection | None = None) -> list[Rule]:
     if sink.stages:
         tables.append([c.name for c in sink.stored])
     indexes = [index for table in sink.tables for index in _declared_indexes(table)]
-    return table_rules(columns, tables, indexes, required, deletions, conn, [place(table) for table in sink.tables])
+    rules = table_rules(columns, tables, indexes, required, deletions, conn, [place(table) for table in sink.tables])
+    # A deletion's other values never enter the table that users index.
+    others = {column.name for column in columns} - set(sink.deletes_by) if sink.takes_deletions else set()
+    return [
+        rule.model_copy(update={"deletions": False})
+        if isinstance(rule, IndexEntry) and others.intersection(rule.fields)
+        else rule
+        for rule in rules
+    ]
 
 
 def table_rules(

@@ -32,6 +32,8 @@ class Rule(BaseModel, ABC, frozen=True, extra="forbid"):
     @classmethod
     def __pydantic_init_subclass__(cls, **kwargs: Any) -> None:
         if "name" in vars(cls):
+            if _RULES.get(cls.name, cls).__qualname__ != cls.__qualname__:
+                raise SpecError(f"Two row checks are named {cls.name!r}. Give {cls.__qualname__} another name.")
             _RULES[cls.name] = cls
 
     @abstractmethod

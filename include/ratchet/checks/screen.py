@@ -131,12 +131,15 @@ class Screen:
 def _apply(rules: Sequence[tuple[RowLimit, Rule]], sink: Sink, rows: pa.Table, errors: dict[int, str]) -> None:
     """Add each row's first violation to `errors`. A rule sees only the rows that passed the rules before it."""
     delivered = _as_delivered(sink, rows) if any(limit.destination for limit, _ in rules) else rows
+    # A custom sink that combines rows without overriding `uncombined` is checked on the columns that it passes through.
+    present = set(rows.column_names)
+    columns = [column for column in sink.declared if column.name in present]
     for limit, rule in rules:
         remaining = np.delete(np.arange(rows.num_rows), list(errors)) if errors else range(rows.num_rows)
         if not len(remaining):
             return
         table = delivered if limit.destination else rows
-        for index, reason in rule.violations(table.take(remaining) if errors else table, sink.declared):
+        for index, reason in rule.violations(table.take(remaining) if errors else table, columns):
             errors.setdefault(int(remaining[index]), _error(limit.holder, reason))
 
 

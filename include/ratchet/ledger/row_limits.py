@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
-from typing import Any
+from dataclasses import asdict, dataclass, replace
+from typing import Any, cast
 
 
 @dataclass(frozen=True)
@@ -18,6 +18,17 @@ class RowLimit:
     @property
     def holder(self) -> str:
         return f"destination {self.destination}" if self.destination else f"sink {self.sink!r}"
+
+    def renamed(self, names: Mapping[str, str]) -> RowLimit:
+        """Follow renamed columns, which a rule names in its lists or in a field `column`."""
+
+        def rename(value: Any) -> Any:
+            if isinstance(value, list):
+                return [rename(item) for item in cast("list[Any]", value)]
+            return names.get(value, value) if isinstance(value, str) else value
+
+        fields = [field for field, value in self.rule.items() if field == "column" or isinstance(value, list)]
+        return replace(self, rule={**self.rule, **{field: rename(self.rule[field]) for field in fields}})
 
 
 @dataclass(frozen=True)

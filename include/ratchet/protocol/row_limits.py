@@ -104,7 +104,12 @@ def for_replay(conn: Connection, spec: Pipeline, txid: int) -> RowLimits:
     if not parts:
         return current(conn, spec)
     alternatives: list[tuple[RowLimit, ...]] = []
-    for limits in _combined(parts).alternatives:
+    renames = {
+        sink.name: {old: new for pair in sink.renamed for new, old in sink.stored_as(*pair).items()}
+        for sink in sinks_of(spec)
+    }
+    for stored in _combined(parts).alternatives:
+        limits = tuple(limit.renamed(renames.get(limit.sink, {})) for limit in stored)
         alternatives = [*(earlier for earlier in alternatives if earlier != limits), limits]
     # The spec may have relaxed a sink since, for example to let the transform return nulls.
     relaxed = (*_of_sinks(conn, spec), *(limit for limit in alternatives[-1] if limit.destination))

@@ -79,11 +79,12 @@ def run(
         if len(votes) < len(declared):
             with step("screen"):
                 rows, votes = screened(spec, screen, decoded, rows), {}
-        # Step 5
+        # Step 5: a lookup may have changed since step 4. With alternatives, only a whole record can be judged.
+        again = screen if len(work.limits.alternatives) == 1 else None
         for sink in (*declared, dead_letters):
             if sink.name in rows.keys() - votes.keys():
                 with step(f"write {sink.name}"), told(spec, sink.name):
-                    votes[sink.name] = write(rows[sink.name], sink, into)
+                    votes[sink.name] = write(rows[sink.name], sink, into, None if sink is dead_letters else again)
         votes.setdefault(DEAD_LETTERS, NOTHING)
     return votes, tally
 

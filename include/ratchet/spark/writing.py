@@ -78,7 +78,9 @@ def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None)
     """
     reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()
     if any(r.rows == _CHECK_FAILED for r in reports):
-        raise CheckFailed
+        raise CheckFailed(
+            f"sink {sink.name!r} got a bad row that an earlier pass did not. Is the transform deterministic?"
+        )
     return SinkVote(
         writers=tuple(sorted(r.writer for r in reports)),
         rows=sum(r.rows for r in reports),

@@ -105,9 +105,9 @@ PLANTS = [
     plant(
         "the driver names every writer that it finds, not those of attempts that Spark accepted",
         "spark/writing.py",
-        "    reports = rows.mapInArrow(checked(Writing(sink, into)), _REPORT).collect()\n",
+        "    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()\n",
         """\
-    reports = rows.mapInArrow(checked(Writing(sink, into)), _REPORT).collect()
+    reports = rows.mapInArrow(checked(Writing(sink, into, screen)), _REPORT).collect()
     import psycopg
     from pyspark.sql import Row
     with psycopg.connect(into.ledger_url) as conn:

@@ -65,8 +65,8 @@ PLANTS = [
     plant(
         "a verdict outlives its epoch",
         "protocol/claims.py",
-        '("prepared_at", "records", "verdict", "reason")',
-        '("prepared_at", "records", "reason")',
+        '("prepared_at", "records", "verdict", "reason", "row_limits")',
+        '("prepared_at", "records", "reason", "row_limits")',
     ),
     plant(
         "the head stops at a voided successor",
