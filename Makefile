@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Long work is also followed through a pipe.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants bench curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants fuzz bench curves lint types page reference site lock screenshot
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -84,6 +84,9 @@ planted: install  ## wrong versions of the protocol, and which tests see them; P
 
 mutants: install  ## random changes of the protocol's code, and whether tests notice; MUTANTS=200 SEED=1 PART=1/4
 	@$(PY) -m tests.proof.mutants
+
+fuzz: install  ## mutated input for the parsers, with bounds checks; TARGET=batches|avro|protobuf|csv|sql MINUTES=10 SEED=1
+	@$(PY) -m tests.fuzz $(if $(TARGET),--target $(TARGET)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 bench: install  ## how fast it is beside others, and the aims; WORKS=append,commit RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.throughput $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))

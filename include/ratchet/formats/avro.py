@@ -8,6 +8,7 @@ from typing import Literal
 
 from pydantic import field_validator, model_validator
 
+from ratchet.errors import SpecError
 from ratchet.formats.avro_schema import Unreadable, reader_of, schema_of
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.project import schema_file, spec_package
@@ -83,7 +84,10 @@ class Avro(Format, frozen=True):
             framing = Framing(use.part, "BINARY")
             return AvroDecoder(self.written, RegisteredSchemas(registry, framing, self.schema, self.written))
         assert self.schema is not None, "one of the two is there"
-        return AvroDecoder(self.written, OneSchema(Written(schema_of(self.schema), None, self.written)))
+        try:
+            return AvroDecoder(self.written, OneSchema(Written(schema_of(self.schema), None, self.written)))
+        except Unreadable as error:
+            raise SpecError(f"Avro.schema: {error}") from None
 
 
 def _of_file(name: str) -> str:

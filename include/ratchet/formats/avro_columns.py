@@ -30,8 +30,8 @@ _MOMENTS = {
 def vector(kind: Type, leaf: Leaf, walked: Walked, data: NDArray[np.uint8]) -> Vector:
     """The column of a field."""
     there = walked.there[leaf.slot].astype(bool) & (walked.faults[:, 0] == 0)
-    logical = leaf.logical if (leaf.kind, leaf.logical) in RANGES or leaf.logical == "decimal" else None
-    if logical == "decimal" and leaf.kind in ("bytes", "fixed"):
+    logical = leaf.logical if (leaf.kind, leaf.logical) in RANGES else None
+    if leaf.logical == "decimal" and leaf.kind in ("bytes", "fixed"):
         return object_columns.vector(kind, _decimals(leaf, walked, there, data))
     return column(kind, _array(leaf, logical, walked, there, data))
 

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from ratchet.formats.avro_schema import Node, Schema, named
+from ratchet.formats.avro_schema import Node, Schema, Unreadable, has_usual_scale, named
 from ratchet.formats.avro_walk import (
     ARRAY,
     BOOLEAN,
@@ -59,8 +59,18 @@ class Leaf:
         return self.node.get("logicalType") if isinstance(self.node, dict) else None
 
 
+def _check(node: dict[str, Any]) -> None:
+    """Reject what fastavro's parser lets through. A negative size would make the walk read outside its buffer."""
+    if node["type"] == "fixed" and not (type(node["size"]) is int and 0 <= node["size"] <= _INT[1]):
+        raise Unreadable(f"the size of {named(node)} is not an integer from 0 to {_INT[1]:,}")
+    if node["type"] == "enum" and not isinstance(node["symbols"], list):
+        raise Unreadable(f"the symbols of {named(node)} are not a list")
+    if node["type"] in ("record", "error") and not all(isinstance(field["name"], str) for field in node["fields"]):
+        raise Unreadable(f"a field name of {named(node)} is not a string")
+
+
 class Program:
-    """The program of a schema."""
+    """The program of a schema. Raises Unreadable if the schema is invalid."""
 
     def __init__(self, schema: Schema):
         self._schema = schema
@@ -68,6 +78,8 @@ class Program:
         self._children: list[int] = []
         self._nodes: list[Node] = []
         self._placed: dict[str, int] = {}
+        self._fields: dict[int, dict[str, int]] = {}
+        """The nodes of each record's fields, by name."""
         self._add(schema.root)
         self._reached = Counter(self._children)
         # The value itself comes to the root, which may be a part of its own schema.
@@ -83,16 +95,18 @@ class Program:
         """
         at = self._alone(0)
         for name in path:
-            names = self._names(at) if at is not None else []
+            names = self._fields.get(at, {}) if at is not None else {}
             if at is None or name not in names:
                 return None
-            at = self._alone(self._children[self._rows[at][1] + names.index(name)])
+            at = self._alone(names[name])
         if at is None or self._rows[at][0] in (NULL, RECORD, ARRAY, MAP):
             return None
         if self._table[at, SLOT] >= 0:
             return self.leaves[self._table[at, SLOT]]
         node = self._nodes[at]
         leaf = Leaf(len(self.leaves), node if isinstance(node, str) else node["type"], node)  # pyright: ignore
+        if leaf.logical == "decimal" and isinstance(node, dict) and not has_usual_scale(node):
+            return None
         self._table[at, SLOT] = leaf.slot
         self.leaves.append(leaf)
         return leaf
@@ -103,10 +117,10 @@ class Program:
         for name in path:
             if at is None:
                 return True
-            names = self._names(at)
+            names = self._fields.get(at, {})
             if name not in names:
                 return False
-            at = self._alone(self._children[self._rows[at][1] + names.index(name)])
+            at = self._alone(names[name])
         return True
 
     def walked(self, data: NDArray[np.uint8], starts: NDArray[np.int64], ends: NDArray[np.int64]) -> Walked:
@@ -126,14 +140,10 @@ class Program:
             return None
         if self._rows[at][0] != UNION:
             return at
-        branches = self._children[self._rows[at][1] :][: self._rows[at][2]]
+        first, count = self._rows[at][1:3]
+        branches = self._children[first : first + count]
         others = [branch for branch in branches if self._rows[branch][0] != NULL]
-        return others[0] if len(others) == 1 and self._reached[others[0]] == 1 else None
-
-    def _names(self, at: int) -> list[str]:
-        node = self._nodes[at]
-        is_record = self._rows[at][0] == RECORD and isinstance(node, dict)
-        return [field["name"] for field in node["fields"]] if is_record else []  # pyright: ignore
+        return self._alone(others[0]) if len(others) == 1 else None
 
     def _add(self, node: Node) -> int:
         """The number of a part of the schema, which is put into the table."""
@@ -151,6 +161,7 @@ class Program:
             return number
         declared: dict[str, Any] = {"type": node} if isinstance(node, str) else node
         kind = declared["type"]
+        _check(declared)
         if "name" in declared:
             self._placed[declared["name"]] = number
         match kind:
@@ -171,7 +182,9 @@ class Program:
                 inner = self._add(declared["items" if kind == "array" else "values"])
                 self._fill(number, ARRAY if kind == "array" else MAP, [inner])
             case "record" | "error":
-                self._fill(number, RECORD, [self._add(field["type"]) for field in declared["fields"]])
+                fields = [(field["name"], self._add(field["type"])) for field in declared["fields"]]
+                self._fields[number] = dict(fields)
+                self._fill(number, RECORD, [child for _, child in fields])
             case _:
                 # What a reader's own types are called, and no schema has without declaring it.
                 return self._again(number, kind)

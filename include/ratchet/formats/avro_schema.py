@@ -89,10 +89,17 @@ def _lenient(root: Any) -> Any:
         for each in (node, *node.get("fields", ())):
             if "default" in each:
                 each[WRITER_DEFAULT] = each.pop("default")
-        scale = node.get("scale", 0)
-        if node.get("logicalType") == "decimal" and type(scale) is int and abs(scale) <= _MAX_SCALE:
+        if node.get("logicalType") == "decimal" and has_usual_scale(node):
             node[_LOGICAL_TYPE] = node.pop("logicalType")
+        elif not isinstance(node.get("logicalType", ""), str):
+            del node["logicalType"]  # Avro readers ignore an invalid logical type.
     return root
+
+
+def has_usual_scale(node: dict[str, Any]) -> bool:
+    """Return whether a decimal's scale is an integer of a plausible size."""
+    scale = node.get("scale", 0)
+    return type(scale) is int and abs(scale) <= _MAX_SCALE
 
 
 def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:

@@ -19,6 +19,7 @@ from ratchet.formats.message_framing import MessageFraming
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.protobuf_columns import at_once, nothing
+from ratchet.formats.protobuf_known import Odd
 from ratchet.formats.protobuf_objects import Readers, library
 from ratchet.formats.protobuf_program import Program
 from ratchet.formats.protobuf_routes import Astray, Route, route_of
@@ -29,6 +30,7 @@ from ratchet.formats.vectors import Rows, Vector
 from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.types import Integer, String
 from ratchet.values.unfit import excerpt
 
 if TYPE_CHECKING:
@@ -98,7 +100,18 @@ class Written:
         if self._needs and not self._library.IsInitialized(message):
             lacking = self._library.FindInitializationErrors(message)
             return self._none(len(data), f"it lacks {excerpt(', '.join(lacking))}")
-        return Fields(self, {each.name: each.read(message) for each in self._columns if each.read is not None})
+        fields = {each.name: each.read(message) for each in self._columns if each.read is not None}
+        return Fields(self, fields | self._closed_enums(data, fields))
+
+    def _closed_enums(self, data: bytes, fields: Mapping[str, Any]) -> dict[str, Any]:
+        """Take from the walk the enums for which the library has set an unnamed number aside as an unknown field."""
+        unnamed = [each for each in self._columns if each.is_enum and isinstance(fields[each.name], Odd)]
+        if not unnamed:
+            return {}
+        octets = np.frombuffer(data, np.uint8)
+        walked = self.walked(octets, np.array([0]), np.array([len(data)]))
+        vectors = {each.name: each.vector(walked, octets, []) for each in unnamed}
+        return {name: each.array[0].as_py() for name, each in vectors.items() if not len(each.declined)}
 
     def _read(self, data: bytes) -> Any:
         message = self._class()
@@ -118,6 +131,8 @@ class _Field:
         self.beside = None if is_there else frozenset(route.names)
         self.read = readers.column(column.type, route) if is_there else None
         self._at_once = at_once(column.type, program, route) if is_there else None
+        is_plain = self._at_once is not None and isinstance(column.type, Integer | String)
+        self.is_enum = is_there and is_plain and route.fields[-1].enum_type is not None
 
     @property
     def is_slow(self) -> bool:

@@ -34,7 +34,7 @@ many.
 """
 DEEPEST = 100
 """So many messages may be within each other, as in Protobuf's own libraries."""
-_LONGEST_TAG = 5
+_LONGEST_TAG = _LONGEST_LENGTH = 5
 
 FAULTS = {
     1: "it ends too early",
@@ -45,6 +45,7 @@ FAULTS = {
     6: f"more than {DEEPEST} messages within each other",
     7: "the end of a group that has not begun",
     8: "a text that is no UTF-8 in {}",
+    9: f"a length that is written in more than {_LONGEST_LENGTH} bytes",
 }
 
 _I64, _TABLE, _U8 = types.int64[::1], types.Array(types.int64, 2, "C"), types.Array(types.uint8, 2, "C")
@@ -159,12 +160,16 @@ def walk(
             # Step 4: its value.
             found, length = np.int64(0), np.int64(0)
             if wire == _SIZED:
+                size_at = at
                 size, at = _varint(data, at, end)
                 if at < 0:
                     fault = -at
                     break
                 if size > np.uint64(end - at):
                     fault = np.int64(1)
+                    break
+                if at - size_at > _LONGEST_LENGTH:
+                    fault = np.int64(9)
                     break
                 found, length = at, np.int64(size)
                 if is_packed:

@@ -52,6 +52,12 @@ def _copy(typingctx: Any, into: Any, at: Any, source: Any, start: Any, length: A
     def emit(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         to = context.make_array(signature.args[0])(context, builder, arguments[0])
         of = context.make_array(signature.args[2])(context, builder, arguments[2])
+        if context.enable_boundscheck:
+            # NUMBA_BOUNDSCHECK does not cover a raw memcpy by itself.
+            for array, first in ((to, arguments[1]), (of, arguments[3])):
+                past_end = builder.add(array.nitems, array.nitems.type(1))
+                for index in (first, arguments[4], builder.add(first, arguments[4])):
+                    cgutils.do_boundscheck(context, builder, index, past_end)
         target = builder.gep(to.data, [arguments[1]])
         cgutils.raw_memcpy(builder, target, builder.gep(of.data, [arguments[3]]), arguments[4], 1)
         return context.get_dummy_value()

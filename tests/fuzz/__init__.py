@@ -1,0 +1,1 @@
+"""A seeded mutation fuzzer for the parsers of this project; run it with `make fuzz`."""
