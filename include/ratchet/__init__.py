@@ -21,6 +21,7 @@ from ratchet.protocol.halt import Halt
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.append import Append
 from ratchet.sinks.upsert import Upsert
+from ratchet.spec.limits import Limits
 from ratchet.spec.parts import Arrivals
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
@@ -43,6 +44,7 @@ __all__ = [
     "Json",
     "KafkaConnect",
     "KafkaTopic",
+    "Limits",
     "MaxChange",
     "MaxDeadLetters",
     "MessagePack",

@@ -50,7 +50,7 @@ class Csv(Format, frozen=True):
             raise ValueError('header: the first line has names where rows="lines", and then names has none')
         if self.null is not None and self.separator in self.null:
             raise ValueError(f"null: {self.null!r} has the separator within it")
-        names = None if self.names is None else split(self.names)
+        names = None if self.names is None else set(split(self.names))
         for column in self.written:
             path = column.source
             assert isinstance(path, FieldPath)
@@ -73,6 +73,11 @@ class Csv(Format, frozen=True):
     @property
     def corrected_in(self) -> int:
         return 2 if self.header else 1
+
+    def count_rows(self, value: bytes) -> int:
+        from ratchet.formats.measures import csv_lines
+
+        return 1 if self.one_row else csv_lines(value) - self.header
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.csv_decoder import CsvDecoder

@@ -65,7 +65,8 @@ class CsvDecoder:
         self._wanted = "lines of CSV" if self._lines else "one line of CSV"
         names = _names(self.columns)
         fields = split(declared.names) if declared.names is not None else names
-        self._count, self._places = len(fields), [fields.index(name) for name in names]
+        places = {name: place for place, name in enumerate(fields)}
+        self._count, self._places = len(fields), [places[name] for name in names]
         self._names, self._fields = names, fields
         self._syntax = _Syntax(declared.separator)
 

@@ -10,8 +10,9 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
@@ -21,12 +22,16 @@ import pyarrow.compute as pc
 from ratchet.formats import texts
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.headers import last
-from ratchet.formats.port import Decoded, Use
+from ratchet.formats.limit_checks import LimitChecks
+from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
+from ratchet.formats.port import Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.vectors import Rows
 from ratchet.formats.wrappers import advice
 from ratchet.spec.columns import Column, RecordPart
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
+from ratchet.spec.sql import Sql
 from ratchet.spec.types import Integer, Map
 from ratchet.spec.types import Json as JsonType
 from ratchet.values.arrow import arrow_type
@@ -51,6 +56,8 @@ NO_TIME = "not in the years 1 to 9999"
 """What is wrong with a record's own time, which producers may set to any number."""
 _FIRST_MICROS, _LAST_MICROS = -62_135_596_800_000_000, 253_402_300_799_999_999
 """Those years in microseconds since 1970."""
+_PIECE_BYTES = 64 * 2**20
+"""A batch is split when the copies of its records in their rows add up to this size."""
 
 HIDDEN: dict[str, pa.DataType] = {
     "_partition": pa.int32(),
@@ -96,6 +103,8 @@ class Envelope:
 
     `private` keeps what was found in a record out of its error. `endpoints` are the servers that formats name, by the
     ids of their connections. `topics_of` names the topic of each of some partitions; without it there is one.
+    `place_of` gives the topic and Kafka partition of one. The topic's limits do not apply with `was_committed`.
+    Without `repeat_value`, only the first row of a record has `_record.value`.
     """
 
     def __init__(
@@ -107,13 +116,19 @@ class Envelope:
         endpoints: Mapping[str, Endpoint] | None = None,
         topics_of: Callable[[pa.Int32Array], pa.StringArray] | None = None,
         deletions: DeletionColumns | None = None,
+        place_of: Callable[[int], tuple[str, int]] | None = None,
+        was_committed: bool = False,
+        repeat_value: bool = True,
     ):
+        self._checks = None if was_committed else LimitChecks(topic, place_of or (lambda number: (topic.title, number)))
+        self._repeat_value = repeat_value
         self._topics_of = topics_of or (lambda partitions: pa.array([topic.title] * len(partitions), pa.string()))
         self._types = {c.name: c.type for c in topic.columns} if private else None
         use = Use(
             "value", endpoints or {}, None if topic.is_several else topic.names[0], deletions or DeletionColumns()
         )
-        self._decoder = TopicDecoder(topic.value, use, topics_of)
+        max_rows = None if was_committed else topic.limits.rows_per_record
+        self._decoder = TopicDecoder(topic.value, replace(use, max_rows=max_rows), topics_of)
         self._tombstones = topic.tombstones
         self._deletes, self._by_format = topic.deletes, topic.value.deletes
         self._columns = topic.columns
@@ -128,12 +143,45 @@ class Envelope:
         """The rows and dead letters of these records, which have `_partition`, `_offset`, `_timestamp`, `_key`,
         `_value` and `_headers`.
         """
+        return self._assemble(batch, self._decode(batch)[0])
+
+    def open_in_pieces(self, batch: pa.RecordBatch) -> Iterator[Opened]:
+        """Like `open`, but split the batch between records if their rows would take too much memory together."""
+        decoded, repeated = self._decode(batch)
+        if repeated.sum() <= _PIECE_BYTES or batch.num_rows == 1:
+            yield self._assemble(batch, decoded)
+            return
+        del decoded
+        cuts = np.flatnonzero(np.diff(np.cumsum(repeated) // _PIECE_BYTES)) + 1
+        for start, end in pairwise([0, *cuts.tolist(), batch.num_rows]):
+            yield self.open(batch.slice(start, end - start))
+
+    def _decode(self, batch: pa.RecordBatch) -> tuple[Decoded, Counts]:
+        """Decode the values within the limits. Also return the size of each record's copies in its rows."""
+        if self._checks:
+            self._checks.check_records(batch)
+        try:
+            decoded = self._decoder.decode(batch)
+        except TooManyRows:
+            assert self._checks is not None
+            raise self._checks.error("rows_per_record", self._decoder.first_raising(batch, TooManyRows), 0) from None
+        values, parents = batch.column("_value"), decoded.parents.to_numpy()
+        if np.diff(parents).all():
+            return decoded, np.zeros(batch.num_rows, np.int64)
+        present = np.flatnonzero(values.is_valid().to_numpy(zero_copy_only=False))
+        rows = np.bincount(present[parents], minlength=batch.num_rows)
+        repeated = np.where(rows > 1, rows, 0) * (key_and_header_bytes(batch) + self._repeat_value * lengths(values))
+        if self._checks:
+            self._checks.check("rows_per_record", batch, rows)
+            self._checks.check("repeated_bytes", batch, repeated)
+        return decoded, repeated
+
+    def _assemble(self, batch: pa.RecordBatch, decoded: Decoded) -> Opened:
         errors: dict[int, str] = {}
         batch = _dated(batch)
         values = batch.column("_value")
         key, parts = self._key(batch), self._record_parts(batch)
         present = np.flatnonzero(values.is_valid().to_numpy(zero_copy_only=False))
-        decoded = self._decoder.decode(batch)
         if self._tombstones == "dead_letter" and not self._by_format:
             errors |= dict.fromkeys(np.flatnonzero(values.is_null().to_numpy(zero_copy_only=False)).tolist(), TOMBSTONE)
         if decoded.errors.null_count < len(decoded.errors):
@@ -150,7 +198,7 @@ class Envelope:
         columns = {name: decoded_column for name, decoded_column in zip(rows.schema.names, rows.columns, strict=True)}
         columns |= {name: _taken(array, of) for name, array in (parts.arrays | key.arrays).items()}
         given = {c.name: columns[c.name] for c in self._columns}
-        given |= _hidden(batch, record, of, _numbers(of))
+        given |= _hidden(batch, record, of, _numbers(of), self._repeat_value)
         if self._deletes:
             given["_deleted"] = pa.array(deleted)
         bad = np.array(sorted(errors), np.int64)
@@ -161,8 +209,11 @@ class Envelope:
         dead = _hidden(batch, record, bad, np.zeros(len(bad), np.int32))
         dead["error"] = pa.array([errors[i] for i in bad.tolist()], pa.string())
         named = frozenset(c.name for c in self._parts) if len(of) else frozenset[str]()
+        result = pa.RecordBatch.from_pydict(given)
+        if self._checks:
+            self._checks.check_nesting(result)
         return Opened(
-            pa.RecordBatch.from_pydict(given),
+            result,
             pa.RecordBatch.from_pydict(dead),
             pa.RecordBatch.from_pydict(_hidden(batch, record, empty, np.zeros(len(empty), np.int32))),
             decoded.found | key.found | named,
@@ -262,6 +313,13 @@ class Envelope:
         return _PerRecord(arrays, errors, cut=cut)
 
 
+def needs_value_in_every_row(spec: Pipeline) -> bool:
+    """Return whether the transform may read `_record` from any row, as it does to make that row a dead letter."""
+    if isinstance(spec.transform, Sql):
+        return DEAD_LETTERS in spec.transform.statements or spec.transform.may_read("_record")
+    return spec.transform is not None
+
+
 def _texts(column: Column, sent: pa.BinaryArray, where: str) -> _PerRecord:
     """A column of texts of their own, one a record."""
     found = texts.column(column, sent, where)
@@ -340,10 +398,19 @@ def _record(batch: pa.RecordBatch) -> pa.StructArray:
     return pa.StructArray.from_arrays([time, batch.column("_key"), batch.column("_value"), said], fields=list(RECORD))
 
 
-def _hidden(batch: pa.RecordBatch, record: pa.StructArray, of: Rows, numbers: Any) -> dict[str, pa.Array]:
+def _hidden(
+    batch: pa.RecordBatch, record: pa.StructArray, of: Rows, numbers: Any, repeat_value: bool = True
+) -> dict[str, pa.Array]:
     given = {name: batch.column(name) for name in HIDDEN if name in batch.schema.names}
-    given["_record"] = record
     taken = {name: _taken(array, of) for name, array in given.items()}
+    if repeat_value or not numbers.any():
+        taken["_record"] = _taken(record, of)
+    else:
+        # Arrow reserves the mean size of a value for each row that it takes; the added nulls keep that mean low.
+        padded = pa.concat_arrays([record.field("value"), pa.nulls(len(of), pa.binary())])
+        values = padded.take(pa.array(of, mask=numbers > 0))
+        parts = [values if part.name == "value" else record.field(part.name).take(of) for part in RECORD]
+        taken["_record"] = pa.StructArray.from_arrays(parts, fields=list(RECORD))
     taken["_n"] = pa.array(numbers, pa.int32())
     return {name: taken[name].cast(kind) if name == "_headers" else taken[name] for name, kind in HIDDEN.items()}
 

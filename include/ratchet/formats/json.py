@@ -33,6 +33,11 @@ class Json(Format, frozen=True):
     def corrected_in(self) -> int:
         return 2 if any(str(column.source).partition(".")[0] == "payload" for column in self.written) else 1
 
+    def count_rows(self, value: bytes) -> int:
+        from ratchet.formats.measures import json_rows
+
+        return 1 if self.one_row else json_rows(value)
+
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.json_decoder import JsonDecoder
         from ratchet.formats.json_guard import GuardedJson

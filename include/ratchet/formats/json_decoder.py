@@ -43,7 +43,8 @@ _HALF = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F][0-9a-fA-F]{2})"
     rb"|(?<!\\u[dD][89abAB][0-9a-fA-F]{2})\\u[dD][c-fC-F][0-9a-fA-F]{2}"
 )
-_STRING = re.compile(rb'"(?:[^"\\]|\\.)*"', re.DOTALL)
+_STRING = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"|(".*)', re.DOTALL)
+"""Group 1 takes an unclosed string at once; a new attempt at each of its escaped quotes would take quadratic time."""
 _QUOTED_NUMBER = re.compile(rb'"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][-+]?[0-9]+)?"')
 _BRACKET = re.compile(rb"[\[\]{}]")
 
@@ -165,7 +166,7 @@ def is_too_deep(value: bytes) -> bool:
     if len(value) <= DEEPEST or value.count(b"[") + value.count(b"{") <= DEEPEST:
         return False
     depth = 0
-    for bracket in _BRACKET.finditer(_STRING.sub(b"", value)):
+    for bracket in _BRACKET.finditer(_STRING.sub(rb"\1", value)):
         depth += 1 if bracket[0] in b"[{" else -1
         if depth > DEEPEST:
             return True

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from difflib import SequenceMatcher
+from functools import cache, partial
 from typing import Any
 
 import msgspec
@@ -48,11 +49,11 @@ class Missing:
             good = values.filter(pc.is_null(decoded.errors))
             wire = self._wire(tuple(empty))
             objects = self._read(wire, good)
-            some = good.slice(0, _LOOKED_AT).to_pylist()
+            names = cache(partial(self._names, values=good.slice(0, _LOOKED_AT).to_pylist()))
             for place, number in enumerate(empty):
                 if wire.usable and not wire.has(place, objects):
                     column = self._columns[number]
-                    absent[column.name] = self._names(path_of(column)[:-1], some)
+                    absent[column.name] = names(path_of(column)[:-1])
         return frozenset(c.name for c in self._columns if c.name not in absent), absent
 
     def _wire(self, empty: tuple[int, ...]) -> Wire:

@@ -117,14 +117,18 @@ class ObjectColumns:
             # Where columns are read at once, objects are made only for one that is empty.
             return cast("dict[str, Any]", value(i))
 
+        @cache
+        def names_at(path: tuple[str, ...]) -> frozenset[str]:
+            outer = [field_at(good(i), path) for i in parents[:_LOOKED_AT]]
+            names = {name: None for inner in outer if isinstance(inner, dict) for name in inner}
+            return frozenset(list(map(str, names))[:_NAMES])
+
         beside: dict[str, frozenset[str]] = {}
         for number, (column, path) in enumerate(zip(self._columns, self._paths, strict=True)):
             if rows.column(number).null_count == rows.num_rows and all(
                 field_at(good(i), path) is ABSENT for i in parents
             ):
-                outer = [field_at(good(i), path[:-1]) for i in parents[:_LOOKED_AT]]
-                names = {name: None for inner in outer if isinstance(inner, dict) for name in inner}
-                beside[column.name] = frozenset(list(map(str, names))[:_NAMES])
+                beside[column.name] = names_at(path[:-1])
         found = frozenset(c.name for c in self._columns if c.name not in beside)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 

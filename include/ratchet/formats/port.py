@@ -66,6 +66,8 @@ class Use:
     topic: str | None = None
     """The topic of the records, if it is known."""
     deletions: DeletionColumns = DeletionColumns()
+    max_rows: int | None = None
+    """A value with more rows raises TooManyRows before it is parsed."""
 
     def endpoint(self, connection: str) -> Endpoint:
         """The server of a connection; SettingsError if it was not given."""
@@ -86,6 +88,14 @@ class Format(DeclaredFormat, ABC, frozen=True):
     @abstractmethod
     def decoder(self, use: Use) -> Decoder:
         """What reads such values, into the columns that are `written`."""
+
+    def count_rows(self, value: bytes) -> int:
+        """Count a value's rows without decoding it. A format that returns too few is checked after decoding."""
+        return 1
+
+
+class TooManyRows(Exception):
+    """A value has more than `Use.max_rows` rows."""
 
 
 class NoRow(Exception):

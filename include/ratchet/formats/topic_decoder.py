@@ -28,14 +28,14 @@ class TopicDecoder:
 
     def decode(self, batch: pa.RecordBatch) -> Decoded:
         """Decode the keys or values that are not null."""
-        if batch.column(self._column).null_count:
-            batch = batch.filter(batch.column(self._column).is_valid())
         try:
             return self._decode(batch)
         except NotGranted as error:
             raise NotGranted(f"{error}; first needed by {self._first_refused(batch)}") from None
 
     def _decode(self, batch: pa.RecordBatch) -> Decoded:
+        if batch.column(self._column).null_count:
+            batch = batch.filter(batch.column(self._column).is_valid())
         values, headers = batch.column(self._column), batch.column("_headers")
         if self._topics_of is None or not len(values):
             return self._default.decode(values, headers)
@@ -46,13 +46,17 @@ class TopicDecoder:
         return merge(parts, len(values))
 
     def _first_refused(self, batch: pa.RecordBatch) -> str:
-        """Find the record by bisection, since decoders do not know positions."""
-        if not batch.num_rows:
+        if batch.column(self._column).null_count == batch.num_rows:
             return "the format itself"
+        record = self.first_raising(batch, NotGranted)
+        return f"the record at _partition {record.column('_partition')[0]}, _offset {record.column('_offset')[0]}"
+
+    def first_raising(self, batch: pa.RecordBatch, error: type[Exception]) -> pa.RecordBatch:
+        """Find the record that causes an error by bisection, since decoders do not know positions."""
         while half := batch.num_rows // 2:
             try:
                 self._decode(batch.slice(0, half))
                 batch = batch.slice(half)
-            except NotGranted:
+            except error:
                 batch = batch.slice(0, half)
-        return f"the record at _partition {batch.column('_partition')[0]}, _offset {batch.column('_offset')[0]}"
+        return batch

@@ -8,7 +8,8 @@ from typing import cast
 
 import pyarrow as pa
 
-from ratchet.formats.port import Decoded, Decoder, Format, NoRow, Use
+from ratchet.formats.measures import lengths
+from ratchet.formats.port import Decoded, Decoder, Format, NoRow, TooManyRows, Use
 from ratchet.formats.regrouping import Part, errors_of, merge
 from ratchet.formats.wrappers import advice, unwrap
 from ratchet.spec.source import DeclaredFormat
@@ -21,7 +22,23 @@ _CHUNK_BYTES = 16 * 2**20
 def decoder_of(declared: DeclaredFormat, use: Use) -> Decoder:
     """Return the complete decoder of a declared format."""
     decoder = _Advising(cast(Format, declared).decoder(use), declared)
+    if use.max_rows and not declared.one_row:
+        decoder = _RowCounting(decoder, cast(Format, declared), use.max_rows)
     return _Unwrapping(decoder, declared) if declared.unwrap else decoder
+
+
+class _RowCounting:
+    """Refuses a value with too many rows before they take up memory."""
+
+    def __init__(self, decoder: Decoder, declared: Format, limit: int):
+        self.columns, self._decoder = decoder.columns, decoder
+        self._count, self._limit = declared.count_rows, limit
+
+    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
+        # Every row takes at least one byte.
+        if any(self._count(value.as_py()) > self._limit for value in values.filter(lengths(values) > self._limit)):
+            raise TooManyRows
+        return self._decoder.decode(values, headers)
 
 
 class _Advising:

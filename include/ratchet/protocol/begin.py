@@ -132,6 +132,9 @@ def _heard(
         logs = logs.of([n for n, each in enumerate(known.topics) if logs.topics.ids.get(each.name) == each.topic_id])
         return KafkaSaid(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
     before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records)
+    if before and not asked.is_for_plan:
+        # A large new batch must not block a replay or other work that is planned already.
+        before = replace(before, batch_bytes=None)
     since = beginning.times(spec) if known == sources.NOTHING_KNOWN else ()
     asked_at = tombstones.now(ledger, spec)
     offsets = kafka_offsets(before, known.logs, *since)

@@ -106,7 +106,7 @@ def end_of_interval(ledger: Ledger, spec: Pipeline, at: datetime | None, most: i
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
         starts = previous_until(conn, spec.name, line.source) if line else {}
-        return replace(since(conn, spec, at), starts=starts, most=most)
+        return replace(since(conn, spec, at), starts=starts, most=most, batch_bytes=spec.source.limits.batch_bytes)
 
 
 def since(conn: Connection, spec: Pipeline, at: datetime) -> IntervalEnd:

@@ -29,6 +29,7 @@ from ratchet import (
     Json,
     KafkaConnect,
     KafkaTopic,
+    Limits,
     MaxChange,
     MaxDeadLetters,
     MessagePack,
@@ -49,7 +50,7 @@ from ratchet.spec.source import DeclaredFormat
 SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "The pipeline": (Pipeline,),
     "Transforms in SQL": (Sql,),
-    "Source": (Topic,),
+    "Source": (Topic, Limits),
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium, KafkaConnect),
     "Scheduling": (Arrivals,),
     "Sinks": (Append, Upsert, Accumulate),
@@ -61,7 +62,7 @@ _HEAD = (
     "",
     "This page is generated from the source and lists every spec field with its type and default.",
     "See also [Build a pipeline](../guides/pipelines.md), the [column types](types.md) "
-    "and the [limits on names and sizes](bad-input.md#spec-limits).",
+    "and the [limits on names and sizes](limits.md).",
     "",
     "A spec is a module in the [spec package](../install.md#where-ratchet-looks-for-specs) "
     "that is named after its pipeline and defines `PIPELINE = Pipeline(…)`.",
@@ -82,6 +83,7 @@ _LINKS = {
     DeclaredGate: "[gate](#gates)",
     DeclaredFormat: "[format](#formats)",
     Topic: "[`Topic`](#topic)",
+    Limits: "[`Limits`](#limits)",
     Arrivals: "[`Arrivals`](#arrivals)",
     Sql: "[`Sql`](#sql)",
     DagArguments: "[dict](#arguments-for-airflow)",
@@ -197,6 +199,8 @@ def _plain(value: object) -> str:
             return f"{value:_}"
         case tuple() | list():
             return "[]"
+        case Limits():
+            return "Limits()"
         case BaseModel():
             return "{}"
         case str():

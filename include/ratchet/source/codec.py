@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import cramjam
@@ -18,6 +18,9 @@ _USUAL = 16 * 2**20
 _FRAMED = b"\x82SNAPPY\x00"
 _FRAME_HEADER = 16
 """Bytes of Java's frame around snappy: its magic, a version and the oldest compatible one."""
+_SNAPPY_RATIO = 22
+"""At best, three bytes of snappy stand for 64."""
+_FULL = "failed to write whole buffer"
 
 GZIP, SNAPPY, LZ4, ZSTD = 1, 2, 3, 4
 # pyright finds no types in cramjam's modules of compiled code.
@@ -33,10 +36,18 @@ class Undecodable(ValueError):
     """The bytes are not what the codec writes, or too many; the reason, without a place."""
 
 
-class Scratch:
-    """The decompressed bytes of some batches, one after the other."""
+class TooLarge(Undecodable):
+    """Decompression stopped at the limit."""
 
-    def __init__(self, size: int = _USUAL):
+    def __init__(self, limit: int):
+        super().__init__(f"more than {limit:,} bytes when decompressed")
+
+
+class Scratch:
+    """The decompressed bytes of some batches, one after the other, each of at most `limit` bytes."""
+
+    def __init__(self, size: int = _USUAL, limit: int | None = None):
+        self._limit = limit
         self._buffer: Octets = np.empty(size, np.uint8)
         self.used = 0
 
@@ -70,45 +81,54 @@ class Scratch:
 
     def _add_stream(self, decompress: Callable[[memoryview, Octets], int], source: memoryview) -> int:
         """The end of what a codec whose result has no stated size wrote."""
+        limit = self._limit or LARGEST
         while True:
-            free = self._buffer[self.used : self.used + LARGEST]
+            room = min(limit, len(self._buffer) - self.used)
             try:
-                return self.used + int(decompress(source, free))
+                return self.used + int(decompress(source, self._buffer[self.used : self.used + room]))
             except cramjam.DecompressionError as error:
                 # Which error means that the room was too small is not documented; a larger one settles it.
-                if len(free) == LARGEST:
-                    raise Undecodable(f"not decompressed within {LARGEST:,} bytes: {error}") from error
-                self._grow(min(LARGEST, 4 * len(free) + 2**20))
+                if room < limit:
+                    self._grow(min(limit, 8 * room + _USUAL))
+                elif _FULL in str(error):
+                    raise TooLarge(limit) from error
+                else:
+                    raise Undecodable(f"not decompressed within {limit:,} bytes: {error}") from error
 
     def _add_snappy(self, source: memoryview) -> int:
-        if bytes(source[: len(_FRAMED)]) != _FRAMED:
-            return self._add_block(source, self.used)
-        at, end = _FRAME_HEADER, self.used
-        while at < len(source):
-            if bytes(source[at : at + len(_FRAMED)]) == _FRAMED:
-                # Java starts a stream anew wherever its writer was flushed and wrapped again.
-                at += _FRAME_HEADER
-                continue
-            length = int.from_bytes(source[at : at + 4], "big", signed=True)
-            at += 4
-            if not 0 < length <= len(source) - at:
-                raise Undecodable("the length of a snappy block does not fit")
-            end = self._add_block(source[at : at + length], end)
-            at += length
+        blocks = [(block, int(_snappy.decompress_raw_len(block))) for block in _snappy_blocks(source)]
+        total, limit = sum(size for _, size in blocks), self._limit or LARGEST
+        if total > _SNAPPY_RATIO * len(source):
+            raise Undecodable("the snappy data is too short for the size that it states")
+        if total > limit:
+            raise TooLarge(limit)
+        if len(self._buffer) - self.used < total:
+            self._grow(total)
+        end = self.used
+        for block, size in blocks:
+            end += int(_snappy.decompress_raw_into(block, self._buffer[end : end + size]))
         return end
-
-    def _add_block(self, block: memoryview, at: int) -> int:
-        size = int(_snappy.decompress_raw_len(block))
-        if at - self.used + size > LARGEST:
-            raise Undecodable(f"more than {LARGEST:,} bytes when decompressed")
-        if len(self._buffer) - at < size:
-            kept, self.used = self.used, at
-            self._grow(size)
-            self.used = kept
-        return at + int(_snappy.decompress_raw_into(block, self._buffer[at : at + size]))
 
     def _grow(self, free: int) -> None:
         """Make room for so many bytes behind what is used."""
         larger: Octets = np.empty(self.used + free, np.uint8)
         larger[: self.used] = self._buffer[: self.used]
         self._buffer = larger
+
+
+def _snappy_blocks(source: memoryview) -> Iterator[memoryview]:
+    if bytes(source[: len(_FRAMED)]) != _FRAMED:
+        yield source
+        return
+    at = _FRAME_HEADER
+    while at < len(source):
+        if bytes(source[at : at + len(_FRAMED)]) == _FRAMED:
+            # Java starts a new stream wherever its writer was flushed and wrapped again.
+            at += _FRAME_HEADER
+            continue
+        length = int.from_bytes(source[at : at + 4], "big", signed=True)
+        at += 4
+        if not 0 < length <= len(source) - at:
+            raise Undecodable("the length of a snappy block does not fit")
+        yield source[at : at + length]
+        at += length

@@ -43,6 +43,7 @@ from ratchet.source.wire import (
     Wanted,
     error_name,
 )
+from ratchet.spec.limits import DEFAULT_BATCH_BYTES
 
 if TYPE_CHECKING:
     from ratchet.source.columns import Decoder
@@ -66,6 +67,7 @@ class ColumnarSource:
     """Reads ranges of Kafka partitions by `properties`, Java-style client properties; fulfils `port.Source`.
 
     `origins` says what each topic's name stands for. Raises SettingsError for properties that cannot be honoured.
+    `batch_bytes` is the limit of that name, or None for committed work.
     """
 
     def __init__(
@@ -74,17 +76,18 @@ class ColumnarSource:
         origins: Mapping[str, Origin] | None = None,
         *,
         fetch_bytes: int = FETCH_BYTES,
+        batch_bytes: int | None = DEFAULT_BATCH_BYTES,
     ):
         self._settings: dict[str, Any] = client_settings(dict(properties))
         unfit = unfit_for_columnar(properties)
         if unfit is not None:
             raise SettingsError(f"the columnar source cannot read by this connection: {unfit}")
         self._origins = dict(origins or {})
-        self._fetch_bytes = fetch_bytes
+        self._fetch_bytes, self._batch_bytes = fetch_bytes, batch_bytes
 
     def read(self, ranges: Sequence[OffsetRange]) -> ColumnarReading:
         """Begin to read; see `port.Source`. Nothing is asked of Kafka before the first batch is."""
-        return ColumnarReading(self._settings, self._origins, self._fetch_bytes, ranges)
+        return ColumnarReading(self._settings, self._origins, self._fetch_bytes, ranges, self._batch_bytes)
 
 
 @dataclass
@@ -111,8 +114,14 @@ class ColumnarReading:
     """One pass over some ranges; see `port.Reading`. Also a context manager that closes it."""
 
     def __init__(
-        self, settings: dict[str, Any], origins: dict[str, Origin], fetch_bytes: int, ranges: Sequence[OffsetRange]
+        self,
+        settings: dict[str, Any],
+        origins: dict[str, Origin],
+        fetch_bytes: int,
+        ranges: Sequence[OffsetRange],
+        batch_bytes: int | None = None,
     ):
+        self._batch_bytes = batch_bytes
         self.records = 0
         self.reached: dict[Partition, int] = {}
         self.leader_epochs: dict[Partition, int] = {}
@@ -163,7 +172,7 @@ class ColumnarReading:
         # Loads compiled code, which only a process that reads should wait for.
         from ratchet.source.columns import Decoder
 
-        decoder = Decoder()
+        decoder = Decoder(self._batch_bytes)
         try:
             while any(cursor.ranges or cursor.asked for cursor in self._cursors):
                 self._find_leaders()

@@ -15,9 +15,10 @@ import pyarrow as pa
 
 from ratchet.source import records as compiled
 from ratchet.source.aborted import Aborted, committed
-from ratchet.source.codec import Octets, Scratch, Undecodable
+from ratchet.source.codec import Octets, Scratch, TooLarge, Undecodable
 from ratchet.source.frames import APPENDED, CODEC, Frames
 from ratchet.source.port import HEADER, HEADERS, SCHEMA, TIMESTAMP
+from ratchet.spec.limits import exceeded
 
 ROWS = 2**18
 """The most records of several batches that make one Arrow batch; one batch of Kafka's is never cut."""
@@ -34,8 +35,9 @@ Line = tuple[int, ...]
 class Decoder:
     """Makes Arrow batches with SCHEMA; keeps one buffer for what it decompresses."""
 
-    def __init__(self) -> None:
-        self._scratch = Scratch()
+    def __init__(self, batch_bytes: int | None = None) -> None:
+        self._limit = batch_bytes
+        self._scratch = Scratch(limit=batch_bytes)
 
     def decode(
         self, frames: Frames, aborted: Aborted, lo: int, hi: int, source: int, partition: int
@@ -78,11 +80,16 @@ class Decoder:
     def _decompressed(self, frames: Frames, line: Line) -> Line:
         """A batch's line in the table that the walk goes by, which has its codec first, where its records lie now."""
         codec, start, end, count, base, *more = line
+        place = frames.place.topic, frames.place.partition, base
         if codec:
             try:
                 start, end = self._scratch.add(codec, memoryview(frames.records)[start:end])
             except Undecodable as why:
+                if self._limit and isinstance(why, TooLarge):
+                    raise exceeded("batch_bytes", self._limit, *place) from None
                 raise frames.place.broken(base, str(why)) from why
+        elif self._limit and end - start > self._limit:
+            raise exceeded("batch_bytes", self._limit, *place)
         if count > (end - start) // _SMALLEST:
             raise frames.place.broken(base, f"{count} records are more than fit into {end - start} bytes")
         return codec, start, end, count, base, *more

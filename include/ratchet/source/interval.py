@@ -32,7 +32,7 @@ class IntervalEnd:
 
     A record of `at` or later ends the interval in its partition. One that is stamped later than `latest` does not: it
     is taken with its neighbours. What lies below `starts` is planned, and a plan takes at most `most` offsets, so that
-    no more of them are looked at. `reader` is that of the spec's topic.
+    no more of them are looked at. `reader` and `batch_bytes` are those of the spec's topic.
     """
 
     at: datetime
@@ -40,6 +40,7 @@ class IntervalEnd:
     starts: Mapping[int, int]
     most: int
     reader: Literal["columnar", "spark"] = "columnar"
+    batch_bytes: int | None = None
 
     def __post_init__(self) -> None:
         if self.at.tzinfo is None:

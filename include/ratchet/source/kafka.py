@@ -288,8 +288,13 @@ class Kafka(Describing):
         """
         if end.reader == "columnar" and unfit_for_columnar(self._properties) is None:
             origins = {name: Origin(topic_id=topic_id) for name, topic_id in found.topics.ids.items()}
-            with ColumnarSource(self._properties, origins).read(ranges) as reading:
-                yield from stamps_of(reading)
+            # Planned offsets may be committed, and no limit applies to those.
+            cuts = [(r, min(max(r.from_offset, end.starts.get(r.partition, 0)), r.until_offset)) for r in ranges]
+            planned = [replace(r, until_offset=cut) for r, cut in cuts]
+            new = [replace(r, from_offset=cut) for r, cut in cuts]
+            for part, limit in ((planned, None), (new, end.batch_bytes)):
+                with ColumnarSource(self._properties, origins, batch_bytes=limit).read(part) as reading:
+                    yield from stamps_of(reading)
             return
         for r in ranges:
             for records in self._committed(r):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from ratchet.errors import IncompleteRead, SettingsError
-from ratchet.formats.envelope import Envelope, Opened
+from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import OffsetRange, divided
 from ratchet.source.columnar import ColumnarSource
@@ -43,6 +43,7 @@ class Intake:
     letters: Letters | None = None
     deletions: DeletionColumns | None = None
     was_committed: bool = False
+    repeat_value: bool = True
 
     @classmethod
     def of(
@@ -55,7 +56,17 @@ class Intake:
     ) -> Intake:
         """Return the intake that a pipeline's sinks need."""
         needs_key = any(sink.needs_key for sink in spec.sinks)
-        return cls(spec.source, topics, servers, needs_key, parts, spec.private, letters, spec.deletion_columns)
+        return cls(
+            spec.source,
+            topics,
+            servers,
+            needs_key,
+            parts,
+            spec.private,
+            letters,
+            spec.deletion_columns,
+            repeat_value=needs_value_in_every_row(spec),
+        )
 
     def __repr__(self) -> str:
         # The servers' settings hold passwords, and Spark may print a plan.
@@ -84,7 +95,8 @@ class Intake:
             return
         compacted = self.topic.compacted
         origins = {name: Origin(0, topic_id, compacted) for name, topic_id in self.topics.ids.items()}
-        reading = ColumnarSource(self.servers.kafka, origins).read(ranges)
+        limit = None if self.was_committed else self.topic.limits.batch_bytes
+        reading = ColumnarSource(self.servers.kafka, origins, batch_bytes=limit).read(ranges)
         try:
             for batch in reading:
                 tally.read(batch)
@@ -110,11 +122,14 @@ class Intake:
             endpoints=self.servers.endpoints,
             topics_of=self._names,
             deletions=self.deletions,
+            place_of=self.topics.place,
+            was_committed=self.was_committed,
+            repeat_value=self.repeat_value,
         )
         for batch in self.batches(given, tally):
-            opened = envelope.open(batch)
-            tally.opened(opened)
-            yield opened
+            for opened in envelope.open_in_pieces(batch):
+                tally.opened(opened)
+                yield opened
 
 
 def spark_instead(topic: Topic, kafka: Mapping[str, str]) -> str | None:

@@ -145,20 +145,19 @@ class _Parser:
         self._at = 0
 
     def columns(self) -> tuple[Column, ...]:
-        found: list[Column] = []
+        found: dict[str, Column] = {}
         while True:
             column = self._column()
-            for other in found:
+            if other := found.get(column.name.lower()):
                 if other.name == column.name:
                     raise SpecError(f"column {column.name!r} is declared twice")
-                if other.name.lower() == column.name.lower():
-                    raise SpecError(
-                        f"column {column.name!r} differs from {other.name!r} only in case, and Spark takes the two for "
-                        f"one; give it another name, and say: from {quoted(column.name)}"
-                    )
-            found.append(column)
+                raise SpecError(
+                    f"column {column.name!r} differs from {other.name!r} only in case, and Spark takes the two for "
+                    f"one; give it another name, and say: from {quoted(column.name)}"
+                )
+            found[column.name.lower()] = column
             if self._peek() is None:
-                return tuple(found)
+                return tuple(found.values())
             self._expect(",", column.name)
 
     def _column(self) -> Column:
@@ -268,14 +267,10 @@ class _Parser:
 
     def _struct(self, depth: int) -> Struct:
         self._sign("<")
-        members: list[Member] = []
+        members: dict[str, Member] = {}
         while True:
             token = self._take()
-            if (
-                token.kind == "sign"
-                or _HALF.search(token.name)
-                or any(token.name.lower() == m.name.lower() for m in members)
-            ):
+            if token.kind == "sign" or _HALF.search(token.name) or token.name.lower() in members:
                 raise _NoType
             self._sign(":")
             kind, nullable = self._type(depth + 1), True
@@ -283,10 +278,10 @@ class _Parser:
             if following is not None and following.says("not"):
                 self._not_null(token.name)
                 nullable = False
-            members.append(Member(token.name, kind, nullable))
+            members[token.name.lower()] = Member(token.name, kind, nullable)
             following = self._take()
             if following.says(">"):
-                return Struct(tuple(members))
+                return Struct(tuple(members.values()))
             if not following.says(","):
                 raise _NoType
 

@@ -18,7 +18,7 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private"}
 """The fields of a pipeline that affect its results."""
 
 _IGNORED_FIELDS = {
-    "Topic": "begin name pattern join",
+    "Topic": "begin name pattern join limits",
     "DeclaredSink": "indexes keep renamed to",
 }
 """The fields of a pipeline's parts that do not affect its results, by class name."""

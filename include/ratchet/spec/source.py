@@ -13,6 +13,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_v
 
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import Declaration, column_list
+from ratchet.spec.limits import Limits
 from ratchet.spec.subscription import Subscription
 from ratchet.spec.unwrap import DEFAULT_LIMIT, check_steps
 
@@ -134,6 +135,8 @@ class Topic(Declaration, frozen=True):
     `{topic: {partition: offset}}`. It is decided once, by the first run that hears Kafka, and means nothing to
     partitions that come later: of these all records are taken.
     """
+    limits: Limits = Limits()
+    """The largest batches and records that a new transaction reads."""
 
     @field_validator("name", mode="before")
     @classmethod
@@ -188,7 +191,7 @@ class Topic(Declaration, frozen=True):
             if not key.one_row_per_record:
                 raise ValueError(f"a key gives one row, and this {type(key).__name__}(…) may give none, or several")
             for column in key.fields:
-                if column not in key.written:
+                if not isinstance(column.source, FieldPath):
                     raise ValueError(f"column {column.name!r} comes from the key, and not {column.origin}")
         elif key is not None:
             raise ValueError(f"it is a {type(key).__name__}; give one column, or a format such as Json(…)")
