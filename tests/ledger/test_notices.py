@@ -18,18 +18,20 @@ from ratchet.airflow import halted as calling
 from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.maintenance import Pass
 from ratchet.airflow.settle import SettleOperator
-from ratchet.errors import LedgerUnreachable, NotRevisable, TransformError
+from ratchet.errors import DestinationRefused, LedgerUnreachable, NotRevisable, TransformError
 from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, retry, void
+from ratchet.operate.migrate import migrate
 from ratchet.protocol import claims
 from ratchet.protocol.commit import commit, give_up_half
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.notices import MOST_TRIES, tell
 from ratchet.protocol.votes import take_try, vote_no
 
+from .destinations.elsewhere import SENT, sent
 from .staging import SPEC, Log, committed, do_slice, fail, prepare, start
 
 HERE = __name__
@@ -299,6 +301,29 @@ def test_whichever_task_meets_a_halt_tells_of_it(ledger, log, monkeypatch, telle
         upkeep.run("ratchet_ledger", [spec])
     assert names() == ["paged"]
     assert told(ledger)[-1][0] == {"settle": "c", "begin": "g", "maintenance": "maintenance"}[teller]
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("task", ["settle", "maintenance"])
+def test_tasks_report_a_refusal_once(ledger, log, elsewhere, monkeypatch, task):
+    spec = spec_of("paged").model_copy(update={"sinks": SENT.sinks})
+    migrate(ledger.url, [spec])
+    monkeypatch.setattr("ratchet.airflow.run.load_pipeline", lambda name: spec)
+    monkeypatch.setattr(connections, "ledger_url", lambda connection: ledger.url)
+    monkeypatch.setattr(connections, "opener", lambda _: elsewhere.opens)
+    monkeypatch.setattr(Pass, "_kafka", lambda *_: None)
+    log.stable = {0: 20, 1: 20}
+    sent(ledger, elsewhere, log, "a", spec)
+    elsewhere.ask("alter table copied add check (_offset <> 13)")
+    with pytest.raises(DestinationRefused):
+        sent(ledger, elsewhere, log, "b", spec)
+    for _ in range(2):
+        if task == "settle":
+            with pytest.raises(AirflowFailException, match="after its commit"):
+                SettleOperator(task_id="settle", pipeline="line").execute(context_of("b", commit="failed"))
+        else:
+            Pass(context_of("m")).run("ratchet_ledger", [spec])
+    assert [(name, halt.run_id, halt.row.offset) for name, halt in CALLED] == [("paged", "b", 13)]
 
 
 def test_a_reason_has_no_code_of_an_error_that_is_mended_or_of_what_a_revision_is_made_with(ledger, log):

@@ -16,7 +16,7 @@ from ratchet.operate.snapshot.status import status
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, Waits, commit
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.ledger.destinations.elsewhere import SENT, sent
+from tests.ledger.destinations.elsewhere import SENT, Elsewhere, sent
 from tests.ledger.destinations.test_skip_row import CHECK
 from tests.ledger.staging import SPEC, Log, appended, do, is_whole, prepare, start, state
 
@@ -256,7 +256,8 @@ def test_a_destination_that_is_behind_is_found_and_detached(open_, behind, size:
 
 
 @pytest.mark.parametrize("size", SIZES)
-def test_a_refusal_shows_the_error_the_record_and_the_command(open_, ledger, log, elsewhere, size: str):
+def test_a_refusal_shows_the_error_the_record_and_the_command(open_, ledger, log, size: str):
+    elsewhere = Elsewhere(ledger.url)
     migrate(ledger.url, [SENT])
     sent(ledger, elsewhere, log, "a")
     elsewhere.ask(CHECK)
