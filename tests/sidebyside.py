@@ -18,7 +18,7 @@ from .selection import keep_only
 FAULTS, ACCEPTANCE, SPARK = "tests/proof/faults", "tests/acceptance", "tests/spark"
 SHARED_SERVERS = (FAULTS, ACCEPTANCE, SPARK, "tests/page", "tests/adoption", "tests/upgrade")
 """Packages whose modules share an expensive set-up, and therefore one process."""
-OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("guide", "server", "tutorial"))
+OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("bad_rows", "guide", "server", "tutorial"))
 """Modules of those packages that do not use the shared servers."""
 SHARES = {ACCEPTANCE: 2, SPARK: 3}
 """Packages that are too long for one part, and how many parts share them. Each starts the servers again."""
