@@ -65,6 +65,13 @@ def test_counts_of_parts_are_added():
     assert report.struck == 2
 
 
+def test_bad_rows_are_counted_by_kind():
+    counts = {"long key": 1_000}, {"long key": 17, "null": 1}
+    report = Report(part(n, 2, comparison=[compared(bad_rows=each)]) for n, each in enumerate(counts, 1))
+    assert report.as_json()["bad_rows"] == {"long key": 1_017, "null": 1}
+    assert "1,017" in render(report)
+
+
 def test_pipelines_of_different_names_stay_apart():
     report = Report([part(comparison=[compared(), compared(pipeline="clicks", read=7)])])
     assert [(one.pipeline, one.read) for one in report.comparison] == [("orders", 1_234), ("clicks", 7)]

@@ -2,6 +2,7 @@
 
 `SEED=7 PART=2/10 make campaign` does one part of ten, with a tenth of both, in an hour at most; a part that is done
 is not done again. The report joins all parts of a commit and a seed. FAULTS and RECORDS ask for other numbers.
+MINUTES is the time over which the records of a part are produced.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from .part import Campaign
 from .record import STRUCK, PartRecord
 from .report import Report
 
-FAULTS, RECORDS = 1_000, 10_000_000
+FAULTS, RECORDS, MINUTES = 1_000, 10_000_000, 28
 STATE = CHECKOUT / ".state" / "campaign"
 
 
@@ -40,16 +41,19 @@ def main() -> int:
         say(f"part {part} of commit {at}, seed {part.seed}: {faults:,} faults, {records:,} records")
         home = STATE / f"servers-{part.number}"
         shutil.rmtree(home, ignore_errors=True)
-        Campaign(home, part, faults, records, say).run().save(file)
+        seconds = float(os.environ.get("MINUTES") or MINUTES) * 60
+        Campaign(home, part, faults, records, seconds, say).run().save(file)
     done = Report(map(PartRecord.load, sorted(of.glob(f"part-*-of-{part.of}.json"))))
     page = of / f"report-of-{part.of}.html"
     done.save(page)
     say(f"{done.headline}; the report is {page}")
+    for kind, count in done.bad_rows.items():
+        say(f"{count:,} bad rows: {kind}")
     mine = PartRecord.load(file)
     committed = sum(pipeline.committed for pipeline in mine.pipelines)
     struck = sum(fault.what_happened == STRUCK for fault in mine.faults)
     if struck < faults or committed < records:
-        say(f"only {struck:,} faults and {committed:,} records were possible in an hour; ask for more parts")
+        say(f"only {struck:,} faults and {committed:,} records were possible in time; ask for more parts")
         return 1
     if not done.missing:
         for why in done.short:

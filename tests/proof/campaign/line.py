@@ -8,6 +8,7 @@ from pathlib import Path
 from ratchet.dev.stack import Stack
 from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.kinds import kind_of
 from tests.acceptance.line import Line
 from tests.proof.witness.console import is_decided
 from tests.proof.witness.plain import Plain, plain_of
@@ -79,6 +80,13 @@ class CampaignLine(Line):
         if not migrate_first:
             self._publish()
         self.finish_deploying()
+
+    def switch_path(self) -> str | None:
+        """Deploy the last version if it has another execution path than the wanted one."""
+        if path_of(self.versions[self._wanted]) == path_of(self.versions[-1]):
+            return None
+        self.deploy(len(self.versions) - 1, migrate_first=False)
+        return path_of(self.deployed())
 
     def finish_deploying(self) -> str | None:
         """Do what is left of a deployment, migrating first; None if nothing is."""
@@ -154,6 +162,11 @@ class CampaignLine(Line):
         return PipelineRecord(
             self.name, shape(self.deployed()), made.committed, aborted, row.transactions, row.revisions, dead
         )
+
+
+def path_of(spec: Pipeline) -> str:
+    """Return the name of the spec's execution path."""
+    return "DataFrame" if kind_of(spec).only_spark else "Arrow"
 
 
 def shape(spec: Pipeline) -> str:

@@ -6,6 +6,7 @@ import os
 import random
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
@@ -37,7 +38,7 @@ from tests.until import until
 
 from .commits import Commits
 from .deployed import DIRECTORY
-from .line import GIVEN_UP, PIPELINES, CampaignLine
+from .line import GIVEN_UP, PIPELINES, CampaignLine, path_of
 from .people import People
 from .producers import PARTITIONS, SENT, Producers, create_topics
 from .readers import Readers
@@ -52,10 +53,8 @@ LINES = {**PARTITIONS, **SENT}
 READERS = 8
 LEARN_SECONDS = 60
 """So long processes are watched before any is killed at a step."""
-STRIKE_SECONDS = 34 * 60
-"""So long there are faults, at most."""
-PRODUCE_SECONDS = 28 * 60
-"""In which so many records as are asked for would be committed if nothing happened."""
+OVERTIME_SECONDS = 6 * 60
+"""How much longer than planned the faults may go on."""
 STARVED_SECONDS = 240
 """When a pipeline has not committed for so long, nobody strikes until it has: faults shall meet all kinds of work."""
 DRAIN_SECONDS = 1080
@@ -69,8 +68,9 @@ late and a driver that is submitted takes minutes."""
 class Campaign:
     """One part: at least so many faults, while at least so many records are committed by producers."""
 
-    def __init__(self, home: Path, part: Part, faults: int, records: int, say: Callable[[str], None]):
+    def __init__(self, home: Path, part: Part, faults: int, records: int, seconds: float, say: Callable[[str], None]):
         self._home, self._part, self._wanted, self._records, self._say = home, part, faults, records, say
+        self._seconds = seconds
         self._began, self._started = datetime.now(UTC), time.monotonic()
         self._is_over = threading.Event()
         self._seed = part.seed * 1000 + part.number
@@ -125,8 +125,8 @@ class Campaign:
             return self._record(world, lines, sent, commits, producers, readers, people, left)
 
     def _rates(self) -> dict[str, float]:
-        """Records a second for each pipeline, a third of them aborted: enough within PRODUCE_SECONDS."""
-        return dict.fromkeys(LINES, self._records / len(LINES) / PRODUCE_SECONDS * 1.6)
+        """Records a second for each pipeline, a third of them aborted: enough within the planned time."""
+        return dict.fromkeys(LINES, self._records / len(LINES) / self._seconds * 1.6)
 
     def _strike(
         self,
@@ -156,8 +156,9 @@ class Campaign:
 
     def _watch(self, commits: Commits, people: People, producers: Producers) -> None:
         """Return when there were enough faults and records, it has taken too long, or somebody could not go on."""
-        deadline, told = time.monotonic() + STRIKE_SECONDS, 0.0
+        deadline, told = time.monotonic() + self._seconds + OVERTIME_SECONDS, 0.0
         while time.monotonic() < deadline and not self._is_over.is_set():
+            people.is_halfway = producers.committed >= self._records / 2
             if producers.committed >= self._records:
                 if self._struck() >= self._wanted:
                     break
@@ -252,7 +253,7 @@ class Campaign:
             spec = line.widest()
             self._say(f"{spec.name}: the sinks are held against the topic")
             try:
-                compared.append(_told(examine(spec, stack.kafka, stack.ledger_url, plains=line.plains())))
+                compared.append(_told(examine(spec, stack.kafka, stack.ledger_url, plains=line.plains()), line))
             except Unread as unread:
                 # All else that an hour has shown is told.
                 left.append(f"nothing is known of {spec.name}'s sinks: {unread}")
@@ -290,10 +291,14 @@ class Campaign:
         )
 
 
-def _told(said: Testimony) -> Comparison:
+def _told(said: Testimony, line: CampaignLine) -> Comparison:
     """What the witness says, as the report has it."""
     examples = [*said.lost.first, *said.doubled.first, *said.foreign.first, *said.different.first]
     dead = said.rows.get(DEAD_LETTERS, 0)
     totals = (said.lost.total, said.doubled.total, said.foreign.total, said.different.total)
     read = said.records + said.voided
-    return Comparison(said.pipeline, read, sum(said.rows.values()) - dead, dead, *totals, examples)
+    paths = {spec.code_hash: path_of(spec) for spec in line.versions}
+    bad: Counter[str] = Counter()
+    for code, counts in said.bad_rows.items():
+        bad.update({f"{kind} ({paths.get(code, 'not committed')})": count for kind, count in counts.items()})
+    return Comparison(said.pipeline, read, sum(said.rows.values()) - dead, dead, *totals, examples, dict(bad))

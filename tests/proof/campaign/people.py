@@ -34,6 +34,8 @@ class People:
     is_over: threading.Event
     clock: Callable[[], float]
     done: list[OperationRecord] = field(default_factory=list)
+    is_halfway: bool = False
+    """Whether half of the records are produced. Pipelines with two execution paths then move to the second one."""
     error: BaseException | None = field(default=None, init=False)
 
     def start(self) -> threading.Thread:
@@ -46,6 +48,8 @@ class People:
         try:
             while not self.is_over.wait(self.random.uniform(*PAUSE)):
                 for line in self.lines:
+                    if self.is_halfway:
+                        self._do("switch path", CampaignLine.switch_path, line)
                     self._do("finish deploying", CampaignLine.finish_deploying, line)
                     self._do("retry", CampaignLine.retry_halted, line)
                     self._do("attach anew", lambda line: line.attach(), line)

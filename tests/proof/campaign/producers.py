@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import random
 import time
+from base64 import b64encode
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
@@ -17,6 +18,8 @@ from threading import Event, Thread
 
 from confluent_kafka import KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
+
+from .shapes import LARGE_TEXT, LONG_KEY
 
 PARTITIONS = {"orders": 4, "accounts": 2, "events": 3, "archive": 1}
 SENT = {"sent": 2}
@@ -30,6 +33,8 @@ _LOG.addHandler(logging.NullHandler())
 _LOG.propagate = False
 KEYS, IDS = 2_000, 20_000
 BAD = 0.01
+BAD_ROWS, LARGE_EVERY = 0.003, 1_500
+"""The share of each kind of record that a sink or destination cannot hold, and the interval of the large ones."""
 _FEWEST, _MOST = 50, 3_000
 """Records in a Kafka transaction."""
 _TIMEOUT_MS, _LAPSE_MS = 60_000, 5_000
@@ -261,6 +266,8 @@ class Line:
                 "message.timeout.ms": timeout_ms,
                 "linger.ms": 20,
                 "compression.type": "lz4",
+                # The client limits the size before compression, and the broker after it.
+                "message.max.bytes": 2 * LARGE_TEXT,
                 "reconnect.backoff.max.ms": 1000,
             },
             logger=_LOG,
@@ -293,18 +300,32 @@ def _account(number: int, dice: random.Random) -> Record:
     return id_ % 2, b"%d" % id_, b'{"owner":%b,"balance":%d}' % (owner, number % 1_000_003)
 
 
+def _sent(number: int, dice: random.Random) -> Record:
+    partition, key, value = _account(number, dice)
+    if value is None or not value.startswith(b'{"owner"'):
+        return partition, key, value
+    if dice.random() < BAD_ROWS:
+        value = b'{"owner":"o"}'
+    region = b"" if dice.random() < BAD_ROWS else dice.choice((b"east", b"west"))
+    note = b"x" * (1 if number % LARGE_EVERY else LARGE_TEXT)
+    return partition, key, b'%b,"region":"%b","note":"%b"}' % (value[:-1], region, note)
+
+
 def _event(number: int, dice: random.Random) -> Record:
     if dice.random() < BAD:
         return dice.randrange(3), None, dice.choice((None, b'{"times":3000000000}', *_BROKEN))
     times = dice.choice((0, 1, 1, 1, 2, 3)) if dice.random() < 0.98 else dice.choice((7, 1_000))
+    k = b64encode(dice.randbytes(LONG_KEY * 3 // 4)) if dice.random() < BAD_ROWS else b"k%d" % dice.randrange(KEYS)
     # `at` is another one in every record, so that the last row of a key does not depend on how a topic is cut.
-    value = b'{"k":"k%d","at":%d,"times":%d,"v":%d}' % (dice.randrange(KEYS), number, times, dice.randrange(1_000_000))
+    value = b'{"k":"%b","at":%d,"times":%d,"v":%d}' % (k, number, times, dice.randrange(1_000_000))
     return dice.randrange(3), b"e%d" % number, value
 
 
 def _document(number: int, dice: random.Random) -> Record:
     if dice.random() < BAD:
         return 0, None, dice.choice((None, b'{"id":"one"}', *_BROKEN))
+    if dice.random() < BAD_ROWS:
+        return 0, b"", b'{"body":"no id"}'
     return 0, b"", b'{"id":%d,"body":"%b"}' % (number, b"lorem ipsum " * dice.randrange(1, 9))
 
 
@@ -313,5 +334,5 @@ MAKES: dict[str, Make] = {
     "accounts": _account,
     "events": _event,
     "archive": _document,
-    "sent": _account,
+    "sent": _sent,
 }

@@ -125,6 +125,8 @@ class Comparison:
     different: NonNegativeInt
     """Rows and dead letters whose content is not that of their record."""
     examples: list[str] = Field(default_factory=list)
+    bad_rows: dict[str, NonNegativeInt] = Field(default_factory=dict)
+    """Records that a sink or destination cannot hold, by kind and execution path. Each must be one dead letter."""
 
 
 @dataclass(frozen=True, config=_config)

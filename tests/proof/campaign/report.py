@@ -113,6 +113,11 @@ class Report:
         return list(_added(one for part in self.parts for one in part.comparison))
 
     @cached_property
+    def bad_rows(self) -> dict[str, int]:
+        """Records that a sink or destination cannot hold, by kind and execution path."""
+        return dict(sorted(_sum([{}, *(one.bad_rows for one in self.comparison)]).items()))
+
+    @cached_property
     def sent(self) -> list[SentRecord]:
         """Each destination's, with its counts of all parts."""
         return list(_added(one for part in self.parts for one in part.sent))
@@ -250,6 +255,7 @@ class Report:
             "again",
             "struck",
             "records",
+            "bad_rows",
             "readers",
             "snapshots",
             "offsets",
@@ -341,6 +347,8 @@ def _added(ones: Iterable[Any]) -> Iterator[Any]:
 def _sum(values: list[Any]) -> Any:
     if isinstance(values[0], list):
         return [item for value in values for item in value]
+    if isinstance(values[0], dict):
+        return dict(sum(map(Counter, values), Counter()))
     return values[0] if isinstance(values[0], str) else sum(values)
 
 

@@ -10,10 +10,12 @@ from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.proof.witness.plain import GIVEN_UP, NOTHING, Made
+from tests.proof.witness.plain import GIVEN_UP, NOTHING, Made, bad_row
 
 MOST, FEW = 6, 2
 """An event that wants to be more rows than this is given up; by another version, earlier."""
+LONG_KEY, LARGE_TEXT = 4_000, 2_000_000
+"""Lengths that are well over the limits of a PostgreSQL index and of a Kafka topic; other texts are short."""
 _INTEGER = re.compile(rb"[+-]?[0-9]+")
 
 
@@ -88,6 +90,17 @@ def plain_sent(key: bytes | None, value: bytes | None, first: int = 0, shards: i
     last = made.get("accounts_last")
     if last is None:
         return made
+    if value is not None:
+        row = _row(value, balance=_bigint, region=_text, note=_text)
+        if row is None:
+            return GIVEN_UP
+        if row["balance"] is None:
+            return bad_row("null in a required column")
+        if row["region"] == "":
+            return bad_row("empty partition value")
+        if len(row["note"] or "") >= LARGE_TEXT:
+            return bad_row("oversized Kafka record")
+        last = [last[0] | row]
     living = [row for row in last if not row.get("_deleted")]
     summed = [{**row, "shard": row["id"] % shards + first} for row in living]
     return {"sent_rows": living, "sent_last": last, "sent_sums": summed}
@@ -136,6 +149,8 @@ def plain_events(_: bytes | None, value: bytes | None, most: int = MOST) -> Made
         return GIVEN_UP
     k, at, v = said["k"], said["at"], said["v"]
     rows = [{"k": k, "at": at, "v": None if v is None else v + n, "_n": n} for n in range(said["times"] or 0)]
+    if rows and len(k or "") >= LONG_KEY:
+        return bad_row("oversized key")
     summed = [{**row, "odd": row["v"] % 2} for row in rows if row["v"] is not None and row["v"] % 3]
     return {"events_rows": rows, "events_sums": summed, "events_last": rows} if rows else NOTHING
 
@@ -147,6 +162,8 @@ def archive(df: DataFrame) -> dict[str, DataFrame]:
 
 def plain_archive(_: bytes | None, value: bytes | None) -> Made:
     row = _row(value, id=_bigint, body=_text)
+    if row is not None and row["id"] is None:
+        return bad_row("null in a required column")
     return GIVEN_UP if row is None else {"archive_rows": [row]}
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from functools import partial
 from importlib import import_module
 from itertools import count
@@ -9,13 +10,16 @@ from uuid import uuid4
 
 import pytest
 
+from ratchet import Files, KafkaTopic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
+from ratchet.protocol import row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begun import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
+from ratchet.sinks.lookup import sinks_of
 from ratchet.source.kafka import Kafka
 from ratchet.spark.engine import connect_session
 from ratchet.spark.servers import Servers
@@ -23,6 +27,7 @@ from ratchet.spark.slice import run_slice
 from ratchet.spec.pipeline import Pipeline
 from tests.proof.witness.comparison import examine
 from tests.proof.witness.console import is_decided
+from tests.proof.witness.outside import Reach, unlike
 from tests.proof.witness.plain import plain_of
 from tests.until import until
 
@@ -30,12 +35,13 @@ from .line import PIPELINES
 from .producers import PARTITIONS, SENT, Producers, create_topics
 
 LINES = {**PARTITIONS, **SENT}
+BAD_KINDS = {"events": 1, "archive": 1, "sent": 3}
 
 
 @pytest.fixture(scope="module")
 def produced(kafka) -> dict[str, str]:
     """Client properties; some records of every pipeline are in its topic, and all is decided."""
-    create_topics(kafka.kafka, LINES)
+    create_topics(kafka.kafka, {**LINES, "sent-last": 2})
     with Producers(kafka.kafka, 1, dict.fromkeys(LINES, 5_000.0), committed=25_000) as producers:
         producers.wait(60)
     for name in LINES:
@@ -44,13 +50,13 @@ def produced(kafka) -> dict[str, str]:
 
 
 @pytest.mark.all
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", LINES)
-def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, spark_connect, ledger_url):
+def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, spark_connect, ledger_url, tmp_path):
     """Of a topic of which each version of the spec takes a part, the last one all that is left."""
     small = {"max_records": 1_000, "slice_records": 500}
     *before, last = [
-        # Where its rows go besides is no business of Spark's.
-        spec.model_copy(update={**small, "sinks": [sink.model_copy(update={"to": ()}) for sink in spec.sinks]})
+        spec.model_copy(update={**small, "sinks": [_with_limiting_destinations(sink, tmp_path) for sink in spec.sinks]})
         for spec in import_module(f"{PIPELINES}.{name}").VERSIONS
     ]
     plains = {spec.code_hash: plain_of(spec) for spec in (*before, last)}
@@ -63,14 +69,26 @@ def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, s
     testimony = examine(widest, produced, ledger_url, 2, plains)
     assert testimony.is_exact, testimony
     assert transactions >= 1 and testimony.records > 1_000 and min(testimony.rows.values()) > 5
+    assert len({kind for counts in testimony.bad_rows.values() for kind in counts}) == BAD_KINDS.get(name, 0)
+    for sink in sinks_of(last):
+        for to in sink.destinations:
+            assert unlike(sink, to, Reach(ledger_url, produced, {})).said == []
     # And it would see which version has made what.
     codes = list(plains)
     swapped = dict(zip(codes, map(plains.get, [*codes[1:], codes[0]]), strict=True))
     assert not examine(widest, produced, ledger_url, 2, swapped).is_exact
 
 
+def _with_limiting_destinations(sink, directory):
+    """Keep the destinations whose limits some records exceed."""
+    files = [to.model_copy(update={"name": str(directory)}) for to in sink.destinations if isinstance(to, Files)]
+    return sink.model_copy(update={"to": (*files, *(to for to in sink.destinations if isinstance(to, KafkaTopic)))})
+
+
 def _commit(session, ledger: Ledger, spec: Pipeline, client: Kafka, kafka: dict[str, str], most: int | None) -> int:
     """Commit so many transactions, or all that is in the topic; how many it were."""
+    connection = json.dumps(kafka)
+    row_limits.refresh(ledger, spec, lambda _: connection)
     for number in count():
         if number == most:
             break
@@ -81,5 +99,5 @@ def _commit(session, ledger: Ledger, spec: Pipeline, client: Kafka, kafka: dict[
         for part in begun.slices:
             work = take_try(ledger, spec, begun.claim, part.number)
             cast_vote(ledger, spec, work.token, run_slice(session, spec, work, ledger.url, Servers(kafka)))
-        assert isinstance(commit(ledger, spec, begun.claim), Committed)
+        assert isinstance(commit(ledger, spec, begun.claim, lambda to, owner: to.open(owner, connection)), Committed)
     return number

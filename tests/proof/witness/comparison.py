@@ -62,6 +62,8 @@ class Testimony:
     """Committed records in the topic, but for those of voided transactions."""
     voided: int = 0
     rows: dict[str, int] = field(default_factory=dict)
+    bad_rows: dict[str, dict[str, int]] = field(default_factory=dict)
+    """The number of records that a sink or destination cannot hold, by code hash and kind."""
     lost: Found = field(default_factory=Found)
     doubled: Found = field(default_factory=Found)
     foreign: Found = field(default_factory=Found)
@@ -125,7 +127,11 @@ def compare(
         testimony.records += 1
         for name, rows in plains[code](key, value).items():
             if name == DEAD_LETTERS:
-                wanted[name].add(partition, offset, 0, f"{text(key)}\t{text(value)}")
+                kind = rows[0].get("bad_row")
+                if kind:
+                    counts = testimony.bad_rows.setdefault(code, {})
+                    counts[kind] = counts.get(kind, 0) + 1
+                wanted[name].add(partition, offset, 0, f"{text(key)}\t{text(value)}\t{'t' if kind else 'f'}")
             elif name in folds:
                 for row in rows:
                     folds[name].add(partition, offset, row)
@@ -319,7 +325,10 @@ def _appended(sink: Append, columns: list[str]) -> sql.Composable:
 
 
 def _letters(spec: Pipeline) -> sql.Composable:
-    query = 'select partition, "offset", 0, key, value from ratchet.dead_letters where pipeline = {}'
+    query = (
+        """select partition, "offset", 0, key, value, error ~ '^(sink|destination) .+ cannot hold the row: ' """
+        "from ratchet.dead_letters where pipeline = {}"
+    )
     return sql.SQL(query).format(sql.Literal(spec.name))
 
 

@@ -17,6 +17,11 @@ GIVEN_UP: Made = {DEAD_LETTERS: [{}]}
 NOTHING: Made = {}
 
 
+def bad_row(kind: str) -> Made:
+    """The result of a record whose row a sink or destination cannot hold: one dead letter, and no rows."""
+    return {DEAD_LETTERS: [{"bad_row": kind}]}
+
+
 def plain_of(spec: Pipeline) -> Plain:
     """The plain Python beside a pipeline's transform."""
     module, _, function = spec.transform.partition(":")

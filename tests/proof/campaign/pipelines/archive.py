@@ -8,7 +8,8 @@ _FIRST = Pipeline(
     runs=Arrivals(),
     source=Topic("archive", value=Json("id bigint, body string")),
     transform="tests.proof.campaign.shapes:archive",
-    sinks=[Append("archive_rows", columns="id bigint, body string")],
+    sinks=[Append("archive_rows", columns="id bigint not null, body string")],
+    on_bad_row="dead_letter",
     max_records=100_000,
     slice_records=100_000,
     # On two processors two drivers at once keep each other from coming to an end for minutes.
@@ -19,7 +20,7 @@ _FIRST = Pipeline(
     max_failures=100_000,
     spark="ratchet_spark_submit",
 )
-_WIDER = Append("archive_rows", columns="id bigint, body string, length int")
+_WIDER = Append("archive_rows", columns="id bigint not null, body string, length int")
 VERSIONS = (
     _FIRST,
     # A column comes, and goes.

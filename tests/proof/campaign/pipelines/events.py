@@ -13,6 +13,7 @@ _FIRST = Pipeline(
         Accumulate("events_sums", key="k string, odd int", sum="v bigint", max="at bigint", count="n"),
         Upsert("events_last", key="k string", columns="at bigint, v bigint", order="at"),
     ],
+    on_bad_row="dead_letter",
     max_records=30_000,
     slice_records=15_000,
     max_in_flight=2,
@@ -25,5 +26,6 @@ VERSIONS = (
     _FIRST,
     # More records are given up: rows go, and dead letters come.
     _FIRST.model_copy(update={"transform": "tests.proof.campaign.shapes:events_of_few"}),
+    _FIRST.model_copy(update={"transform": "tests.proof.campaign.arrow_shapes:events"}),
 )
 PIPELINE = deployed(VERSIONS)

@@ -19,21 +19,23 @@ from ratchet import (
 from tests.acceptance.transforms import HOLDS
 from tests.proof.campaign.deployed import deployed
 
-_ROWS, _HOME = "id bigint, owner string, balance bigint", f"{os.environ.get(HOLDS, os.devnull)}/sent"
+_VALUE = Json("owner string, balance bigint, region string, note string")
+_ROWS = "id bigint, owner string, balance bigint not null, region string"
+_HOME = f"{os.environ.get(HOLDS, os.devnull)}/sent"
 _FIRST = Pipeline(
     name="sent",
     runs=Arrivals(),
-    source=Topic("sent", key="id bigint", value=Json("owner string, balance bigint"), tombstones="delete"),
-    transform="tests.proof.campaign.shapes:sent",
+    source=Topic("sent", key="id bigint", value=_VALUE, tombstones="delete"),
+    transform="tests.proof.campaign.arrow_shapes:sent",
     sinks=[
         Append(
             "sent_rows", columns=_ROWS, to=[
-                Table("sent.rows", database="elsewhere"), DeltaLake(f"{_HOME}/rows"), Files(f"{_HOME}/files"),
-                Iceberg("sent.rows", catalog="lakehouse"),
+                Table("sent.rows", database="elsewhere"), DeltaLake(f"{_HOME}/rows"),
+                Files(f"{_HOME}/files", partition_by="region"), Iceberg("sent.rows", catalog="lakehouse"),
             ],
         ),
         Upsert(
-            "sent_last", key="id bigint not null", columns="owner string, balance bigint", to=[
+            "sent_last", key="id bigint not null", columns="owner string, balance bigint, note string", to=[
                 Table("sent.last", database="elsewhere"), DeltaLake(f"{_HOME}/last"), KafkaTopic("sent-last"),
                 Iceberg("sent.last", catalog="lakehouse"),
             ],
@@ -44,6 +46,7 @@ _FIRST = Pipeline(
             ],
         ),
     ],
+    on_bad_row="dead_letter",
     max_records=40_000,
     slice_records=20_000,
     max_in_flight=2,
