@@ -366,6 +366,7 @@ EXPLAINED = (
         "what is committed stays so; the destination has nothing of the step; the line commits nothing more",
         (
             "Correct there what the message names; the next run, or the maintenance, sends the rows.",
+            "If one row is the cause, `ratchet status NAME` names it and the `ratchet skip-row` command that omits it.",
             "Else `ratchet detach NAME DESTINATION --reason …` lets the line go on without it.",
         ),
     ),

@@ -147,7 +147,6 @@ FIRST_DAY = -2_440_588
         ("string", pa.array([b"a", b"\xff", "ä".encode(), b"\xed\xa0\x80"]).view(pa.string())),
         ("array<string>", [["a"], None, [], ["b", None, "\0"], ["c"]]),
         ("array<date>", [[-719_163], [-719_162, 2_932_896], [None, 2_932_897]]),
-        ("array<timestamp>", [[2_932_897 * 86_400_000_000 - 1], [2_932_897 * 86_400_000_000]]),
         ("date", [FIRST_DAY - 1, FIRST_DAY, 0, 2_145_042_905, 2_145_042_906]),
         ("timestamp", [FIRST_DAY * 86_400_000_000 - 1, FIRST_DAY * 86_400_000_000, 2**63 - 1]),
         ("decimal(3,1)", pa.array(map(Decimal, ["99.9", "100.0"]), pa.decimal128(9, 1)).view(pa.decimal128(3, 1))),

@@ -30,6 +30,7 @@ from sqlalchemy.dialects.postgresql import insert
 from sqlalchemy.exc import ArgumentError, DBAPIError
 from sqlalchemy.schema import CreateSchema
 
+from ratchet.checks.rule import Rule
 from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
@@ -122,6 +123,11 @@ class Elsewhere(Outside):
             moved = {"step": to.step, "token": to.token, "txid": change.until, "at": func.clock_timestamp()}
             conn.execute(update(marks).where(*self._mine).values(moved))
         return True
+
+    def rules(self) -> list[Rule]:
+        """Return the table's limits, including those in its catalog."""
+        with self._begin() as conn:
+            return rules_of(self._owner, self._relation, conn)
 
     def counted(self) -> list[tuple[int, int]]:
         with self._begin() as conn:
@@ -313,6 +319,14 @@ class Elsewhere(Outside):
             f"{self._where}: {said}; nothing was sent; correct that there, or `ratchet detach "
             f"{self._owner.pipeline} {self._address} --reason …`"
         )
+
+
+def rules_of(owner: Owner, place: Relation, conn: Connection | None = None) -> list[Rule]:
+    """Return the limits of the table as ratchet creates it, and with a connection those that users added."""
+    from ratchet.checks.postgres_tables import table_rules
+
+    columns, key = ([column.name for column in each] for each in (owner.columns, owner.key))
+    return table_rules(owner.fields, [columns], [key], conn=conn, relations=[place])
 
 
 def _names(columns: Sequence[Column]) -> list[sql.Identifier]:

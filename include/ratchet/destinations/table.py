@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from typing import ClassVar, Literal
 
 from pydantic import field_validator
-from sqlalchemy import Connection
 
 from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
@@ -62,19 +61,15 @@ class Table(Destination, frozen=True):
         return None
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        return self._rules(owner, None)
+        from ratchet.destinations.elsewhere import rules_of
+
+        return rules_of(owner, self.place)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
         from ratchet.destinations.elsewhere import Elsewhere
 
-        with Elsewhere.connected(self.address, self.place, owner, by) as table, table._begin() as conn:
-            return self._rules(owner, conn)
-
-    def _rules(self, owner: Owner, conn: Connection | None) -> Sequence[Rule]:
-        from ratchet.checks.postgres_tables import table_rules
-
-        columns, key = ([column.name for column in each] for each in (owner.columns, owner.key))
-        return table_rules(owner.fields, [columns], [key], conn=conn, relations=[self.place])
+        with Elsewhere.connected(self.address, self.place, owner, by) as table:
+            return table.rules()
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

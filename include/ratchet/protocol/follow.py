@@ -89,7 +89,7 @@ def opened(spec: Pipeline, opens: Open, of: DestinationRow) -> Generator[tuple[S
     such.
     """
     sink, destination = declared(spec, of)
-    with opens(destination, sending.owner_of(spec, sink)) as outside:
+    with opens(destination, Owner.of(spec, sink)) as outside:
         yield sink, destination, outside
 
 

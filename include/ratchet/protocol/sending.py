@@ -9,7 +9,7 @@ from sqlalchemy import Connection, and_, exists, func, select
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.port import Destination, Mark, Owner
+from ratchet.destinations.port import Destination, Mark
 from ratchet.errors import StageMismatch
 from ratchet.ledger import schema, steps
 from ratchet.ledger.connection import driver_of
@@ -25,12 +25,6 @@ from ratchet.protocol.votes import SinkVote, read_votes, rows_of, vote_from_json
 from ratchet.sinks import delta
 from ratchet.sinks.port import Sink
 from ratchet.spec.columns import Column
-from ratchet.spec.pipeline import Pipeline
-
-
-def owner_of(spec: Pipeline, sink: Sink) -> Owner:
-    """Whose the rows are that a destination gets."""
-    return Owner(spec.name, sink.name, sink.declared, sink.renamed, spec.private, sink.sent, sink.key_columns)
 
 
 def whole(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -> Content:

@@ -7,11 +7,11 @@ import pyarrow as pa
 import pytest
 from deltalake import DeltaTable, QueryBuilder, TableFeatures
 
+from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow
-from ratchet.protocol.sending import owner_of
 from ratchet.sinks.lookup import sink_of
 from ratchet.values.arrow import arrow_schema
 from tests.oldest.postgres import as_superuser
@@ -119,7 +119,7 @@ def test_a_lake_with_what_is_not_tried_for_keys_is_refused(bare, elsewhere, log,
 @pytest.mark.parametrize("reader_version", [2, 3])
 def test_a_lake_with_mapped_columns_takes_rows_by_key(bare, elsewhere, log, tmp_path, mode, reader_version):
     keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log, columns="a bigint, d decimal(5,2)")
-    columns = arrow_schema(owner_of(keyed.spec, sink_of(keyed.spec, "latest")).columns)
+    columns = arrow_schema(Owner.of(keyed.spec, sink_of(keyed.spec, "latest")).columns)
     schema = pa.schema([field.with_nullable(True) for field in columns])
     table = DeltaTable.create(keyed.place.to.name, schema, configuration={"delta.columnMapping.mode": mode})
     if reader_version == 3:
