@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 import pyarrow as pa
-from ratchet.checks.screen import Screen
 
+from ratchet.checks.screen import Screen
 from ratchet.formats.envelope import RECORD
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.lookup import sinks_of
