@@ -122,15 +122,16 @@ def origin(
 
 
 def dlq(
+    context: typer.Context,
     name: Annotated[str, NAME],
     reason: Annotated[str | None, typer.Option(help="Only those with this reason.", show_default=False)] = None,
     txid: Annotated[int | None, typer.Option(help="Only those of this transaction.", min=1, show_default=False)] = None,
     limit: Annotated[
-        int | None,
+        int,
         typer.Option(
             help="At most so many letters; 0 gives counts alone.", min=0, show_default="20, or all with --out"
         ),
-    ] = None,
+    ] = 20,
     raw: Annotated[bool, typer.Option("--raw", help="Keys and values as base64, whatever they are.")] = False,
     out: Annotated[
         Path | None, typer.Option(help="Write the letters there, as JSON lines.", dir_okay=False, show_default=False)
@@ -142,8 +143,9 @@ def dlq(
     from ratchet.spec.loading import load_pipeline
 
     named = load_pipeline(name).name
-    if limit is None:
-        limit = 20 if out is None else sys.maxsize
+    source = context.get_parameter_source("limit")
+    if out is not None and source is not None and source.name == "DEFAULT":
+        limit = sys.maxsize
     with ledger_of_environment() as ledger:
         found = each(ledger, named, reason, txid, limit)
         if out is not None:

@@ -21,6 +21,7 @@ from ratchet.formats.port import Use
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
+from ratchet.operate.snapshot.status import status
 from ratchet.sinks import delta
 from ratchet.sinks.lookup import sink_of
 from ratchet.spec.columns import parse_columns
@@ -161,6 +162,7 @@ def test_what_avro_is_not_given_is_refused_and_nothing_of_it_is_seen(
             DestinationRefused, match=f'line: rows_of_line: .*"offset":7,"n":0}}: {why}.* lets the line'
         ):
             sent.run("a", lambda p, o: {"l": cell if (p, o) == (1, 7) else usual})
+    assert status(ledger, "line").destinations[0].refusal.row.offset == 7
     assert sent.records() == [] and sent.mark["step"] == 0
 
 

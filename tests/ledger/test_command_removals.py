@@ -41,7 +41,8 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
     assert status == 0 and "nothing was changed" in out and len(appended(ledger)) == 20
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--yes", "--json")
     answer = json.loads(out)
-    assert answer.pop("said") == ["line: rows: 2 rows of transaction 1 are erased; none of these is revised any more"]
+    assert answer.pop("said")[0] == "line: rows: 2 rows of transaction 1 are erased; none of these is revised any more"
+    assert {copy["kind"] for copy in answer.pop("copies")} == {"sink", "source", "database", "logs"}
     assert answer == {
         "pipeline": "line",
         "sink": "rows",
@@ -53,7 +54,7 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
     }
     assert len(appended(ledger)) == 18 and ratchet("verify", "line")[0] == 0
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--yes")
-    assert (status, out) == (0, "line: rows: up to transaction 1 no row has these values in a\n")
+    assert status == 0 and out.startswith("line: rows: up to transaction 1 no row has these values in a\nCopies may")
     assert "erase by " in ratchet("history", "line", "1")[1]
 
 

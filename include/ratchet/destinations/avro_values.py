@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from datetime import time
 from io import BytesIO
-from itertools import islice, repeat
+from itertools import repeat
 from typing import Any
 
 import pyarrow as pa
@@ -15,6 +15,7 @@ from fastavro import parse_schema, schemaless_writer
 from psycopg import sql
 
 from ratchet.destinations import rendered
+from ratchet.destinations.content import TrialEnded
 from ratchet.destinations.fitting import as_rendered
 from ratchet.destinations.record_values import Record, RecordValues, Refused, Row
 from ratchet.formats.json_decoder import JsonDecoder
@@ -48,8 +49,7 @@ class AvroValues(RecordValues):
         ]
 
     def records(self, rows: Iterable[Row], refused: Refused) -> Iterator[Record]:
-        left = iter(rows)
-        while some := list(islice(left, _AT_ONCE)):
+        for some in _batches(rows):
             for unfit, *_, said in some:
                 if unfit is not None:
                     raise refused(said, f"column {unfit} has {_UNKEPT}")
@@ -85,6 +85,23 @@ class AvroValues(RecordValues):
             for column, cells in zip(self._read.columns, decoded.columns.columns, strict=True)
         ]
         return (dict(zip(self._nested, cells, strict=True)) for cells in zip(*columns, strict=True))
+
+
+def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
+    """Group rows, and end a trial only after its last batch has been checked."""
+    batch: list[Row] = []
+    try:
+        for row in rows:
+            batch.append(row)
+            if len(batch) == _AT_ONCE:
+                yield batch
+                batch = []
+    except TrialEnded:
+        if batch:
+            yield batch
+        raise
+    if batch:
+        yield batch
 
 
 def _is_nested(kind: Type) -> bool:

@@ -123,6 +123,20 @@ class Content:
         condition = sql.SQL("true") if ids is None else row_ids.among(ids, self.key, self.fields)
         return self.matching([sql.SQL("count(*)")], condition, 1)[0][0]
 
+    def index_of(self, row_id: str) -> int | None:
+        """Return the index that a row has in trials, or None if it is not offered."""
+        query = sql.SQL("select n - 1 from (select row_number() over ({}), {} from {}) numbered (n, found) where found")
+        with self._told():
+            self.conn.execute(UTF8)
+            matches = row_ids.among([row_id], self.key, self.fields)
+            row = self.conn.execute(query.format(self._order, matches, self._offered)).fetchone()
+        return row[0] if row else None
+
+    def end_trial(self) -> None:
+        """Raise TrialEnded in a trial delivery. Destinations call this before they commit."""
+        if self.trial is not None:
+            raise TrialEnded
+
     def _query(self, columns: Sequence[sql.Composable], *, in_order: bool) -> sql.Composed:
         query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), self._offered)
         return query + self._order if in_order else query
@@ -145,8 +159,7 @@ class Content:
         return rows
 
     def _finish(self, found: int) -> None:
-        if self.trial is not None:
-            raise TrialEnded
+        self.end_trial()
         self._check(found)
 
     @property

@@ -70,6 +70,8 @@ _COUNT = "select count(*) from {puts} where _txid is not null"
 class Elsewhere(Outside):
     """The table, in its database."""
 
+    EXACT_TRIALS = True
+
     def __init__(self, address: str, place: Relation, owner: Owner, engine: Engine):
         self._address, self._relation, self._owner, self._engine = address, place, owner, engine
         self._mine = (marks.c.schema == place[0], marks.c.name == place[1])
@@ -92,6 +94,14 @@ class Elsewhere(Outside):
             yield cls(address, place, owner, engine)
         finally:
             engine.dispose()
+
+    def cause_of(self, error: DestinationRefused) -> object:
+        cause = getattr(error.__cause__, "orig", error.__cause__)
+        if not isinstance(cause, psycopg.Error):
+            return None
+        # The key distinguishes an orphan from a row whose parent is merely outside the trial.
+        key = cause.diag.message_detail if isinstance(cause, psycopg.errors.ForeignKeyViolation) else None
+        return cause.sqlstate, cause.diag.constraint_name, key
 
     def mark(self) -> Mark | None:
         with self._begin() as conn:

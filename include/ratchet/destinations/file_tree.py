@@ -172,6 +172,7 @@ class Tree(Outside):
             with closing(file_rows.rows_of(content, self._declared, self._where)) as rows:
                 for place, batch in rows:
                     writers.write(place, batch)
+            content.end_trial()
             files = writers.finish()
             if files:
                 sync(directory.parent)

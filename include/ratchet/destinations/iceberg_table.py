@@ -181,6 +181,7 @@ class IcebergTable(Outside):
                     self._fill(files, content, schema, gone)
                 elif _layout(files.metadata) != _layout(step.table_metadata):
                     break
+                content.end_trial()
             self._stage(step, to, content, files, gone)
             try:
                 step.once()

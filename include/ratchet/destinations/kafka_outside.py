@@ -125,6 +125,7 @@ class TopicOutside(Outside):
                 if values is not None:
                     self._send(producer, values, change, to)
                 producer.flush()
+                change.end_trial()
                 # Before the brokers are asked for a commit: what somebody has made since is not written to.
                 self._see_that_it_is(kept)
                 self._kept = replace(kept, step=to.step, token=to.token, txid=change.until)
@@ -256,7 +257,8 @@ class TopicOutside(Outside):
 
     @property
     def _without(self) -> str:
-        return f"`ratchet detach {self._owner.pipeline} {self._declared.address}` lets the line go on without it"
+        command = f"ratchet detach {self._owner.pipeline} {self._declared.address} --reason …"
+        return f"`{command}` lets the line go on without it"
 
     def _keyed(self, change: Change) -> Column | None:
         keyed = self._declared.keyed(change.fields)
@@ -360,7 +362,7 @@ class TopicOutside(Outside):
     @property
     def _anew(self) -> str:
         of = f"{self._owner.pipeline} {self._declared.address}"
-        return f"`ratchet attach {of} --from-here`, which leaves out what it lacks"
+        return f"`ratchet attach {of} --from-here --reason …`, which leaves out what it lacks"
 
     def _topic(self) -> tuple[str, int]:
         """(id, number of partitions)."""
@@ -385,8 +387,8 @@ class TopicOutside(Outside):
         if found is None or found[0]:
             raise DestinationRefused(
                 f"{self._where}: transaction {change.txid} is revised, and what a topic has cannot be taken back; "
-                f"nothing was sent; `ratchet detach {self._owner.pipeline} {self._declared.address}` lets the line go "
-                "on without it"
+                f"nothing was sent; `ratchet detach {self._owner.pipeline} {self._declared.address} --reason …` lets "
+                "the line go on without it"
             )
 
     @contextmanager

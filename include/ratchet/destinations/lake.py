@@ -102,7 +102,7 @@ class Lake(Outside):
             return False
         if isinstance(change, Puts):
             self._see_that_it_merges(table)
-        if self._correct_statistics(table, change):
+        if change.trial is None and self._correct_statistics(table, change):
             return self._apply(at, to, change)
         if isinstance(change, Puts):
             return self._write(table, at, to, change, self._merged) and self._moved_to(at, to)
@@ -213,6 +213,11 @@ class Lake(Outside):
         reader = pa.RecordBatchReader.from_batches(arrow_schema(columns), rows)
         moved, before = self._moved(to, content.until), table.version()
         try:
+            if content.trial is not None:
+                # The library writes and commits in one call, so a trial runs only ratchet's own checks.
+                for _ in rows:
+                    pass
+                content.end_trial()
             written(table, reader, is_alike, moved)
         except CommitFailedError as error:
             return self._after(before, at, error)
@@ -224,6 +229,8 @@ class Lake(Outside):
         finally:
             # Else what is kept of an error keeps the cursor in the midst of its rows.
             rows.close()
+        if rows.failed is not None:
+            raise rows.failed
         return True
 
     def _merged(self, table: DeltaTable, reader: pa.RecordBatchReader, is_alike: bool, moved: CommitProperties) -> None:

@@ -75,6 +75,15 @@ class Outside(ABC):
 
     GONE: ClassVar = "its mark is gone"
     """What is said where it was started and has no mark."""
+    EXACT_TRIALS: ClassVar[bool] = False
+    """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
+
+    def cause_of(self, error: DestinationRefused) -> object:
+        """Return a value that is equal for refusals with the same cause.
+
+        A destination must override this if it can refuse a valid row because other rows are missing from a trial.
+        """
+        return None
 
     @abstractmethod
     def mark(self) -> Mark | None:
@@ -124,7 +133,7 @@ def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRe
     """What to raise where a destination does not take a change, as it says, and the mark says whether it did."""
     return DestinationRefused(
         f"{where}: {said}; its mark tells what it has taken; correct that there, or `ratchet detach {owner.pipeline} "
-        f"{address}`"
+        f"{address} --reason …`"
     )
 
 

@@ -29,7 +29,7 @@ def expression(key: Sequence[Column], fields: Sequence[Column]) -> sql.Composed:
     value = sql.SQL("case when {0} is not null then {1} || ':' || encode(sha256(record_send(row({0}))), 'hex') end")
     values = [value.format(sql.Identifier(name), name) for name in sorted(column.name for column in fields)]
     version = sql.SQL("convert_to(array_to_string(array[{}]::text[], ','), 'UTF8')").format(sql.SQL(", ").join(values))
-    return sql.SQL("concat_ws('-', coalesce(_txid, 0), {}, {})").format(_identity(key), _digest(version, 12))
+    return sql.SQL("concat_ws('-', coalesce(_txid, 0), {}, {})").format(identity(key), _digest(version, 12))
 
 
 def any_version(ids: Collection[str], key: Sequence[Column]) -> sql.Composed:
@@ -37,7 +37,7 @@ def any_version(ids: Collection[str], key: Sequence[Column]) -> sql.Composed:
     return sql.SQL(
         "case when coalesce(_txid, 0) = any({}::bigint[]) "
         "then concat_ws('-', coalesce(_txid, 0), {}) = any({}::text[]) else false end"
-    ).format(sorted({*map(txid_of, ids)}), _identity(key), [each.rpartition("-")[0] for each in ids])
+    ).format(sorted({*map(txid_of, ids)}), identity(key), [each.rpartition("-")[0] for each in ids])
 
 
 def among(ids: Collection[str], key: Sequence[Column], fields: Sequence[Column]) -> sql.Composed:
@@ -46,7 +46,8 @@ def among(ids: Collection[str], key: Sequence[Column], fields: Sequence[Column])
     return condition.format(any_version(ids, key), expression(key, fields), list(ids))
 
 
-def _identity(key: Sequence[Column]) -> sql.Composed:
+def identity(key: Sequence[Column]) -> sql.Composed:
+    """Build the SQL expression for the identity part of an id."""
     names = sql.SQL(", ").join(sql.Identifier(column.name) for column in key or POSITION)
     return _digest(sql.SQL("record_send(row({}))").format(names), 12)
 

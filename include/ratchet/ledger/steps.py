@@ -128,6 +128,12 @@ def set_refusal(conn: Connection, of: DestinationRow, refusal: Refusal) -> None:
     conn.execute(update(destinations).where(*_is(of)).values(refusal=refusal.to_json()))
 
 
+def clear_refusals(conn: Connection, pipeline: str) -> None:
+    """Remove the pipeline's stored refusals, which may quote values."""
+    stored = (destinations.c.pipeline == pipeline, destinations.c.refusal.is_not(None))
+    conn.execute(update(destinations).where(*stored).values(refusal=None))
+
+
 def add_skips(conn: Connection, of: DestinationRow, skips: Sequence[Skip]) -> None:
     """Exclude rows from a destination and clear its refusal. The caller has locked its row."""
     stored = [asdict(skip) for skip in (*of.skips, *skips)]

@@ -66,7 +66,7 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             raise IllegalMove(
                 f"{pipeline}: {address} was detached at {utc(of.detached_at)} by {of.detached_by}: {of.detached_why}"
             )
-        _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=reason)
+        _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=reason, refusal=None)
         _record(conn, line, of, who, "detach", reason)
         last = line.step if line else of.step
         lacks = f"it lacks {counted(last - of.step, 'step')}" if last > of.step else "it lacks nothing"

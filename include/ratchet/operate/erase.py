@@ -121,6 +121,7 @@ def erase(
         # A moment without a zone is the same one everywhere.
         conn.execute(text("set local timezone to 'UTC'"))
         gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
+        steps.clear_refusals(conn, spec.name)
         # Last, since a begin that revises one of these waits for its row.
         for txid in sorted(txid for txid in gone if txid > line.pruned):
             row = read_transaction(conn, spec.name, txid, lock=True)

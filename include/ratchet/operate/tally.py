@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 
 from psycopg import sql
-from sqlalchemy import Connection
+from sqlalchemy import Connection, func, select
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import RatchetError
-from ratchet.ledger import steps
+from ratchet.ledger import schema, steps
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.rows import DestinationRow, Line
@@ -41,8 +41,8 @@ class _Allowance:
     """Rows by txid. They may be present: a delivery that began before the skip can still succeed."""
     erased: Counter[int]
     """Rows by txid, which are present until the operator deletes them."""
-    stale_keys: int
-    """How many keys may have kept an earlier version, whose txid is unknown."""
+    stale_keys: tuple[int, ...] = ()
+    """For each key that may have kept an earlier version, the highest txid that this version can have."""
 
 
 def tally(ledger: Ledger, spec: Pipeline, opens: Open, since: int = 1, say: Say = lambda _: None) -> Iterator[Check]:
@@ -114,32 +114,69 @@ def _sum(found: Iterable[tuple[int, int]]) -> Counter[int]:
 def _allowance(conn: Connection, sink: Sink, line: Line, destination: DestinationRow, first: int) -> _Allowance:
     sums = erasures.of(conn, line.pipeline, sink.table, first, line.head)
     erased = Counter({txid: rows for txid, (rows, _) in sums.items()})
-    ids = {skip.row for skip in destination.skips}
-    if not ids:
-        return _Allowance(Counter(), erased, 0)
-    current = row_ids.any_version(ids, sink.key_columns)
-    rows = whole(conn, sink, line.head).matching([sql.Identifier("_txid")], current, len(ids))
-    skipped = Counter[int](txid for (txid,) in rows)
+    if not destination.skips:
+        return _Allowance(Counter(), erased)
+    current = _current_skips(conn, sink, line, destination)
+    skipped = Counter(txid for txid, _ in current)
+    heads = {(row_ids.txid_of(skip.row), row_ids.identity_of(skip.row)): skip.audit_txid for skip in destination.skips}
     if sink.key_columns:
-        deletions = {row_ids.identity_of(each) for each in ids if not row_ids.txid_of(each)}
-        return _Allowance(skipped, erased, skipped.total() + len(deletions))
+        deletions = {identity: head for (txid, identity), head in heads.items() if not txid and head >= first}
+        stale = (*(heads[row] for row in current), *_undelivered(conn, sink, destination, deletions))
+        return _Allowance(skipped, erased, stale)
     expired = retention.until(conn, line.pipeline, [sink.table])
-    skipped.update(txid for txid in map(row_ids.txid_of, ids) if txid <= expired)
-    return _Allowance(skipped, erased, 0)
+    skipped.update(txid for txid, _ in heads.keys() - current if txid <= expired)
+    return _Allowance(skipped, erased)
+
+
+def _current_skips(conn: Connection, sink: Sink, line: Line, destination: DestinationRow) -> set[tuple[int, str]]:
+    """Return the txid and identity of each row that the sink still has in its skipped version."""
+    c, key = schema.steps.c, sink.key_columns
+    query = select(c.txid, func.max(c.step)).where(c.pipeline == line.pipeline, c.revision > 0).group_by(c.txid)
+    replays = {txid: step for txid, step in conn.execute(query)}
+    last = max(replays.values(), default=0)
+    # Renaming a column changes ids too, so versions are compared only after a replay.
+    unchanged = {
+        s.row for s in destination.skips if s.step >= (last if key else replays.get(row_ids.txid_of(s.row), 0))
+    }
+    ids = {skip.row for skip in destination.skips}
+    matches = row_ids.any_version(unchanged, key) + sql.SQL(" or ") + row_ids.among(ids, key, sink.declared)
+    return set(
+        whole(conn, sink, line.head).matching([sql.Identifier("_txid"), row_ids.identity(key)], matches, len(ids))
+    )
+
+
+def _undelivered(conn: Connection, sink: Sink, destination: DestinationRow, deletions: dict[str, int]) -> list[int]:
+    """Given the head at each skipped deletion by identity, return those that no later delivery has superseded."""
+    if not deletions:
+        return []
+    query = sql.SQL("select {0}, max(_txid) from {1} where {0} = any({2}::text[]) group by 1")
+    identity, driver = row_ids.identity(sink.key_columns), driver_of(conn)
+    present, touched = (
+        dict(driver.execute(query.format(identity, sql.Identifier(*relation), list(deletions))).fetchall())
+        for relation in (sink.table, sink.home)
+    )
+    # A skip covers all transactions that an attachment delivers together.
+    c = schema.events.c
+    mine = (c.pipeline == destination.pipeline, c.detail["destination"].astext == destination.destination)
+    attached = conn.execute(select(func.max(c.txid)).where(*mine, c.move == "attach")).scalar() or 0
+    return [
+        head for key, head in deletions.items() if key not in present and touched.get(key, 0) <= max(head, attached)
+    ]
 
 
 def _compared(
     address: str, first: int, line: Line, wanted: Counter[int], found: Counter[int], allowance: _Allowance
 ) -> Check:
     faults = Faults()
-    stale_keys, skipped, retained = allowance.stale_keys, 0, 0
+    stale_keys, skipped, retained = sorted(allowance.stale_keys), 0, 0
     for txid in sorted(txid for txid in wanted.keys() | found.keys() if txid >= first):
         missing, excused = wanted[txid] - found[txid], allowance.skipped[txid] + allowance.erased[txid]
+        stale_keys = [highest for highest in stale_keys if highest >= txid]
         if 0 <= missing <= excused:
             skipped += min(missing, allowance.skipped[txid])
             retained += min(excused - missing, allowance.erased[txid])
-        elif 0 < -missing <= stale_keys and txid <= line.head:
-            stale_keys += missing
+        elif 0 < -missing <= len(stale_keys):
+            del stale_keys[:-missing]
         else:
             has = f"{counted(found[txid], 'row')} of transaction {txid}"
             audited = f", including {excused:,} skipped or erased" if excused else ""

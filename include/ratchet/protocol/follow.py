@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -18,6 +19,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import read_line
+from ratchet.logs import get_logger
 from ratchet.protocol import sending
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.refused_row import identify
@@ -27,6 +29,7 @@ from ratchet.spec.pipeline import Pipeline
 
 SEARCH_SECONDS = 30
 """The search for a refused row stops this long after the failed delivery began."""
+_VARYING = re.compile(r"\b\w*\d\w*")
 
 Open = Callable[[Destination, Owner], Reach]
 """Opens a destination by its connection."""
@@ -106,14 +109,22 @@ def declared(spec: Pipeline, of: DestinationRow) -> tuple[Sink, Destination]:
 
 
 def find_refused(
-    ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow, seconds: float = inf
+    ledger: Ledger,
+    spec: Pipeline,
+    opens: Open,
+    of: DestinationRow,
+    seconds: float = inf,
+    original: DestinationRefused | None = None,
 ) -> RowReference | None:
     """Identify a row of the next delivery that the destination refuses, without delivering anything."""
     at = Mark(of.step, of.token)
     with opened(spec, opens, of) as (sink, destination, outside):
         with ledger.snapshot() as conn:
             pending = sending.next_of(conn, of, sink, destination, at)
-        return identify(ledger, spec, outside, at, pending[1], seconds) if pending else None
+        if pending is None:
+            return None
+        known = of.refusal.row if of.refusal and original else None
+        return identify(ledger, spec, outside, at, pending[1], seconds, original=original, known=known)
 
 
 def _record_refusal(
@@ -124,16 +135,29 @@ def _record_refusal(
     message = "".join(character if character.isprintable() else " " for character in str(error))
     if of.refusal is not None and of.refusal.error == message:
         return
-    row = None
-    if isinstance(error, DestinationRefused) and seconds > 0:
-        with suppress(RatchetError):
-            row = find_refused(ledger, spec, opens, of, seconds)
+    known = of.refusal.row if of.refusal and of.refusal.code == error.code else None
+    # A new timestamp or request id is no reason to repeat a search that found nothing.
+    searched = of.refusal and not known and _VARYING.sub("", of.refusal.error) == _VARYING.sub("", message)
+    row = known
+    if isinstance(error, DestinationRefused) and seconds > 0 and not searched:
+        try:
+            row = find_refused(ledger, spec, opens, of, seconds, error)
+        except Exception as failure:
+            # The message may quote values or credentials.
+            get_logger().warning(
+                f"The search for the row that {of.destination} refuses failed: {type(failure).__name__}"
+            )
     with ledger.begin() as conn:
         current = steps.destination(conn, of.pipeline, of.destination, lock=True)
         line, step = read_line(conn, of.pipeline), steps.step_of(conn, of.pipeline, of.step + 1)
         if current is None or line is None or (current.step, current.skips) != (of.step, of.skips):
             # A delivery or a skip has made the error obsolete.
             return
+        if not current.is_attached:
+            return
+        if row is None and known is None and current.refusal and current.refusal.code == error.code:
+            # Another process may have found the row meanwhile.
+            row = current.refusal.row
         now = conn.execute(select(func.clock_timestamp())).scalar_one()
         refusal = Refusal(now, step.txid if step else line.head, error.code, message, row)
         earlier = current.refusal

@@ -11,12 +11,12 @@ from dataclasses import replace
 from functools import cache
 from math import inf
 from time import monotonic
+from traceback import clear_frames
 
 from psycopg import sql
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.content import Change, Content, Puts, TrialEnded
-from ratchet.destinations.elsewhere import Elsewhere
 from ratchet.destinations.port import Mark, Outside
 from ratchet.errors import DestinationRefused
 from ratchet.ledger import steps
@@ -35,32 +35,59 @@ class _Abandoned(Exception):
 
 
 def identify(
-    ledger: Ledger, spec: Pipeline, outside: Outside, at: Mark, change: Change | Puts, seconds: float = inf
+    ledger: Ledger,
+    spec: Pipeline,
+    outside: Outside,
+    at: Mark,
+    change: Change | Puts,
+    seconds: float = inf,
+    *,
+    original: DestinationRefused | None = None,
+    known: RowReference | None = None,
 ) -> RowReference | None:
-    """Find a row of the change that the destination refuses. No trial starts after `seconds`."""
+    """Find a row of the change that the destination refuses. No trial starts after `seconds`.
+
+    Args:
+        original: The refusal that the row must reproduce; by default, that of a trial with all rows.
+        known: The result of an earlier search. It is checked first, and returned unless a trial disproves it.
+    """
     deadline = monotonic() + seconds
     # If a faulty destination commits a trial, this unknown marker stops delivery instead of losing the other rows.
     unknown = Mark(at.step + 1, steps.new_token())
 
     @cache
-    def refuses(rows: range) -> bool:
+    def trial(rows: range) -> DestinationRefused | None:
         if monotonic() > deadline:
             raise _Abandoned
         try:
             with ledger.snapshot() as conn:
                 outside.apply(at, unknown, replace(change, conn=driver_of(conn), trial=rows))
         except TrialEnded:
-            return False
-        except DestinationRefused:
-            return True
+            return None
+        except DestinationRefused as error:
+            # The cache must not keep the trial's rows in memory.
+            clear_frames(error.__traceback__)
+            return error
         raise _Abandoned
 
+    def accepts(rows: range) -> bool:
+        return trial(rows) is None
+
+    def refuses(rows: range) -> bool:
+        error = trial(rows)
+        expected = error and (original or trial(range(total)))
+        return error is not None and expected is not None and outside.cause_of(error) == outside.cause_of(expected)
+
     with ledger.snapshot() as conn:
-        total = replace(change, conn=driver_of(conn)).count()
+        offered = replace(change, conn=driver_of(conn))
+        total, index = offered.count(), offered.index_of(known.id) if known else None
     try:
-        index = search(total, refuses, exact=isinstance(outside, Elsewhere))
+        if index is not None and refuses(range(index + 1)) and accepts(range(index)):
+            return known
+        known = None
+        index = search(total, refuses, exact=outside.EXACT_TRIALS, accepts=accepts)
     except _Abandoned:
-        return None
+        return known
     if index is None:
         return None
     with ledger.snapshot() as conn:
@@ -69,12 +96,16 @@ def identify(
         return next(iter(references(row, spec, line.topics, sql.SQL("true"), 1)), None) if line else None
 
 
-def search(total: int, refuses: Callable[[range], bool], *, exact: bool = False) -> int | None:
+def search(
+    total: int, refuses: Callable[[range], bool], *, exact: bool = False, accepts: Callable[[range], bool] | None = None
+) -> int | None:
     """Return the index of a refused row, or None if the refusal does not depend on a particular row.
 
     `exact` means that a trial never misses a refusal. Otherwise a row is blamed only if it is refused by itself,
-    because an asynchronous check reports its error some rows late.
+    because an asynchronous check reports its error some rows late. A trial that fails for a different cause satisfies
+    neither `refuses` nor `accepts`.
     """
+    accepts = accepts or (lambda rows: not refuses(rows))
     if not total or refuses(range(0)) or not refuses(range(total)):
         return None
     samples = sorted({(total - 1) * eighth // 8 for eighth in range(9)})
@@ -88,7 +119,7 @@ def search(total: int, refuses: Callable[[range], bool], *, exact: bool = False)
             middle = (low + high) // 2
             low, high = (low, middle) if refuses(range(0 if by_prefix else low, middle)) else (middle, high)
         # A row that fails only when it is alone, as under a self-referencing foreign key, is not the cause.
-        if (by_prefix or refuses(range(low, high))) and refuses(range(high)):
+        if (accepts(range(low)) if by_prefix else refuses(range(low, high))) and not accepts(range(high)):
             return low
     return None
 

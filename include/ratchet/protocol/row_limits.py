@@ -54,8 +54,10 @@ def ask(spec: Pipeline, connection_of: ConnectionOf, known: Mapping[str, Destina
     for destination, owner in _attached(spec, known or {}):
         try:
             rules = destination.read_limits(owner, connection_of(destination))
-        except RatchetError as error:
-            get_logger().warning(f"Using the last known limits of {destination.address}: {error}")
+        except Exception as error:
+            # Messages of other libraries may quote values or credentials.
+            reason = error if isinstance(error, RatchetError) else type(error).__name__
+            get_logger().warning(f"Using the last known limits of {destination.address}: {reason}")
             continue
         stored = [rule.to_json() for rule in (destination.limits(owner) if rules is None else rules)]
         reports[destination.address] = {"declaration": _digest(destination, owner), "rules": stored}

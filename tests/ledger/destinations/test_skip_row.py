@@ -7,13 +7,14 @@ import shlex
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from sqlalchemy import text
 
 from ratchet import Accumulate
 from ratchet.errors import DestinationRefused, DestinationUnreachable, IllegalMove, MarkMoved
-from ratchet.ledger import history
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.refusals import Refusal
 from ratchet.operate.destinations import How, attach, detach
@@ -23,7 +24,7 @@ from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.verify import verify
 from ratchet.protocol import follow as delivery
-from ratchet.protocol import notices
+from ratchet.protocol import notices, refused_row, row_limits
 from ratchet.protocol.follow import follow, nowhere
 from ratchet.protocol.halt import Halt
 from ratchet.spec.pipeline import Pipeline
@@ -325,3 +326,85 @@ def test_a_total_is_skipped_for_one_destination_only(bare, log, elsewhere, tmp_p
     follow(bare, keyed.spec, keyed.opens)
     assert elsewhere.ask("select l._txid, o._txid from latest_there l, other o") == [(1, 2)]
     counts_agree(bare, keyed.spec, keyed.opens)
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("orphan", [False, True])
+def test_a_child_before_its_parent_is_not_blamed(pending, elsewhere, orphan):
+    parent = f"case _partition * 100 + _offset when 10 then 119 when 113 then {999 if orphan else 0} end"
+    elsewhere.ask("alter table copied add id bigint generated always as (_partition * 100 + _offset) stored unique")
+    elsewhere.ask(f"alter table copied add parent bigint generated always as ({parent}) stored references copied (id)")
+    if not orphan:
+        elsewhere.ask(CHECK)
+    assert str(refused(pending, elsewhere).row) == "the row from t-1 offset 13 in transaction 2"
+
+
+@pytest.mark.all
+def test_a_corrected_row_is_no_longer_excused(stuck, log, elsewhere):
+    skip_refused(stuck)
+    elsewhere.ask("alter table copied drop constraint odd")
+    revise(stuck, elsewhere, log, "b", 1)
+    counts_agree(stuck, SENT, elsewhere.opens)
+    elsewhere.ask("delete from copied where (_partition, _offset) = (1, 13)")
+    assert "has 19 rows of transaction 2" in repr(counted(stuck, SENT, elsewhere.opens))
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("later", ["rebuild", "insert", "delete"])
+def test_a_superseded_deletion_is_no_longer_excused(bare, log, elsewhere, tmp_path, later):
+    keyed = Keyed.made(bare, Place.of("table", elsewhere, tmp_path), log)
+    keyed.run("a", {0: row("x"), 1: row("y")})
+    keyed.decided("b", {0: row("x", 2, gone=True)})
+    skip_row(bare, keyed.spec, keyed.address, {"k": "x"}, "why", "me", nowhere)
+    follow(bare, keyed.spec, keyed.opens)
+    counts_agree(bare, keyed.spec, keyed.opens)
+    if later == "rebuild":
+        attach(bare, keyed.spec, keyed.address, How.ANEW, "why", "me", keyed.opens)
+    keyed.run("c", {0: row("y", 3) if later == "rebuild" else row("x", 3, gone=later == "delete")})
+    counts_agree(bare, keyed.spec, keyed.opens)
+    elsewhere.ask(
+        "create table extra as select * from latest_there where k = 'y'; update extra set k = 'z'; "
+        "insert into latest_there table extra"
+    )
+    assert "has 2 rows of transaction" in repr(counted(bare, keyed.spec, keyed.opens))
+
+
+@pytest.mark.all
+def test_detach_and_erase_clear_the_refusal(stuck):
+    refusal = refusal_of(stuck)
+    detach(stuck, "line", ADDRESS, "why", "me")
+    with stuck.begin() as conn:
+        destination = steps.destination(conn, "line", ADDRESS)
+        assert destination.refusal is None
+        steps.set_refusal(conn, destination, refusal)
+    erase(stuck, SENT, "rows", {"_offset": "13"}, "why", "me")
+    with stuck.begin() as conn:
+        assert steps.destination(conn, "line", ADDRESS).refusal is None
+
+
+def crash(*args: object, **kwargs: object) -> None:
+    raise ValueError("canary")
+
+
+@pytest.mark.all
+def test_unexpected_errors_only_warn(pending, elsewhere, monkeypatch):
+    logger = Mock()
+    for module in (delivery, row_limits):
+        monkeypatch.setattr(module, "get_logger", lambda: logger)
+    monkeypatch.setattr(refused_row, "search", crash)
+    elsewhere.ask(CHECK)
+    assert '"odd"' in refused(pending, elsewhere).error
+    assert row_limits.ask(SENT, crash) == {}
+    assert repr(logger.mock_calls).count("ValueError") == 2 and "canary" not in repr(logger.mock_calls)
+
+
+@pytest.mark.all
+def test_a_known_row_is_kept_until_it_is_disproved(stuck, elsewhere, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(refused_row, "search", search := Mock())
+        for rename, seconds in (("odd to other", 600), ("other to odd", -1)):
+            patch.setattr(delivery, "SEARCH_SECONDS", seconds)
+            elsewhere.ask(f"alter table copied rename constraint {rename}")
+            assert refused(stuck, elsewhere).row.offset == 13 and not search.called
+    elsewhere.ask("alter table copied drop constraint odd, add check (_offset <> 17)")
+    assert refused(stuck, elsewhere).row.offset == 17
