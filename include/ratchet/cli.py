@@ -1,6 +1,6 @@
 """The `ratchet` command.
 
-The ledger is named by RATCHET_LEDGER_URL, Kafka by RATCHET_KAFKA; `ratchet.answers` has the exit statuses.
+The ledger is named by RATCHET_LEDGER_URL, Kafka by RATCHET_KAFKA; `ratchet.commands.json_schemas` has the exit statuses.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.text import Text
 
-from ratchet.beginning import init
-from ratchet.command import (
+from ratchet.commands.init import init
+from ratchet.commands.context import (
     DRY_RUN,
     JSON,
     NAME,
@@ -41,25 +41,25 @@ from ratchet.command import (
 from ratchet.commands.archive import archive
 from ratchet.commands.demo import demo
 from ratchet.commands.skip_row import skip_row
-from ratchet.comparing import columns
+from ratchet.commands.columns import columns
 from ratchet.dev.stack.cli import stack_app
 from ratchet.errors import RatchetError, SpecError
-from ratchet.examination import doctor
-from ratchet.exporting import exporter
+from ratchet.commands.doctor import doctor
+from ratchet.commands.exporter import exporter
 from ratchet.ledger.work import name_of, utc
 from ratchet.logs import choose_form
 from ratchet.operate.reason import reason_given
-from ratchet.outlook import plan, preview
-from ratchet.pausing import pause_at, resume
-from ratchet.printing import print_lines
-from ratchet.progress import progress
-from ratchet.releasing import release
-from ratchet.removals import drop, erase, prune
-from ratchet.sending import attach, detach
-from ratchet.traces import dlq, lag, origin, show, where
+from ratchet.commands.plan import plan, preview
+from ratchet.commands.pause import pause_at, resume
+from ratchet.commands.output import print_lines
+from ratchet.commands.progress import progress
+from ratchet.commands.release import release
+from ratchet.commands.delete import drop, erase, prune
+from ratchet.commands.destinations import attach, detach
+from ratchet.commands.inspect import dlq, lag, origin, show, where
 from ratchet.values.plain import plain
 from ratchet.values.withheld import named
-from ratchet.verification import verify
+from ratchet.commands.verify import verify
 
 if TYPE_CHECKING:
     from ratchet.ledger.history import Event
@@ -333,7 +333,7 @@ def repartitioned(
 
 
 def _codes(begun: str) -> list[str]:
-    from ratchet.explained import EXPLAINED
+    from ratchet.error_catalog import EXPLAINED
 
     return [one.code for one in EXPLAINED if one.code.startswith(begun.upper())]
 
@@ -348,7 +348,7 @@ def explain(
     ],
 ) -> None:
     """Say what an error code means, what was changed, and what to do."""
-    from ratchet.explained import explained
+    from ratchet.error_catalog import explained
 
     print_lines(explained(code).lines())
 

@@ -9,7 +9,8 @@ from uuid import uuid4
 import pytest
 from typer.testing import CliRunner
 
-from ratchet import cli, command
+from ratchet import cli
+from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
 from ratchet.formats import registry
 from tests.apicurio import Apicurio

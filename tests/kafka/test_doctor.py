@@ -16,7 +16,8 @@ from packaging.requirements import Requirement
 from sqlalchemy import make_url, text
 from typer.testing import CliRunner
 
-from ratchet import Append, Arrivals, Json, Pipeline, Topic, cli, command
+from ratchet import Append, Arrivals, Json, Pipeline, Topic, cli
+from ratchet.commands import context as command
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run

@@ -11,7 +11,8 @@ import pytest
 from kafka import KafkaProducer
 from typer.testing import CliRunner
 
-from ratchet import cli, command
+from ratchet import cli
+from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.draft import suggested
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct

@@ -11,7 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from ratchet.cli import app, main
-from ratchet.command import variables
+from ratchet.commands.context import variables
 
 
 def apart(arguments: Sequence[str], env: dict[str, str]) -> tuple[int, str, str]:

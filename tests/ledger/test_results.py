@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ratchet.commands.inspect import _whole
 from ratchet.operate.replay import ask
 from ratchet.operate.snapshot.letters import counts
 from ratchet.operate.snapshot.status import status
@@ -9,7 +10,6 @@ from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import transaction
 from ratchet.operate.snapshot.words import lines_of, what_of
 from ratchet.spec.pipeline import DEAD_LETTERS
-from ratchet.traces import _whole
 
 from .releasing import Line, letters, second, three
 

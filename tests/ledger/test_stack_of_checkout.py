@@ -11,7 +11,8 @@ import sys
 import pytest
 from typer.testing import CliRunner
 
-from ratchet import cli, command
+from ratchet import cli
+from ratchet.commands import context as command
 from ratchet.dev.stack import Stack, addresses
 from ratchet.errors import LedgerUnreachable, SettingsError
 

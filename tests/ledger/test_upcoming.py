@@ -303,7 +303,8 @@ def test_the_command_prints_it(ledger, log, kafka_properties, capsys, monkeypatc
     from kafka import KafkaAdminClient
     from kafka.admin import NewTopic
 
-    from ratchet import cli, command
+    from ratchet import cli
+    from ratchet.commands import context as command
 
     admin = KafkaAdminClient(bootstrap_servers=kafka_properties["bootstrap.servers"])
     admin.create_topics([NewTopic("t", 2, 1)], raise_errors=False)

@@ -8,7 +8,8 @@ import httpx
 import pytest
 from typer.testing import CliRunner
 
-from ratchet import Append, Json, Pipeline, Topic, cli, command
+from ratchet import Append, Json, Pipeline, Topic, cli
+from ratchet.commands import context as command
 from ratchet.dev.stack import Stack
 from ratchet.operate.doctor.finding import Finding, Severity, examine
 from ratchet.operate.doctor.surroundings import Api, airflow_checks

@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 import pytest
 
 from ratchet import Append, Json, Limits, Pipeline, Sql, Topic
-from ratchet.beginning import _sample
+from ratchet.commands.init import _sample
 from ratchet.errors import SettingsError
 from ratchet.operate import verify
 from ratchet.protocol.commit import commit
@@ -67,6 +67,6 @@ def test_planning_an_interval_limits_only_the_offsets_that_are_not_planned(rig):
 def test_init_reports_a_batch_of_200_mb_instead_of_sampling_it(rig, monkeypatch):
     topic = rig.topic(1)
     append(rig.kafka, topic, Batch(0, [Record(0, bytes(200_000_000))], ZSTD).bytes())
-    monkeypatch.setattr("ratchet.beginning.kafka_properties", lambda: rig.kafka)
+    monkeypatch.setattr("ratchet.commands.init.kafka_properties", lambda: rig.kafka)
     summary, _, values = _sample(topic)
     assert f"{topic}-0 offset 0" in summary and "batch_bytes" in summary and not values

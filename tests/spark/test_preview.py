@@ -10,7 +10,8 @@ import pytest
 from pyspark.sql import functions as F
 from typer.testing import CliRunner
 
-from ratchet import Accumulate, Append, Sql, cli, command
+from ratchet import Accumulate, Append, Sql, cli
+from ratchet.commands import context as command
 from ratchet.errors import RecordsLost, SettingsError, TopicChanged, TransformError
 from ratchet.operate.excerpt import next_records, records_at
 from ratchet.operate.migrate import migrate

@@ -14,7 +14,8 @@ from psycopg import sql
 from pyspark.sql import functions as F
 from typer.testing import CliRunner
 
-from ratchet import Accumulate, Append, Json, Topic, Upsert, cli, command
+from ratchet import Accumulate, Append, Json, Topic, Upsert, cli
+from ratchet.commands import context as command
 from ratchet.errors import Fenced, SettingsError
 from ratchet.operate import release
 from ratchet.operate.verify import verify

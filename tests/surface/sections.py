@@ -8,7 +8,8 @@ from typing import Any
 
 from typer.main import get_command
 
-from ratchet import answers, cli
+from ratchet import cli
+from ratchet.commands import json_schemas as answers
 from ratchet.telemetry.measures import MEASURES
 
 from . import facts, json_schema, python_api

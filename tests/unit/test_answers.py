@@ -8,8 +8,8 @@ import pytest
 from jsonschema import Draft202012Validator, ValidationError
 from typer.main import get_command
 
-from ratchet.answers import answers, document
 from ratchet.cli import app
+from ratchet.commands.json_schemas import answers, document
 from tests.answers import SCHEMAS, answer
 
 

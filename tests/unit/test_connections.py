@@ -9,8 +9,9 @@ import pytest
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
-from ratchet import Append, DeltaLake, Iceberg, Json, KafkaTopic, Pipeline, Topic, command
+from ratchet import Append, DeltaLake, Iceberg, Json, KafkaTopic, Pipeline, Topic
 from ratchet.airflow import connections
+from ratchet.commands import context as command
 from ratchet.destinations.object_store import options_of
 from ratchet.destinations.port import Owner
 from ratchet.errors import SettingsError

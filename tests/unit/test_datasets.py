@@ -7,9 +7,9 @@ import json
 import pytest
 
 from ratchet import DeltaLake, Files, KafkaTopic, Table
-from ratchet.command import variables
+from ratchet.commands.context import variables
+from ratchet.commands.exporter import Names
 from ratchet.destinations.dataset import Dataset
-from ratchet.exporting import Names
 from ratchet.spec.loading import load_pipelines
 from ratchet.values.endpoint import CONNECTIONS
 from tests.acceptance.transforms import HOLDS

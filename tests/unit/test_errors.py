@@ -11,8 +11,8 @@ from typer.main import get_command
 
 from ratchet import errors
 from ratchet.cli import app, main
+from ratchet.error_catalog import EXPLAINED
 from ratchet.errors import RatchetError
-from ratchet.explained import EXPLAINED
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 RAISED = [

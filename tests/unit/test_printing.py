@@ -7,8 +7,8 @@ from rich.table import Table
 from rich.text import Text
 
 from ratchet import cli
+from ratchet.commands.output import print_lines, print_parts
 from ratchet.errors import SettingsError
-from ratchet.printing import print_lines, print_parts
 
 LINE = "flights: transaction 7 is halted: jobs.flights:transform raised KeyError: 'GBP' (jobs/flights.py, line 17)"
 

@@ -7,8 +7,8 @@ from io import StringIO
 import pytest
 from rich.console import Console
 
-from ratchet import progress
-from ratchet.progress import Told
+from ratchet.commands import progress
+from ratchet.commands.progress import Told
 
 
 @pytest.fixture

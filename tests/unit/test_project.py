@@ -10,7 +10,8 @@ from airflow.dag_processing.dagbag import DagBag
 from airflow.sdk.exceptions import AirflowFailException
 from typer.testing import CliRunner
 
-from ratchet import cli, command
+from ratchet import cli
+from ratchet.commands import context as command
 from ratchet.dev.demo import project as demo_project
 from ratchet.dev.stack import CHECKOUT, addresses
 from ratchet.errors import SettingsError, SpecError, StackError

@@ -5,7 +5,8 @@ from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 from typer.testing import CliRunner
 
-from ratchet import cli, command
+from ratchet import cli
+from ratchet.commands import context as command
 from ratchet.errors import RatchetError, SettingsError, StackError
 from ratchet.operate.reason import reason_given
 

@@ -7,8 +7,8 @@ import re
 
 import pytest
 
+from ratchet.commands.exporter import _address
 from ratchet.errors import SettingsError
-from ratchet.exporting import _address
 from ratchet.telemetry.measures import MEASURES
 from tests.unit.test_docs import ROOT, rows
 

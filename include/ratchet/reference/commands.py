@@ -9,8 +9,8 @@ from typing import Any
 from typer.core import TyperArgument, TyperCommand, TyperGroup
 from typer.main import get_command
 
-from ratchet.answers import EXITS
 from ratchet.cli import app
+from ratchet.commands.json_schemas import EXITS
 from ratchet.reference.prose import row, sentences, table
 
 _HEAD = (

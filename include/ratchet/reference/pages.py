@@ -6,7 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from ratchet import answers, explained
+from ratchet import error_catalog as explained
+from ratchet.commands import json_schemas as answers
 from ratchet.reference import commands, fields
 from ratchet.telemetry import measures
 

@@ -10,7 +10,8 @@ from kafka import TopicPartition
 from psycopg import sql
 from typer.testing import CliRunner
 
-from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert, cli, command
+from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert, cli
+from ratchet.commands import context as command
 from ratchet.errors import RatchetError
 from ratchet.operate.migrate import migrate
 from tests.formats.connect_records import change, change_schema, plain, struct

@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from ratchet import command
+from ratchet.commands import context as command
 from ratchet.dev.stack import Stack
 from ratchet.errors import Halted
 from ratchet.ledger.connection import Ledger

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated
 
-from ratchet.command import DRY_RUN, JSON, NAME, REASON, TXID, ledger_of_environment, say, who
+from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, TXID, ledger_of_environment, say, who
 from ratchet.operate.reason import reason_given
 
 

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import FAULTS, JSON, NAME, endpoints, print_json
-from ratchet.printing import print_lines
+from ratchet.commands.context import FAULTS, JSON, NAME, endpoints, print_json
+from ratchet.commands.output import print_lines
 
 if TYPE_CHECKING:
     from ratchet.operate.columns import Part

@@ -12,7 +12,7 @@ import typer
 from rich.table import Table
 from rich.text import Text
 
-from ratchet.command import (
+from ratchet.commands.context import (
     JSON,
     NAME,
     TOPIC,
@@ -25,10 +25,10 @@ from ratchet.command import (
     print_json,
     servers,
 )
+from ratchet.commands.output import print_parts
+from ratchet.commands.progress import progress
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import counted
-from ratchet.printing import print_parts
-from ratchet.progress import progress
 
 if TYPE_CHECKING:
     from ratchet.ledger.row_limits import RowLimits

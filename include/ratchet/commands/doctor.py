@@ -9,7 +9,17 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import FAULTS, JSON, NAME, kafka_properties, ledger_url, opener, print_json, spark_url, variables
+from ratchet.commands.context import (
+    FAULTS,
+    JSON,
+    NAME,
+    kafka_properties,
+    ledger_url,
+    opener,
+    print_json,
+    spark_url,
+    variables,
+)
 from ratchet.errors import SettingsError
 
 if TYPE_CHECKING:

@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING
 import typer
 
 from ratchet.airflow import settings
+from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError
-from ratchet.printing import print_lines
 from ratchet.values.plain import plain
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import REGISTRY, endpoint, kafka_properties, ledger_url
+from ratchet.commands.context import REGISTRY, endpoint, kafka_properties, ledger_url
+from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.ledger.work import counted
-from ratchet.printing import print_lines
 
 if TYPE_CHECKING:
     from ratchet.operate.sampling import Suggestion

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import connection_of, kafka_properties, ledger_url, uses_airflow, variables
+from ratchet.commands.context import connection_of, kafka_properties, ledger_url, uses_airflow, variables
 from ratchet.errors import RatchetError, SettingsError
 from ratchet.logs import get_logger
 

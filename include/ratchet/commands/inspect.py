@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.table import Table
 
-from ratchet.command import (
+from ratchet.commands.context import (
     JSON,
     NAME,
     TOPIC,
@@ -23,10 +23,10 @@ from ratchet.command import (
     print_json,
     print_json_each,
 )
+from ratchet.commands.output import print_parts
 from ratchet.errors import SettingsError
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted, name_of, utc
-from ratchet.printing import print_parts
 from ratchet.protocol.pause import why_paused
 from ratchet.values.plain import plain
 

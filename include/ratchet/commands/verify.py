@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.command import FAULTS, JSON, NAME, ledger_of_environment, opener, print_json, servers, spark_url
-from ratchet.progress import progress
+from ratchet.commands.context import FAULTS, JSON, NAME, ledger_of_environment, opener, print_json, servers, spark_url
+from ratchet.commands.progress import progress
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from ratchet.command import (
+from ratchet.commands.context import (
     JSON,
     NAME,
     REASON,
@@ -21,8 +21,8 @@ from ratchet.command import (
     print_tried,
     who,
 )
+from ratchet.commands.progress import progress
 from ratchet.operate.reason import reason_given
-from ratchet.progress import progress
 from ratchet.spec.pipeline import Pipeline
 
 

@@ -6,9 +6,9 @@ from typing import Annotated
 
 import typer
 
-from ratchet.command import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
+from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
+from ratchet.commands.progress import progress
 from ratchet.operate.reason import reason_given
-from ratchet.progress import progress
 
 YES = typer.Option("--yes", help="Do not ask whether it is meant.")
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from pydantic import TypeAdapter
 
-from ratchet.command import FAULTS
+from ratchet.commands.context import FAULTS
 
 EXITS = {
     0: "Success, including a `doctor` run with only warnings",
