@@ -5,7 +5,7 @@ from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files
 from ratchet.destinations.iceberg import Iceberg
 from ratchet.destinations.kafka_topic import KafkaTopic
-from ratchet.destinations.table import Table
+from ratchet.destinations.postgres import Table
 from ratchet.errors import Refused
 from ratchet.formats.avro import Avro
 from ratchet.formats.cloudevents import CloudEvents

@@ -14,7 +14,7 @@ from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files
 from ratchet.destinations.iceberg import Iceberg
 from ratchet.destinations.kafka_topic import KafkaTopic
-from ratchet.destinations.table import Table
+from ratchet.destinations.postgres import Table
 from ratchet.ledger import steps
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.protocol.halt import command_for

@@ -13,9 +13,9 @@ from pyiceberg.catalog.sql import SqlCatalog
 
 from ratchet import DeltaLake, Iceberg, Pipeline, Table
 from ratchet.destinations import lake
-from ratchet.destinations.elsewhere import Elsewhere as Outside
 from ratchet.destinations.lake import Lake
 from ratchet.destinations.port import Destination, Owner, Reach
+from ratchet.destinations.postgres.client import Elsewhere as Outside
 from ratchet.ledger.connection import Ledger
 
 from ..staging import Log

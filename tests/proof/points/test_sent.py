@@ -17,8 +17,8 @@ from .trial import Outcome, Trial
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(3000)]
 
-MOVED = "commit: protocol.follow._take > destinations.elsewhere.Elsewhere.apply: UPDATE ratchet_marks.marks"
-APPLIED = "commit: destinations.elsewhere.Elsewhere.apply > destinations.elsewhere.Elsewhere._begin: COMMIT"
+MOVED = "commit: protocol.follow._take > destinations.postgres.client.Elsewhere.apply: UPDATE ratchet_marks.marks"
+APPLIED = "commit: destinations.postgres.client.Elsewhere.apply > destinations.postgres.client.Elsewhere._begin: COMMIT"
 WRITTEN = "commit: destinations.lake.Lake._write > destinations.lake._written: WRITE a version"
 LINKED = "commit: destinations.file_tree.Tree.apply > destinations.file_tree.Tree._add: LINK a record"
 SHOWN = "commit: destinations.file_tree.Tree._add > destinations.file_tree.Tree._show: RENAME a directory"

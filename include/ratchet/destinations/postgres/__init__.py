@@ -61,19 +61,19 @@ class Table(Destination, frozen=True):
         return None
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        from ratchet.destinations.elsewhere import rules_of
+        from ratchet.destinations.postgres.client import rules_of
 
         return rules_of(owner, self.place)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
-        from ratchet.destinations.elsewhere import Elsewhere
+        from ratchet.destinations.postgres.client import Elsewhere
 
         with Elsewhere.connected(self.address, self.place, owner, by) as table:
             return table.rules()
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        from ratchet.destinations.elsewhere import Elsewhere
+        from ratchet.destinations.postgres.client import Elsewhere
 
         with Elsewhere.connected(self.address, self.place, owner, by) as outside:
             yield outside
