@@ -12,8 +12,8 @@ from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
 from ratchet import DeltaLake, Iceberg, Pipeline, Table
-from ratchet.destinations import lake
-from ratchet.destinations.lake import Lake
+from ratchet.destinations.delta_lake import client as lake
+from ratchet.destinations.delta_lake.client import Lake
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.destinations.postgres.client import Elsewhere as Outside
 from ratchet.ledger.connection import Ledger

@@ -8,7 +8,7 @@ import pytest
 from deltalake import QueryBuilder
 from deltalake.table import TableAlterer
 
-from ratchet.destinations.lake import Lake
+from ratchet.destinations.delta_lake.client import Lake
 from ratchet.errors import DestinationRefused
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 from ratchet.destinations.arrow_rows import arrow_rows
-from ratchet.destinations.lake import Lake
+from ratchet.destinations.delta_lake.client import Lake
 from ratchet.destinations.port import Mark
 from ratchet.errors import (
     DestinationRefused,
@@ -50,7 +50,7 @@ def test_rows_are_handed_over_many_at_once(lake, monkeypatch):
             sizes.append(batch.num_rows)
             yield batch
 
-    monkeypatch.setattr("ratchet.destinations.lake.arrow_rows", counted)
+    monkeypatch.setattr("ratchet.destinations.delta_lake.client.arrow_rows", counted)
     lake.run("a")
     assert sizes == [len(lake.rows())] and sizes[0] > 10
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from ratchet.destinations import lake_storage
+from ratchet.destinations.delta_lake import storage as lake_storage
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate

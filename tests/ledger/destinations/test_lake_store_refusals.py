@@ -10,7 +10,7 @@ from dataclasses import replace
 
 import pytest
 
-from ratchet.destinations import lake_storage
+from ratchet.destinations.delta_lake import storage as lake_storage
 from ratchet.destinations.object_store import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.operate.doctor import destinations

@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 from sqlalchemy import text
 
 from ratchet import Append, Files, Table
-from ratchet.destinations import lake
+from ratchet.destinations.delta_lake import client as lake
 from ratchet.destinations.file_log import FileLog
 from ratchet.destinations.file_tree import Tree
 from ratchet.destinations.port import Destination, Owner

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.all, pytest.mark.timeout(3000)]
 
 MOVED = "commit: protocol.follow._take > destinations.postgres.client.Elsewhere.apply: UPDATE ratchet_marks.marks"
 APPLIED = "commit: destinations.postgres.client.Elsewhere.apply > destinations.postgres.client.Elsewhere._begin: COMMIT"
-WRITTEN = "commit: destinations.lake.Lake._write > destinations.lake._written: WRITE a version"
+WRITTEN = "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client._written: WRITE a version"
 LINKED = "commit: destinations.file_tree.Tree.apply > destinations.file_tree.Tree._add: LINK a record"
 SHOWN = "commit: destinations.file_tree.Tree._add > destinations.file_tree.Tree._show: RENAME a directory"
 NOTED = "commit: protocol.follow._bring > ledger.steps.reached: UPDATE ratchet.destinations"
@@ -28,7 +28,7 @@ MARKED = "commit: protocol.follow._take > destinations.kafka_outside.TopicOutsid
 ENDED = "commit: protocol.follow._take > destinations.kafka_outside.TopicOutside.apply: COMMIT"
 COMMITTED = "commit: protocol.commit._commit > protocol.commit._commit_in_turn: COMMIT"
 WROTE = "spark worker: spark.writing.Writing.__call__ > sinks.writer.Writer.finish: COMMIT"
-MERGED = "commit: destinations.lake.Lake._write > destinations.lake.Lake._merged: MERGE a version"
+MERGED = "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client.Lake._merged: MERGE a version"
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.sending._puts > protocol.sending._touching: SELECT ratchet.slices"
 BEGUN = "begin: airflow.begin.BeginOperator.execute > protocol.begin.begin: COMMIT #3"

@@ -158,7 +158,7 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.spark.writing": _writings,
     "ratchet.spark.worker_lane": _worker_lanes,
     "ratchet.protocol.process": lambda module: wrap(module, "process_slice", lambda *_: "the job"),
-    "ratchet.destinations.lake": _lakes,
+    "ratchet.destinations.delta_lake.client": _lakes,
     "ratchet.destinations.file_log": lambda module: wrap(module.FileLog, "add", lambda *_: "LINK a record"),
     "ratchet.destinations.file_tree": _trees,
     "ratchet.destinations.kafka_producer": _producers,

@@ -9,7 +9,7 @@ from ratchet.checks.not_null import NotNull
 from ratchet.checks.output_values import OutputValues
 from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.checks.rule import Rule
-from ratchet.destinations.lake_storage import Storage
+from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.object_store import ObjectStore, is_in_store, place_of
 from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationUnreachable
@@ -32,7 +32,7 @@ def read_rules(declared: DeltaLake, owner: Owner, store: ObjectStore | None) -> 
     from deltalake import DeltaTable
     from deltalake.exceptions import TableNotFoundError
 
-    from ratchet.destinations.store_errors import said
+    from ratchet.destinations.delta_lake.errors import said
 
     storage = Storage.of(declared.name, store)
     options = storage.options and storage.options | _QUICK

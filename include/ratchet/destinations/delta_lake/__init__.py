@@ -69,19 +69,19 @@ class DeltaLake(Destination, frozen=True):
         return f"{self.address}: {unfit}" if unfit else None
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        from ratchet.destinations.lake_limits import declared_rules
+        from ratchet.destinations.delta_lake.limits import declared_rules
 
         return declared_rules(self)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule] | None:
         require("delta", f"Destination {self.address}")
-        from ratchet.destinations.lake_limits import read_rules
+        from ratchet.destinations.delta_lake.limits import read_rules
 
         return read_rules(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("delta", f"Destination {self.address}")
-        from ratchet.destinations.lake import Lake
+        from ratchet.destinations.delta_lake.client import Lake
 
         yield Lake(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)

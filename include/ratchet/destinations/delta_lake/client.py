@@ -24,10 +24,10 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 from ratchet.checks.partitions import NULL_PARTITION
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.lake_statistics import STATS_COLUMNS, corrected_stats_columns
-from ratchet.destinations.lake_storage import Storage
+from ratchet.destinations.delta_lake.errors import passes, said
+from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
+from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
-from ratchet.destinations.store_errors import passes, said
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column
 from ratchet.values.arrow import arrow_schema
