@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from ratchet.destinations import file_log
 from ratchet.destinations.content import Change
-from ratchet.destinations.file_tree import Tree
+from ratchet.destinations.files import log as file_log
+from ratchet.destinations.files.client import Tree
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved, SettingsError, StageMismatch
 from ratchet.ledger.connection import driver_of

@@ -16,7 +16,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from ratchet import Append, Csv, DeltaLake, Files, Json
-from ratchet.destinations import file_writers
+from ratchet.destinations.files import writers as file_writers
 from ratchet.destinations.port import Mark
 from ratchet.errors import DestinationRefused, SpecError
 from ratchet.formats.port import Use

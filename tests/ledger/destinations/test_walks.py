@@ -12,8 +12,8 @@ from sqlalchemy import text
 
 from ratchet import Append, Files, Table
 from ratchet.destinations.delta_lake import client as lake
-from ratchet.destinations.file_log import FileLog
-from ratchet.destinations.file_tree import Tree
+from ratchet.destinations.files.client import Tree
+from ratchet.destinations.files.log import FileLog
 from ratchet.destinations.port import Destination, Owner
 from ratchet.protocol.follow import follow
 from tests.proof.reference import RICH, ROWS, Made

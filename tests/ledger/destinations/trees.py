@@ -9,7 +9,7 @@ import pyarrow as pa
 import pyarrow.dataset as ds
 
 from ratchet import Files
-from ratchet.destinations.file_log import Version
+from ratchet.destinations.files.log import Version
 from ratchet.destinations.port import Destination
 
 from .lakes import LakeOf

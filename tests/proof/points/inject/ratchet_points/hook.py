@@ -159,8 +159,8 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.spark.worker_lane": _worker_lanes,
     "ratchet.protocol.process": lambda module: wrap(module, "process_slice", lambda *_: "the job"),
     "ratchet.destinations.delta_lake.client": _lakes,
-    "ratchet.destinations.file_log": lambda module: wrap(module.FileLog, "add", lambda *_: "LINK a record"),
-    "ratchet.destinations.file_tree": _trees,
+    "ratchet.destinations.files.log": lambda module: wrap(module.FileLog, "add", lambda *_: "LINK a record"),
+    "ratchet.destinations.files.client": _trees,
     "ratchet.destinations.kafka_producer": _producers,
     "ratchet.source.client": lambda module: wrap(
         module.KafkaAdminClient, "alter_group_offsets", lambda _, group, *__: "SET the offsets of a consumer group"

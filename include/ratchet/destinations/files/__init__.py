@@ -106,6 +106,6 @@ class Files(Destination, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         # Specs are read without Arrow.
-        from ratchet.destinations.file_tree import Tree
+        from ratchet.destinations.files.client import Tree
 
         yield Tree(self, owner)

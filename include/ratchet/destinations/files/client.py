@@ -17,11 +17,11 @@ from pathlib import Path, PurePath
 from secrets import token_hex
 from typing import TYPE_CHECKING
 
-from ratchet.destinations import file_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.file_log import HIDDEN, SEEN, File, FileLog, Layout, Unlinked, Unreadable, Version, sync
-from ratchet.destinations.file_writers import Writers
 from ratchet.destinations.files import LEVELS
+from ratchet.destinations.files import rows as file_rows
+from ratchet.destinations.files.log import HIDDEN, SEEN, File, FileLog, Layout, Unlinked, Unreadable, Version, sync
+from ratchet.destinations.files.writers import Writers
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
 from ratchet.errors import DestinationRefused, RatchetError
 

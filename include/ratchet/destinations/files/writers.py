@@ -10,8 +10,8 @@ from typing import BinaryIO
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from ratchet.destinations.file_log import File, sync
 from ratchet.destinations.files import FileFormat
+from ratchet.destinations.files.log import File, sync
 
 _HELD = 64 << 20
 """So many bytes of rows wait at most, so that what is written at once is long."""
