@@ -134,7 +134,7 @@ def iceberg_properties(connection: str) -> str:
     """A catalog of Iceberg tables as JSON of pyiceberg's properties; SettingsError if the connection is missing or
     unfit.
     """
-    from ratchet.destinations.iceberg_catalog import properties_of
+    from ratchet.destinations.iceberg.catalog import properties_of
 
     found = _get(connection, "catalog")
     if found.conn_type != "iceberg":

@@ -241,7 +241,7 @@ def connection_of(spec: Pipeline, destination: Destination) -> str:
             where = f"{CONNECTIONS}: connection {name!r}"
             return json.dumps(options_of(where, of.url, of.login, of.password, of.extra))
         case "iceberg":
-            from ratchet.destinations.iceberg_catalog import properties_of
+            from ratchet.destinations.iceberg.catalog import properties_of
 
             of = endpoint(name, spec.name, '{"url": "https://HOST/…", "extra": {"warehouse": "…"}}')
             return properties_of(f"{CONNECTIONS}: connection {name!r}", of.url, of.login, of.password, of.extra)

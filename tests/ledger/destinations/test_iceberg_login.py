@@ -8,7 +8,7 @@ from threading import Thread
 import pytest
 
 from ratchet import Iceberg
-from ratchet.destinations import iceberg_catalog
+from ratchet.destinations.iceberg import catalog as iceberg_catalog
 from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationUnreachable
 

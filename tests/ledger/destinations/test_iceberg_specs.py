@@ -7,7 +7,7 @@ import json
 import pytest
 
 from ratchet import Append, Iceberg
-from ratchet.destinations.iceberg_catalog import properties_of
+from ratchet.destinations.iceberg.catalog import properties_of
 from ratchet.errors import DestinationUnreachable, SettingsError, SpecError
 from ratchet.spec.columns import Column
 from ratchet.spec.types import BIGINT

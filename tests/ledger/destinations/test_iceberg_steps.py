@@ -13,7 +13,7 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from ratchet.destinations import iceberg_files
+from ratchet.destinations.iceberg import files as iceberg_files
 from ratchet.errors import DestinationUnreachable, StageMismatch
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit

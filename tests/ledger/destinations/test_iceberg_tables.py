@@ -18,8 +18,8 @@ from pyiceberg.schema import Schema
 from pyiceberg.types import LongType, NestedField, StringType
 
 from ratchet import Append
-from ratchet.destinations import iceberg_files
-from ratchet.destinations.iceberg_table import _Once
+from ratchet.destinations.iceberg import files as iceberg_files
+from ratchet.destinations.iceberg.client import _Once
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate

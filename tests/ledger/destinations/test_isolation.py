@@ -6,7 +6,7 @@ import psycopg
 import pytest
 from psycopg import sql
 
-from ratchet.destinations.iceberg_catalog import opened
+from ratchet.destinations.iceberg.catalog import opened
 from ratchet.ledger.transactions import read_transaction
 from ratchet.protocol.leases import renew
 

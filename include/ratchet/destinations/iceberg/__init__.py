@@ -129,7 +129,7 @@ class Iceberg(Destination, frozen=True):
     def dataset(self, by: str) -> Dataset:
         """Where its files are, which the catalog knows: so whatever reads them calls it."""
         require("iceberg", f"Destination {self.address}")
-        from ratchet.destinations.iceberg_catalog import opened
+        from ratchet.destinations.iceberg.catalog import opened
 
         with opened(self.catalog, by, self.address) as catalog:
             return Dataset.of_place(catalog.load_table(self.name).location())
@@ -168,7 +168,7 @@ class Iceberg(Destination, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("iceberg", f"Destination {self.address}")
-        from ratchet.destinations.iceberg_table import IcebergTable
+        from ratchet.destinations.iceberg.client import IcebergTable
 
         with IcebergTable.connected(self, owner, by) as outside:
             yield outside

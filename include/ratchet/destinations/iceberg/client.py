@@ -36,12 +36,12 @@ from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.iceberg import Iceberg, Part
-from ratchet.destinations.iceberg_catalog import has_tables, make_tables, opened
-from ratchet.destinations.iceberg_files import DataFiles
-from ratchet.destinations.iceberg_gone import Gone, OfKeys, OfTransaction
-from ratchet.destinations.iceberg_marks import NEWEST_TXID, STEP, TOKEN, read_mark, rollback_evidence
-from ratchet.destinations.iceberg_snapshots import new_snapshot
-from ratchet.destinations.iceberg_types import (
+from ratchet.destinations.iceberg.catalog import has_tables, make_tables, opened
+from ratchet.destinations.iceberg.deletes import Gone, OfKeys, OfTransaction
+from ratchet.destinations.iceberg.files import DataFiles
+from ratchet.destinations.iceberg.marks import NEWEST_TXID, STEP, TOKEN, read_mark, rollback_evidence
+from ratchet.destinations.iceberg.snapshots import new_snapshot
+from ratchet.destinations.iceberg.types import (
     as_written,
     is_alike,
     parquet_schema,

@@ -39,7 +39,7 @@ from pyiceberg.transforms import (
 from pyiceberg.typedef import Record
 from pyiceberg.types import BinaryType, DateType, DoubleType, FloatType, NestedField, StringType, StructType
 
-from ratchet.destinations.iceberg_gone import Gone
+from ratchet.destinations.iceberg.deletes import Gone
 from ratchet.errors import DestinationRefused
 
 BYTES = 128 << 20
