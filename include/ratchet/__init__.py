@@ -4,7 +4,7 @@ from ratchet import aliases as aliases  # First: it installs the import hook for
 from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files
 from ratchet.destinations.iceberg import Iceberg
-from ratchet.destinations.kafka_topic import KafkaTopic
+from ratchet.destinations.kafka import KafkaTopic
 from ratchet.destinations.postgres import Table
 from ratchet.errors import Refused
 from ratchet.formats.avro import Avro

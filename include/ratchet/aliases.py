@@ -16,6 +16,7 @@ from types import ModuleType
 ALIASES: dict[str, str | dict[str, str]] = {
     "ratchet.commit": "ratchet.protocol.commit",
     "ratchet.destinations.table": "ratchet.destinations.postgres",
+    "ratchet.destinations.kafka_topic": "ratchet.destinations.kafka",
     "ratchet.errors": {"StagingFailed": "ratchet.errors:WritingFailed"},
     "ratchet.failures": "ratchet.protocol.failures",
     "ratchet.formats.port": {"decoder_of": "ratchet.formats.unwrapping"},

@@ -7,7 +7,7 @@ import os
 import signal
 import sys
 
-from ratchet.destinations.kafka_producer import TransactionalProducer
+from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from tests.kafka.sent import Sent, spec_of

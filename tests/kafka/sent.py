@@ -12,8 +12,8 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from sqlalchemy import select
 
 from ratchet import Append, Json, KafkaTopic, Pipeline, Topic
-from ratchet.destinations.kafka_marks import key_of
-from ratchet.destinations.kafka_producer import HEADER
+from ratchet.destinations.kafka.marks import key_of
+from ratchet.destinations.kafka.producer import HEADER
 from ratchet.destinations.port import Destination, Mark, Outside, Owner
 from ratchet.errors import SettingsError
 from ratchet.ledger import steps

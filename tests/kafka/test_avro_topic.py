@@ -14,7 +14,7 @@ from fastavro import schemaless_reader
 from sqlalchemy import text, update
 
 from ratchet import Append, Avro, Json, KafkaTopic, Pipeline, Topic, Upsert
-from ratchet.destinations.topic_schema import record_of, schema_of
+from ratchet.destinations.kafka.avro_schema import record_of, schema_of
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SpecError
 from ratchet.formats import registry as asked
 from ratchet.formats.port import Use

@@ -10,8 +10,9 @@ from uuid import uuid4
 import pytest
 
 from ratchet import Append, KafkaTopic
-from ratchet.destinations import kafka_outside, kafka_producer
-from ratchet.destinations.kafka_marks import Marks
+from ratchet.destinations.kafka import client as kafka_outside
+from ratchet.destinations.kafka import producer as kafka_producer
+from ratchet.destinations.kafka.marks import Marks
 from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger

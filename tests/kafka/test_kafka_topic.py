@@ -10,8 +10,9 @@ import pytest
 from kafka.admin import NewPartitions
 
 from ratchet import Append, Json, KafkaTopic, Text
-from ratchet.destinations import kafka_marks, kafka_producer
-from ratchet.destinations.kafka_producer import TransactionalProducer
+from ratchet.destinations.kafka import marks as kafka_marks
+from ratchet.destinations.kafka import producer as kafka_producer
+from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.errors import (
     DestinationRefused,
     DestinationUnreachable,

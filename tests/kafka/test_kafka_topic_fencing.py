@@ -11,9 +11,11 @@ import threading
 import pytest
 from confluent_kafka import KafkaException
 
-from ratchet.destinations import content, kafka_marks, kafka_outside
+from ratchet.destinations import content
 from ratchet.destinations.content import Change
-from ratchet.destinations.kafka_producer import ProducerFenced, TransactionalProducer
+from ratchet.destinations.kafka import client as kafka_outside
+from ratchet.destinations.kafka import marks as kafka_marks
+from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
 from ratchet.destinations.port import Undecided
 from ratchet.errors import DestinationUnreachable, LedgerUnreachable, SettingsError
 from ratchet.ledger.connection import Ledger

@@ -10,7 +10,7 @@ import pytest
 from sqlalchemy import text
 
 from ratchet import Json, KafkaTopic, Pipeline, Topic, Upsert
-from ratchet.destinations.kafka_producer import TransactionalProducer
+from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger

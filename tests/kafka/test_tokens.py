@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from ratchet.destinations.kafka_producer import TransactionalProducer
+from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.kafka import Security
 from ratchet.dev.stack.server import Server

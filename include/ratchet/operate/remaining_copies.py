@@ -13,7 +13,7 @@ from sqlalchemy import Connection
 from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files
 from ratchet.destinations.iceberg import Iceberg
-from ratchet.destinations.kafka_topic import KafkaTopic
+from ratchet.destinations.kafka import KafkaTopic
 from ratchet.destinations.postgres import Table
 from ratchet.ledger import steps
 from ratchet.ledger.rows import DestinationRow, Line

@@ -161,7 +161,7 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.destinations.delta_lake.client": _lakes,
     "ratchet.destinations.files.log": lambda module: wrap(module.FileLog, "add", lambda *_: "LINK a record"),
     "ratchet.destinations.files.client": _trees,
-    "ratchet.destinations.kafka_producer": _producers,
+    "ratchet.destinations.kafka.producer": _producers,
     "ratchet.source.client": lambda module: wrap(
         module.KafkaAdminClient, "alter_group_offsets", lambda _, group, *__: "SET the offsets of a consumer group"
     ),

@@ -11,13 +11,13 @@ import psycopg
 from psycopg import sql
 
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.kafka_marks import Kept, Marks, key_of
-from ratchet.destinations.kafka_producer import ProducerFenced, TransactionalProducer
-from ratchet.destinations.kafka_topic import KafkaTopic
+from ratchet.destinations.kafka import KafkaTopic
+from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
+from ratchet.destinations.kafka.marks import Kept, Marks, key_of
+from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
+from ratchet.destinations.kafka.serializers import JsonValues, RecordValues
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
-from ratchet.destinations.record_values import JsonValues, RecordValues
 from ratchet.destinations.rendered import of_keys, of_rows
-from ratchet.destinations.topic_schema import record_of, schema_of, unfit_for_avro
 from ratchet.errors import (
     BrokerUnreachable,
     DestinationRefused,
@@ -207,7 +207,7 @@ class TopicOutside(Outside):
         if self._registry is None:
             return JsonValues(fields, keyed=keyed)
         # Most topics have no Avro.
-        from ratchet.destinations.avro_values import AvroValues
+        from ratchet.destinations.kafka.avro import AvroValues
 
         unfit = unfit_for_avro(fields)
         if unfit:

@@ -17,7 +17,7 @@ from psycopg import sql
 from ratchet.destinations import rendered
 from ratchet.destinations.content import TrialEnded
 from ratchet.destinations.fitting import as_rendered
-from ratchet.destinations.record_values import Record, RecordValues, Refused, Row
+from ratchet.destinations.kafka.serializers import Record, RecordValues, Refused, Row
 from ratchet.formats.json_decoder import JsonDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid

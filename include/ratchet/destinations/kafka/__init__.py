@@ -13,8 +13,8 @@ from pydantic import field_validator, model_validator
 from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.fitting import unfit_for_json, unfit_for_key
+from ratchet.destinations.kafka.avro_schema import is_record, unfit_for_avro
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
-from ratchet.destinations.topic_schema import is_record, unfit_for_avro
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 from ratchet.spec.subscription import MARKS
@@ -137,7 +137,7 @@ class KafkaTopic(Destination, frozen=True):
         return self._rules(owner, _DEFAULT_MAX_BYTES, compacted=False)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
-        from ratchet.destinations.kafka_marks import Marks
+        from ratchet.destinations.kafka.marks import Marks
 
         with Marks(json.loads(by), f"{owner}: {self.address}") as brokers:
             # This reports a missing topic at once, whereas a request for its settings would be retried.
@@ -161,8 +161,8 @@ class KafkaTopic(Destination, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         # Specs are read without Kafka's clients.
-        from ratchet.destinations.kafka_marks import Marks
-        from ratchet.destinations.kafka_outside import TopicOutside
+        from ratchet.destinations.kafka.client import TopicOutside
+        from ratchet.destinations.kafka.marks import Marks
         from ratchet.formats.registry import Registry
 
         properties = json.loads(by)
