@@ -16,7 +16,7 @@ from uuid import uuid4
 import requests
 from requests.auth import AuthBase
 
-from ratchet.destinations.object_store import options_of
+from ratchet.destinations.storage.s3 import options_of
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.prerequisites import java

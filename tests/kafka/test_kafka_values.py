@@ -11,7 +11,7 @@ from psycopg import sql
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
 from ratchet import Append, Json, KafkaTopic, Pipeline, Text, Topic
-from ratchet.destinations import rendered
+from ratchet.destinations import sql_encoding as rendered
 from ratchet.errors import SpecError
 from ratchet.formats.port import Use
 from ratchet.formats.whole import Bytes

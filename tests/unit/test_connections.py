@@ -12,8 +12,8 @@ from airflow.sdk.exceptions import AirflowNotFoundException
 from ratchet import Append, DeltaLake, Iceberg, Json, KafkaTopic, Pipeline, Topic
 from ratchet.airflow import connections
 from ratchet.commands import context as command
-from ratchet.destinations.object_store import options_of
 from ratchet.destinations.port import Owner
+from ratchet.destinations.storage.s3 import options_of
 from ratchet.errors import SettingsError
 from ratchet.values.endpoint import Endpoint
 

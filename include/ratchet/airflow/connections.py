@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
-from ratchet.destinations.object_store import options_of
+from ratchet.destinations.storage.s3 import options_of
 from ratchet.errors import SettingsError
 from ratchet.source.configured import configured
 from ratchet.spark.servers import Servers

@@ -225,7 +225,7 @@ def opener(spec: Pipeline) -> Open:
 
 def connection_of(spec: Pipeline, destination: Destination) -> str:
     """What a destination of a pipeline is opened by; SettingsError where its connection is missing."""
-    from ratchet.destinations.object_store import EXAMPLE, options_of
+    from ratchet.destinations.storage.s3 import EXAMPLE, options_of
     from ratchet.values.endpoint import CONNECTIONS
 
     if uses_airflow() and CONNECTIONS not in variables():

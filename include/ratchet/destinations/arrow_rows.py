@@ -12,9 +12,9 @@ import pyarrow as pa
 from psycopg import sql
 from pyarrow import csv
 
-from ratchet.destinations import rendered
+from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import Content
-from ratchet.destinations.fitting import as_rendered
 from ratchet.errors import DestinationRefused, StageMismatch
 from ratchet.formats.json_decoder import JsonDecoder
 from ratchet.sinks.types import TXID

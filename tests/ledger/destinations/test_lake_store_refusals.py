@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from ratchet.destinations.delta_lake import storage as lake_storage
-from ratchet.destinations.object_store import ObjectStore
+from ratchet.destinations.storage.s3 import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Severity, examine

@@ -8,7 +8,7 @@ from datetime import timedelta
 import obstore
 import pytest
 
-from ratchet.destinations.object_store import ObjectStore, options_of
+from ratchet.destinations.storage.s3 import ObjectStore, options_of
 from ratchet.errors import SettingsError
 from tests.s3proxy import LOGIN, PASSWORD
 

@@ -10,9 +10,9 @@ from pydantic import field_validator, model_validator
 
 from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
-from ratchet.destinations.directory import directory_of, undivided
-from ratchet.destinations.object_store import ObjectStore, check_connection, is_in_store, spelt
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
+from ratchet.destinations.storage.local import directory_of, undivided
+from ratchet.destinations.storage.s3 import ObjectStore, check_connection, is_in_store, spelt
 from ratchet.extras import require
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy

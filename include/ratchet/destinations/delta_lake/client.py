@@ -34,7 +34,7 @@ from ratchet.values.arrow import arrow_schema
 
 if TYPE_CHECKING:
     from ratchet.destinations.delta_lake import DeltaLake
-    from ratchet.destinations.object_store import ObjectStore
+    from ratchet.destinations.storage.s3 import ObjectStore
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table's properties that say whose it is."""

@@ -10,8 +10,8 @@ from ratchet.checks.output_values import OutputValues
 from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.checks.rule import Rule
 from ratchet.destinations.delta_lake.storage import Storage
-from ratchet.destinations.object_store import ObjectStore, is_in_store, place_of
 from ratchet.destinations.port import Owner
+from ratchet.destinations.storage.s3 import ObjectStore, is_in_store, place_of
 from ratchet.errors import DestinationUnreachable
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ratchet.destinations.object_store import CONNECT_SECONDS, RETRIES, RETRY_SECONDS, SECONDS, ObjectStore
+from ratchet.destinations.storage.s3 import CONNECT_SECONDS, RETRIES, RETRY_SECONDS, SECONDS, ObjectStore
 
 _LIMITS = {
     "timeout": f"{SECONDS}s",

@@ -9,10 +9,10 @@ from typing import ClassVar, Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.checks.rule import Rule
+from ratchet.destinations.compatibility import unfit_for_json
 from ratchet.destinations.dataset import Dataset
-from ratchet.destinations.directory import directory_of, undivided
-from ratchet.destinations.fitting import unfit_for_json
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
+from ratchet.destinations.storage.local import directory_of, undivided
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 

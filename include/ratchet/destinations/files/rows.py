@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.checks.partitions import NAME_BYTES, NULL_PARTITION
-from ratchet.destinations import rendered
+from ratchet.destinations import sql_encoding as rendered
 from ratchet.destinations.arrow_rows import arrow_rows, read_csv
 from ratchet.destinations.content import Content
 from ratchet.destinations.files import LEVELS, Files

@@ -11,8 +11,8 @@ from typing import ClassVar, Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.checks.rule import Rule
+from ratchet.destinations.compatibility import unfit_for_json, unfit_for_key
 from ratchet.destinations.dataset import Dataset
-from ratchet.destinations.fitting import unfit_for_json, unfit_for_key
 from ratchet.destinations.kafka.avro_schema import is_record, unfit_for_avro
 from ratchet.destinations.port import NONE, Destination, Outside, Owner, Registries
 from ratchet.spec.columns import Column

@@ -14,9 +14,9 @@ import pyarrow as pa
 from fastavro import parse_schema, schemaless_writer
 from psycopg import sql
 
-from ratchet.destinations import rendered
+from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import TrialEnded
-from ratchet.destinations.fitting import as_rendered
 from ratchet.destinations.kafka.serializers import Record, RecordValues, Refused, Row
 from ratchet.formats.json_decoder import JsonDecoder
 from ratchet.spec.columns import Column

@@ -17,7 +17,7 @@ from ratchet.destinations.kafka.marks import Kept, Marks, key_of
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
 from ratchet.destinations.kafka.serializers import JsonValues, RecordValues
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
-from ratchet.destinations.rendered import of_keys, of_rows
+from ratchet.destinations.sql_encoding import of_keys, of_rows
 from ratchet.errors import (
     BrokerUnreachable,
     DestinationRefused,

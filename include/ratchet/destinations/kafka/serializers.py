@@ -8,8 +8,8 @@ from typing import Any
 
 from psycopg import sql
 
-from ratchet.destinations import rendered
-from ratchet.destinations.rendered import Expression
+from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations.sql_encoding import Expression
 from ratchet.spec.columns import Column
 
 Row = tuple[Any, ...]
