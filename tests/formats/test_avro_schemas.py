@@ -9,8 +9,8 @@ import pytest
 
 from ratchet import Avro
 from ratchet.errors import SpecError
-from ratchet.formats.avro_decoder import AvroDecoder, Written
-from ratchet.formats.avro_schema import reader_of, schema_of
+from ratchet.formats.avro.decoder import AvroDecoder, Written
+from ratchet.formats.avro.schema import reader_of, schema_of
 from ratchet.formats.port import NoRow
 from ratchet.spec.columns import parse_columns
 

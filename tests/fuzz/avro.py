@@ -10,8 +10,8 @@ from typing import Any
 import fastavro
 import pyarrow as pa
 
-from ratchet.formats.avro_decoder import WANTED, AvroDecoder, Written
-from ratchet.formats.avro_schema import Unreadable, schema_of
+from ratchet.formats.avro.decoder import WANTED, AvroDecoder, Written
+from ratchet.formats.avro.schema import Unreadable, schema_of
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.walked import Batch, OneSchema
 from ratchet.spec.columns import parse_columns

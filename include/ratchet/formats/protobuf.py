@@ -8,7 +8,7 @@ from typing import Literal
 
 from pydantic import field_validator, model_validator
 
-from ratchet.formats.avro_schema import Unreadable
+from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.formats.protobuf_routes import Astray, route_of
 from ratchet.formats.protobuf_schema import of_file, of_text, schema_of

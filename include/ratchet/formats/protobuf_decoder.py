@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 from numpy.typing import NDArray
 
-from ratchet.formats.avro_schema import Unreadable
+from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.message_framing import MessageFraming
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow

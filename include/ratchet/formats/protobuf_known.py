@@ -8,7 +8,7 @@ from datetime import date
 from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any
 
-from ratchet.formats.avro_schema import decimal_of
+from ratchet.formats.avro.schema import decimal_of
 from ratchet.formats.fine import FineMoment
 from ratchet.formats.protobuf_routes import entry_of
 from ratchet.formats.protobuf_types import (

@@ -8,7 +8,7 @@ from typing import Literal, cast
 
 from ratchet.errors import SettingsError, SpecError
 from ratchet.formats.avro import Avro
-from ratchet.formats.avro_schema import Unreadable
+from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.json import Json
 from ratchet.formats.offered import Offer, Path, Unkept, column_name
 from ratchet.formats.protobuf import Protobuf
@@ -76,8 +76,9 @@ def offer_of(version: Version, message: str | None = None) -> Offer:
 
     SpecError where it cannot be used, or its values are none that columns hold.
     """
-    from ratchet.formats import avro_offer, json_schema_offer, protobuf_offer
-    from ratchet.formats.avro_schema import declared
+    from ratchet.formats import json_schema_offer, protobuf_offer
+    from ratchet.formats.avro import inference as avro_offer
+    from ratchet.formats.avro.schema import declared
     from ratchet.formats.protobuf_schema import registered
 
     text, behind = version.schema.text, version.schema.behind()

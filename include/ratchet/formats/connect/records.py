@@ -30,7 +30,7 @@ def parser(registry: str | None, use: Use, wanted: str) -> Parser:
     if registry is None:
         return lambda values, _: [json_record(value, wanted) for value in values.to_pylist()]
     # Avro loads compiled code, which JSON does not need.
-    from ratchet.formats.avro_decoder import RegisteredSchemas, connect_records
+    from ratchet.formats.avro.decoder import RegisteredSchemas, connect_records
     from ratchet.formats.framing import Framing
     from ratchet.formats.registry import Registry
     from ratchet.formats.walked import Batch

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from ratchet.formats import avro_schema
+from ratchet.formats.avro import schema as avro_schema
 from ratchet.spec.types import Unit
 
 _CONNECT, _DATA, _TIME = "org.apache.kafka.connect.data.", "io.debezium.data.", "io.debezium.time."

@@ -12,8 +12,8 @@ import pyarrow as pa
 from numpy.typing import NDArray
 
 from ratchet.formats import object_columns
-from ratchet.formats.avro_program import RANGES, Leaf
-from ratchet.formats.avro_schema import decimal_of
+from ratchet.formats.avro.program import RANGES, Leaf
+from ratchet.formats.avro.schema import decimal_of
 from ratchet.formats.vectors import Vector
 from ratchet.formats.walked import Walked
 from ratchet.formats.walked_columns import column, gathered

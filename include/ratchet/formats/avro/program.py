@@ -10,8 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from ratchet.formats.avro_schema import Node, Schema, Unreadable, has_usual_scale, named
-from ratchet.formats.avro_walk import (
+from ratchet.formats.avro.scanner import (
     ARRAY,
     BOOLEAN,
     BYTES,
@@ -26,6 +25,7 @@ from ratchet.formats.avro_walk import (
     UNION,
     walk,
 )
+from ratchet.formats.avro.schema import Node, Schema, Unreadable, has_usual_scale, named
 from ratchet.formats.walked import Walked
 from ratchet.values.moments import AFTER_LATEST, EARLIEST
 

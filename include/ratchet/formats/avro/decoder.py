@@ -18,9 +18,9 @@ from fastavro import schemaless_reader
 from fastavro.read import SchemaResolutionError
 from numpy.typing import NDArray
 
-from ratchet.formats.avro_columns import vector
-from ratchet.formats.avro_program import Leaf, Program
-from ratchet.formats.avro_schema import Schema, Unreadable, reader_of, schema_of
+from ratchet.formats.avro.columns import vector
+from ratchet.formats.avro.program import Leaf, Program
+from ratchet.formats.avro.schema import Schema, Unreadable, reader_of, schema_of
 from ratchet.formats.connect import schema as connect
 from ratchet.formats.connect.columns import ConnectColumns, Record
 from ratchet.formats.framing import Framing

@@ -9,7 +9,7 @@ from typing import Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.errors import SpecError
-from ratchet.formats.avro_schema import Unreadable, reader_of, schema_of
+from ratchet.formats.avro.schema import Unreadable, reader_of, schema_of
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.project import schema_file, spec_package
 from ratchet.spec.unwrap import FRAMINGS
@@ -74,7 +74,7 @@ class Avro(Format, frozen=True):
         return 2
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.avro_decoder import AvroDecoder, RegisteredSchemas, Written
+        from ratchet.formats.avro.decoder import AvroDecoder, RegisteredSchemas, Written
         from ratchet.formats.framing import Framing
         from ratchet.formats.registry import Registry
         from ratchet.formats.walked import OneSchema
