@@ -71,7 +71,7 @@ class CloudEvents(Format, frozen=True):
         return 1 if self.data is None else self.data.corrected_in
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.cloudevents_decoder import CloudEventsDecoder
+        from ratchet.formats.cloudevents.decoder import CloudEventsDecoder
         from ratchet.formats.unwrapping import decoder_of
 
         # The headers of a record say nothing of its key, which is structured.
