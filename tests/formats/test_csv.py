@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from ratchet import Csv
 from ratchet.errors import SpecError
-from ratchet.formats import csv_decoder
+from ratchet.formats.csv import decoder as csv_decoder
 from ratchet.formats.port import Decoded, Use
 
 TEXT = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\x00"), max_size=6)

@@ -7,7 +7,7 @@ from random import Random
 import pyarrow as pa
 
 from ratchet import Csv
-from ratchet.formats.csv_decoder import CsvDecoder
+from ratchet.formats.csv.decoder import CsvDecoder
 from ratchet.formats.port import Decoded, NoRow
 from tests.fuzz.cases import Case, compare, mutate
 

@@ -32,7 +32,7 @@ from pyarrow import csv as arrow
 
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.csv import Csv, split
-from ratchet.formats.csv_header import likely_cause, positions
+from ratchet.formats.csv.header import likely_cause, positions
 from ratchet.formats.decided import Reading, Row, decided, in_doubt
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.texts import vector

@@ -80,7 +80,7 @@ class Csv(Format, frozen=True):
         return 1 if self.one_row else csv_lines(value) - self.header
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.csv_decoder import CsvDecoder
+        from ratchet.formats.csv.decoder import CsvDecoder
 
         return CsvDecoder(self)
 
