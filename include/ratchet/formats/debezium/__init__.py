@@ -97,6 +97,6 @@ class Debezium(Format, frozen=True):
         return "lines" not in self.unwrap
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.debezium_decoder import DebeziumDecoder
+        from ratchet.formats.debezium.decoder import DebeziumDecoder
 
         return DebeziumDecoder(self.changing, self.enveloping, Settings.of(self), use, self.registry)
