@@ -10,7 +10,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from ratchet.formats.json_decoder import JsonDecoder
+from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.formats.missing import nearest
 from ratchet.formats.port import NoRow
 from ratchet.spec.columns import parse_columns

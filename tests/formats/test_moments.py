@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.formats.json_decoder import JsonDecoder
+from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.spec.columns import parse_columns
 from ratchet.values.moments import moment
 

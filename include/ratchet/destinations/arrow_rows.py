@@ -16,7 +16,7 @@ from ratchet.destinations import sql_encoding as rendered
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import Content
 from ratchet.errors import DestinationRefused, StageMismatch
-from ratchet.formats.json_decoder import JsonDecoder
+from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Binary, Date, Map, Struct, Time, Timestamp, Type

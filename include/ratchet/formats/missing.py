@@ -15,8 +15,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import elements_of, members_of
+from ratchet.formats.json.structs import RowsOf, Wire, at, joined, path_of
 from ratchet.formats.port import Decoded
-from ratchet.formats.wire import RowsOf, Wire, at, joined, path_of
 from ratchet.spec.columns import Column
 from ratchet.values.unfit import Unfit
 

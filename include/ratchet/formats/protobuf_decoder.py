@@ -15,6 +15,7 @@ from google.protobuf.message_factory import GetMessageClass
 from numpy.typing import NDArray
 
 from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.json.structs import path_of
 from ratchet.formats.message_framing import MessageFraming
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
@@ -28,7 +29,6 @@ from ratchet.formats.protobuf_schema import registered as schema_of
 from ratchet.formats.registry import Registered, Registry, SchemaId
 from ratchet.formats.vectors import Rows, Vector
 from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo
-from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.types import Integer, String
 from ratchet.values.unfit import excerpt

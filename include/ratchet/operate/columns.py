@@ -76,9 +76,10 @@ def offer_of(version: Version, message: str | None = None) -> Offer:
 
     SpecError where it cannot be used, or its values are none that columns hold.
     """
-    from ratchet.formats import json_schema_offer, protobuf_offer
+    from ratchet.formats import protobuf_offer
     from ratchet.formats.avro import inference as avro_offer
     from ratchet.formats.avro.schema import declared
+    from ratchet.formats.json import inference as json_schema_offer
     from ratchet.formats.protobuf_schema import registered
 
     text, behind = version.schema.text, version.schema.behind()

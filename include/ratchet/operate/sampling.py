@@ -16,8 +16,8 @@ from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.producers import is_change_event, other_producer
 from ratchet.formats.connect.records import json_record
 from ratchet.formats.connect.schema import UNKNOWN
+from ratchet.formats.json.structs import path_of
 from ratchet.formats.port import NoRow
-from ratchet.formats.wire import path_of
 from ratchet.formats.wrappers import detect, unwrap
 from ratchet.operate.draft import suggested
 from ratchet.spec.columns import parse_columns

@@ -18,7 +18,7 @@ from ratchet.destinations import sql_encoding as rendered
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import TrialEnded
 from ratchet.destinations.kafka.serializers import Record, RecordValues, Refused, Row
-from ratchet.formats.json_decoder import JsonDecoder
+from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
 

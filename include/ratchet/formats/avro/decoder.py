@@ -24,12 +24,12 @@ from ratchet.formats.avro.schema import Schema, Unreadable, reader_of, schema_of
 from ratchet.formats.connect import schema as connect
 from ratchet.formats.connect.columns import ConnectColumns, Record
 from ratchet.formats.framing import Framing
+from ratchet.formats.json.structs import path_of
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry import Registered, Registry, SchemaId
 from ratchet.formats.vectors import Rows, Vector
 from ratchet.formats.walked import Batch, Schemas, Walked, WalkedDecoder, WrittenSo
-from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Integer, String, Type
 from ratchet.values.arrow import arrow_type

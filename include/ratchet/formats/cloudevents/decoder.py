@@ -28,7 +28,7 @@ from msgspec import Raw
 from ratchet.formats import texts
 from ratchet.formats.cells import NULL, Cells, members_of
 from ratchet.formats.headers import last
-from ratchet.formats.json_decoder import JsonDecoder
+from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.formats.port import Decoded, Decoder, NoRow
 from ratchet.formats.vectors import Rows
 from ratchet.spec.columns import Column, FieldPath

@@ -14,11 +14,11 @@ import pyarrow as pa
 from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.logical_types import Converter
 from ratchet.formats.connect.schema import Schema
+from ratchet.formats.json.structs import path_of
 from ratchet.formats.object_columns import ABSENT, ObjectColumns, field_at
 from ratchet.formats.objects import Objects
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.regrouping import merge
-from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column
 from ratchet.spec.source import DeletionColumns
 from ratchet.values.unfit import Unfit, excerpt

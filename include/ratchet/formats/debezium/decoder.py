@@ -13,9 +13,9 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import other_producer
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
+from ratchet.formats.json.structs import path_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
-from ratchet.formats.wire import path_of
 from ratchet.spec.columns import Column, FieldPath
 
 WANTED = "one change event of Debezium"

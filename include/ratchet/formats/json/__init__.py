@@ -39,14 +39,14 @@ class Json(Format, frozen=True):
         return 1 if self.one_row else json_rows(value)
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.json_decoder import JsonDecoder
-        from ratchet.formats.json_guard import GuardedJson
+        from ratchet.formats.json.decoder import JsonDecoder
+        from ratchet.formats.json.guard import GuardedJson
 
         decoder = GuardedJson(JsonDecoder(self.written, self.rows, self.quoted_numbers))
         if self.registry is None:
             return decoder
         from ratchet.formats.framing import Framing
-        from ratchet.formats.registered_json import RegisteredJson
+        from ratchet.formats.json.framed import RegisteredJson
         from ratchet.formats.registry import Registry
 
         return RegisteredJson(decoder, Registry.of(self.registry, use), Framing(use.part, "JSON"))
