@@ -12,10 +12,10 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from ratchet import Protobuf
 from ratchet.errors import IncompleteRead, SpecError
-from ratchet.formats import protobuf_schema
 from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.port import Use
-from ratchet.formats.protobuf_schema import compiled, of_text, registered, schema_of
+from ratchet.formats.protobuf import schema as protobuf_schema
+from ratchet.formats.protobuf.schema import compiled, of_text, registered, schema_of
 
 from .conformance import rows_of
 from .wireformat import group, number, sized, text

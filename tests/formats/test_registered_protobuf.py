@@ -12,7 +12,7 @@ from ratchet import Protobuf, Topic
 from ratchet.errors import NotGranted, RegistryUnreachable, SettingsError
 from ratchet.formats import registry as asked
 from ratchet.formats.port import Use
-from ratchet.formats.protobuf_schema import compiled
+from ratchet.formats.protobuf.schema import compiled
 from ratchet.values.endpoint import Endpoint
 from tests.apicurio import Apicurio
 

@@ -19,9 +19,11 @@ def unchecked() -> list[str]:
 
     The arrays are views of larger ones, so an unchecked overrun is harmless.
     """
-    from ratchet.formats import compiled_texts, protobuf_program, protobuf_schema
+    from ratchet.formats import compiled_texts
     from ratchet.formats.avro import program as avro_program
     from ratchet.formats.avro import schema as avro_schema
+    from ratchet.formats.protobuf import program as protobuf_program
+    from ratchet.formats.protobuf import schema as protobuf_schema
     from ratchet.source import records
     from tests.source.batches import Record, written
 

@@ -6,8 +6,8 @@ from random import Random
 
 import pyarrow as pa
 
-from ratchet.formats.protobuf_decoder import MessageColumns, ProtobufDecoder, Written
-from ratchet.formats.protobuf_schema import of_text, schema_of
+from ratchet.formats.protobuf.decoder import MessageColumns, ProtobufDecoder, Written
+from ratchet.formats.protobuf.schema import of_text, schema_of
 from ratchet.formats.walked import Batch, OneSchema
 from ratchet.spec.columns import parse_columns
 from tests.fuzz.cases import EDGES, Case, compare, mutate

@@ -76,11 +76,11 @@ def offer_of(version: Version, message: str | None = None) -> Offer:
 
     SpecError where it cannot be used, or its values are none that columns hold.
     """
-    from ratchet.formats import protobuf_offer
     from ratchet.formats.avro import inference as avro_offer
     from ratchet.formats.avro.schema import declared
     from ratchet.formats.json import inference as json_schema_offer
-    from ratchet.formats.protobuf_schema import registered
+    from ratchet.formats.protobuf import inference as protobuf_offer
+    from ratchet.formats.protobuf.schema import registered
 
     text, behind = version.schema.text, version.schema.behind()
     named: Mapping[str, str] = {each.name: each.text for each in behind}
@@ -111,7 +111,7 @@ def messages_of(version: Version) -> tuple[str, ...]:
     """The full names of the message types of a schema of Protobuf, SpecError where it cannot be used; of another one
     none.
     """
-    from ratchet.formats.protobuf_schema import registered
+    from ratchet.formats.protobuf.schema import registered
 
     if version.schema.kind != "PROTOBUF":
         return ()

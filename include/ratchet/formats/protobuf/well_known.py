@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 from ratchet.formats.avro.schema import decimal_of
 from ratchet.formats.fine import FineMoment
-from ratchet.formats.protobuf_routes import entry_of
-from ratchet.formats.protobuf_types import (
+from ratchet.formats.protobuf.routes import entry_of
+from ratchet.formats.protobuf.types import (
     BINARY,
     BOOL,
     DOUBLE,

@@ -16,16 +16,16 @@ from numpy.typing import NDArray
 
 from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.json.structs import path_of
-from ratchet.formats.message_framing import MessageFraming
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.protobuf_columns import at_once, nothing
-from ratchet.formats.protobuf_known import Odd
-from ratchet.formats.protobuf_objects import Readers, library
-from ratchet.formats.protobuf_program import Program
-from ratchet.formats.protobuf_routes import Astray, Route, route_of
-from ratchet.formats.protobuf_schema import Schema
-from ratchet.formats.protobuf_schema import registered as schema_of
+from ratchet.formats.protobuf.columns import at_once, nothing
+from ratchet.formats.protobuf.framing import MessageFraming
+from ratchet.formats.protobuf.objects import Readers, library
+from ratchet.formats.protobuf.program import Program
+from ratchet.formats.protobuf.routes import Astray, Route, route_of
+from ratchet.formats.protobuf.schema import Schema
+from ratchet.formats.protobuf.schema import registered as schema_of
+from ratchet.formats.protobuf.well_known import Odd
 from ratchet.formats.registry import Registered, Registry, SchemaId
 from ratchet.formats.vectors import Rows, Vector
 from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo

@@ -10,8 +10,8 @@ from pydantic import field_validator, model_validator
 
 from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.port import Decoder, Format, Use
-from ratchet.formats.protobuf_routes import Astray, route_of
-from ratchet.formats.protobuf_schema import of_file, of_text, schema_of
+from ratchet.formats.protobuf.routes import Astray, route_of
+from ratchet.formats.protobuf.schema import of_file, of_text, schema_of
 from ratchet.spec.columns import FieldPath
 from ratchet.spec.project import schema_file
 
@@ -81,8 +81,8 @@ class Protobuf(Format, frozen=True):
         return 2 if self.registry else 1
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.message_framing import MessageFraming
-        from ratchet.formats.protobuf_decoder import ProtobufDecoder, RegisteredMessages, Written
+        from ratchet.formats.protobuf.decoder import ProtobufDecoder, RegisteredMessages, Written
+        from ratchet.formats.protobuf.framing import MessageFraming
         from ratchet.formats.registry import Registry
         from ratchet.formats.walked import OneSchema
 

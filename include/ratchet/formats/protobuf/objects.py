@@ -14,9 +14,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from ratchet.formats.objects import shown
-from ratchet.formats.protobuf_known import KNOWN, Odd, is_known
-from ratchet.formats.protobuf_routes import Route, entry_of
-from ratchet.formats.protobuf_types import BOOL, ENUM
+from ratchet.formats.protobuf.routes import Route, entry_of
+from ratchet.formats.protobuf.types import BOOL, ENUM
+from ratchet.formats.protobuf.well_known import KNOWN, Odd, is_known
 from ratchet.spec.types import Integer, Type
 
 if TYPE_CHECKING:

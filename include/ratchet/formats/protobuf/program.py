@@ -9,7 +9,19 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
-from ratchet.formats.protobuf_types import (
+from ratchet.formats.protobuf.scanner import (
+    BYTES,
+    FAULTS,
+    FIXED4,
+    FIXED8,
+    GROUP,
+    MESSAGE,
+    NUMBER,
+    TEXT,
+    ZIGZAG,
+    walk,
+)
+from ratchet.formats.protobuf.types import (
     BINARY,
     BOOL,
     DOUBLE,
@@ -28,18 +40,6 @@ from ratchet.formats.protobuf_types import (
     STRING,
     UINT32,
     UINT64,
-)
-from ratchet.formats.protobuf_walk import (
-    BYTES,
-    FAULTS,
-    FIXED4,
-    FIXED8,
-    GROUP,
-    MESSAGE,
-    NUMBER,
-    TEXT,
-    ZIGZAG,
-    walk,
 )
 from ratchet.formats.vectors import Rows
 from ratchet.formats.walked import Walked
