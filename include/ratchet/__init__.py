@@ -15,7 +15,7 @@ from ratchet.formats.debezium import Debezium
 from ratchet.formats.json import Json
 from ratchet.formats.messagepack import MessagePack
 from ratchet.formats.protobuf import Protobuf
-from ratchet.formats.whole import Bytes, Text
+from ratchet.formats.raw import Bytes, Text
 from ratchet.protocol.gate_kinds import Condition, MaxChange, MaxDeadLetters
 from ratchet.protocol.halt import Halt
 from ratchet.sinks.accumulate import Accumulate

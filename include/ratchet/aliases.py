@@ -20,6 +20,7 @@ ALIASES: dict[str, str | dict[str, str]] = {
     "ratchet.errors": {"StagingFailed": "ratchet.errors:WritingFailed"},
     "ratchet.failures": "ratchet.protocol.failures",
     "ratchet.formats.port": {"decoder_of": "ratchet.formats.unwrapping"},
+    "ratchet.formats.whole": "ratchet.formats.raw",
     "ratchet.history": "ratchet.ledger.history",
     "ratchet.ledger": {"Ledger": "ratchet.ledger.connection"},
     "ratchet.pipeline": {

@@ -14,7 +14,7 @@ from ratchet import Append, Json, KafkaTopic, Pipeline, Text, Topic
 from ratchet.destinations import sql_encoding as rendered
 from ratchet.errors import SpecError
 from ratchet.formats.port import Use
-from ratchet.formats.whole import Bytes
+from ratchet.formats.raw import Bytes
 from ratchet.ledger.connection import Ledger
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.types import sql_type
