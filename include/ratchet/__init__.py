@@ -9,7 +9,7 @@ from ratchet.destinations.postgres import Table
 from ratchet.errors import Refused
 from ratchet.formats.avro import Avro
 from ratchet.formats.cloudevents import CloudEvents
-from ratchet.formats.connect.format import KafkaConnect
+from ratchet.formats.connect import KafkaConnect
 from ratchet.formats.csv import Csv
 from ratchet.formats.debezium import Debezium
 from ratchet.formats.json import Json

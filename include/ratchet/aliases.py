@@ -21,6 +21,7 @@ ALIASES: dict[str, str | dict[str, str]] = {
     "ratchet.failures": "ratchet.protocol.failures",
     "ratchet.formats.port": {"decoder_of": "ratchet.formats.unwrapping"},
     "ratchet.formats.whole": "ratchet.formats.raw",
+    "ratchet.formats.connect.format": "ratchet.formats.connect",
     "ratchet.history": "ratchet.ledger.history",
     "ratchet.ledger": {"Ledger": "ratchet.ledger.connection"},
     "ratchet.pipeline": {

@@ -1,1 +1,62 @@
-"""Kafka Connect's records and types. Change events, plain records and keys share this layer, in JSON and in Avro."""
+"""The `KafkaConnect` format, as a spec declares it."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from pydantic import Field, model_validator
+
+from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
+from ratchet.formats.port import Decoder, Format, Use
+
+
+class KafkaConnect(Format, frozen=True):
+    """Records written by a Kafka Connect converter: JSON with or without an embedded schema, or Avro with a registry.
+
+    Use it for JDBC sources, for change events flattened by `ExtractNewRecordState`, and for Debezium's keys.
+    """
+
+    kind: Literal["kafka_connect"] = "kafka_connect"
+    registry: str | None = None
+    """The connection id of the schema registry, if the records are Avro."""
+    deleted: str | None = Field(default=None, min_length=1)
+    """The field that marks a record as a deletion, usually `"__deleted"`."""
+    decimals: Decimals = "precise"
+    """The connector's `decimal.handling.mode`, for records without a schema."""
+    scales: dict[str, int] = {}
+    """The source scale of each precise decimal column, for records without a schema. The default is the declared
+    scale."""
+    times: Times | None = None
+    """The unit of `time` columns, for records without a schema."""
+    binaries: Binaries = "bytes"
+    """The connector's `binary.handling.mode`."""
+    infinity: Infinity = "dead_letter"
+    """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
+    placeholder: str = PLACEHOLDER
+    """The connector's `unavailable.value.placeholder`."""
+
+    @model_validator(mode="after")
+    def _check_settings(self) -> KafkaConnect:
+        Settings.of(self).check(self.written)
+        return self
+
+    @property
+    def connections(self) -> tuple[str, ...]:
+        return () if self.registry is None else (self.registry,)
+
+    @property
+    def deletes(self) -> bool:
+        return self.deleted is not None
+
+    @property
+    def one_row(self) -> bool:
+        return True
+
+    @property
+    def describes_one_key(self) -> bool:
+        return "lines" not in self.unwrap
+
+    def decoder(self, use: Use) -> Decoder:
+        from ratchet.formats.connect.decoder import ConnectDecoder
+
+        return ConnectDecoder(self.written, Settings.of(self), use, self.registry, self.deleted)
