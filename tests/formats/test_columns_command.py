@@ -12,7 +12,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
-from ratchet.formats import registry
+from ratchet.formats.registry import client as registry
 from tests.apicurio import Apicurio
 
 pytestmark = pytest.mark.all

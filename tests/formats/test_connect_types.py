@@ -8,8 +8,8 @@ from decimal import Decimal
 import pytest
 
 from ratchet import Avro, Debezium, Json, KafkaConnect, Topic
-from ratchet.formats import registry
 from ratchet.formats.envelope import Envelope
+from ratchet.formats.registry import client as registry
 from ratchet.testing import Record
 from ratchet.testing.records import batch_of
 

@@ -15,8 +15,8 @@ import pytest
 from fastavro import parse_schema, schemaless_reader, schemaless_writer
 
 from ratchet import Debezium, Topic
-from ratchet.formats import registry as asked
 from ratchet.formats.envelope import Envelope
+from ratchet.formats.registry import client as asked
 
 from .messages import Message
 from .test_debezium import FIRST, TOLD, decode, event

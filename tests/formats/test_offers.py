@@ -16,10 +16,10 @@ from ratchet import Avro, Json, Protobuf
 from ratchet.formats.avro import inference as avro_offer
 from ratchet.formats.avro.schema import declared
 from ratchet.formats.json import inference as json_schema_offer
-from ratchet.formats.offered import Offer, Unkept, holds
 from ratchet.formats.port import Format, Use
 from ratchet.formats.protobuf import inference as protobuf_offer
 from ratchet.formats.protobuf.schema import registered
+from ratchet.formats.registry.inference import Offer, Unkept, holds
 from ratchet.spec.columns import parse_columns
 
 from .conformance import rows_of

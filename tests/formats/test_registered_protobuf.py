@@ -10,9 +10,9 @@ import pytest
 
 from ratchet import Protobuf, Topic
 from ratchet.errors import NotGranted, RegistryUnreachable, SettingsError
-from ratchet.formats import registry as asked
 from ratchet.formats.port import Use
 from ratchet.formats.protobuf.schema import compiled
+from ratchet.formats.registry import client as asked
 from ratchet.values.endpoint import Endpoint
 from tests.apicurio import Apicurio
 

@@ -16,9 +16,9 @@ from fastavro import parse_schema, schemaless_writer
 
 from ratchet import Append, Avro, Json, Pipeline, Topic
 from ratchet.errors import OUTAGES, NotGranted, RegistryUnreachable, SettingsError, is_outage
-from ratchet.formats import registry as asked
 from ratchet.formats.envelope import HEADERS
 from ratchet.formats.port import Format, Use
+from ratchet.formats.registry import client as asked
 from ratchet.testing import check, run
 from ratchet.values.endpoint import Endpoint
 from tests.apicurio import Apicurio

@@ -9,8 +9,8 @@ import pytest
 
 from ratchet import Avro, Topic
 from ratchet.errors import NotGranted
-from ratchet.formats import registry
 from ratchet.formats.envelope import Envelope
+from ratchet.formats.registry import client as registry
 from ratchet.testing.records import batch_of
 from ratchet.values.endpoint import Endpoint
 

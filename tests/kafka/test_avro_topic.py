@@ -16,8 +16,8 @@ from sqlalchemy import text, update
 from ratchet import Append, Avro, Json, KafkaTopic, Pipeline, Topic, Upsert
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SpecError
-from ratchet.formats import registry as asked
 from ratchet.formats.port import Use
+from ratchet.formats.registry import client as asked
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate

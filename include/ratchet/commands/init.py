@@ -108,7 +108,7 @@ def init(
 
 def _registered(connection: str, subject: str, message: str | None, columns: str | None) -> Suggestion:
     """What the newest schema of a subject offers, where no columns are given; its format in any case."""
-    from ratchet.formats.registry import Registry
+    from ratchet.formats.registry.client import Registry
     from ratchet.operate.columns import format_of, messages_of, offer_of
     from ratchet.operate.sampling import Suggestion
 

@@ -10,9 +10,9 @@ from ratchet.errors import SettingsError, SpecError
 from ratchet.formats.avro import Avro
 from ratchet.formats.avro.schema import Unreadable
 from ratchet.formats.json import Json
-from ratchet.formats.offered import Offer, Path, Unkept, column_name
 from ratchet.formats.protobuf import Protobuf
-from ratchet.formats.registry import Registry, Version
+from ratchet.formats.registry.client import Registry, Version
+from ratchet.formats.registry.inference import Offer, Path, Unkept, column_name
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeclaredFormat

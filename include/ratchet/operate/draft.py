@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, cast
 
 from ratchet.errors import SettingsError, SpecError
-from ratchet.formats.offered import column_name
+from ratchet.formats.registry.inference import column_name
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.types import quoted

@@ -163,7 +163,7 @@ class KafkaTopic(Destination, frozen=True):
         # Specs are read without Kafka's clients.
         from ratchet.destinations.kafka.client import TopicOutside
         from ratchet.destinations.kafka.marks import Marks
-        from ratchet.formats.registry import Registry
+        from ratchet.formats.registry.client import Registry
 
         properties = json.loads(by)
         registry = None if self.registry is None else Registry(self.registry, registries[self.registry])

@@ -29,7 +29,7 @@ from ratchet.errors import (
     SettingsError,
     UnknownTopic,
 )
-from ratchet.formats.registry import Registry
+from ratchet.formats.registry.client import Registry
 from ratchet.spec.columns import Column
 from ratchet.spec.subscription import MARKS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any, cast
 
 from ratchet.formats.avro.schema import WRITER_DEFAULT, Node, Schema, named
-from ratchet.formats.offered import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
+from ratchet.formats.registry.inference import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
 from ratchet.spec.types import (
     BIGINT,
     BINARY,

@@ -45,8 +45,8 @@ class Json(Format, frozen=True):
         decoder = GuardedJson(JsonDecoder(self.written, self.rows, self.quoted_numbers))
         if self.registry is None:
             return decoder
-        from ratchet.formats.framing import Framing
         from ratchet.formats.json.framed import RegisteredJson
-        from ratchet.formats.registry import Registry
+        from ratchet.formats.registry.client import Registry
+        from ratchet.formats.registry.framing import Framing
 
         return RegisteredJson(decoder, Registry.of(self.registry, use), Framing(use.part, "JSON"))

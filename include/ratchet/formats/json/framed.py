@@ -7,9 +7,9 @@ from dataclasses import replace
 import numpy as np
 import pyarrow as pa
 
-from ratchet.formats.framing import Framing
 from ratchet.formats.port import Decoded, Decoder, NoRow
-from ratchet.formats.registry import Registry, SchemaId
+from ratchet.formats.registry.client import Registry, SchemaId
+from ratchet.formats.registry.framing import Framing
 from ratchet.spec.columns import Column
 from ratchet.values.unfit import excerpt
 

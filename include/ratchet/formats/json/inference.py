@@ -8,7 +8,7 @@ from decimal import Decimal as Exact
 from typing import Any, cast
 from urllib.parse import unquote
 
-from ratchet.formats.offered import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
+from ratchet.formats.registry.inference import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
 from ratchet.spec.types import (
     BIGINT,
     BINARY,

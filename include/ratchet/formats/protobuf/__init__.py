@@ -83,7 +83,7 @@ class Protobuf(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.protobuf.decoder import ProtobufDecoder, RegisteredMessages, Written
         from ratchet.formats.protobuf.framing import MessageFraming
-        from ratchet.formats.registry import Registry
+        from ratchet.formats.registry.client import Registry
         from ratchet.formats.walked import OneSchema
 
         if self.registry is not None:

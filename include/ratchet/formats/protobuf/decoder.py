@@ -26,7 +26,7 @@ from ratchet.formats.protobuf.routes import Astray, Route, route_of
 from ratchet.formats.protobuf.schema import Schema
 from ratchet.formats.protobuf.schema import registered as schema_of
 from ratchet.formats.protobuf.well_known import Odd
-from ratchet.formats.registry import Registered, Registry, SchemaId
+from ratchet.formats.registry.client import Registered, Registry, SchemaId
 from ratchet.formats.vectors import Rows, Vector
 from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.spec.columns import Column, FieldPath

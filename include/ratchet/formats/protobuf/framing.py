@@ -10,9 +10,9 @@ from typing import Literal
 
 import pyarrow as pa
 
-from ratchet.formats.framing import Framed, Framing
 from ratchet.formats.port import NoRow
-from ratchet.formats.registry import SchemaId
+from ratchet.formats.registry.client import SchemaId
+from ratchet.formats.registry.framing import Framed, Framing
 from ratchet.values.unfit import excerpt
 
 _FIRST = (0,)

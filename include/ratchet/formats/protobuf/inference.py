@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
-from ratchet.formats.offered import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
 from ratchet.formats.protobuf.routes import entry_of
 from ratchet.formats.protobuf.types import (
     BOOL,
@@ -25,6 +24,7 @@ from ratchet.formats.protobuf.types import (
     UINT64,
 )
 from ratchet.formats.protobuf.well_known import is_known, is_moment, is_wrapper
+from ratchet.formats.registry.inference import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
 from ratchet.spec import types
 from ratchet.spec.types import Array, Decimal, Floating, Integer, Map, Struct, Timestamp, Type
 

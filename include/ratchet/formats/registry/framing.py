@@ -14,7 +14,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.port import NoRow
-from ratchet.formats.registry import SchemaId
+from ratchet.formats.registry.client import SchemaId
 from ratchet.values.unfit import excerpt
 
 _GREATEST = 2**31 - 1
