@@ -9,10 +9,10 @@ import pyarrow as pa
 from google.protobuf.message_factory import GetMessageClass
 
 from ratchet import Protobuf
+from ratchet.formats.columnar.scan import OneSchema
 from ratchet.formats.port import Decoded, Use
 from ratchet.formats.protobuf.decoder import ProtobufDecoder, Written
 from ratchet.formats.protobuf.schema import of_text, schema_of
-from ratchet.formats.walked import OneSchema
 from ratchet.spec.columns import parse_columns
 
 from .conformance import rows_of

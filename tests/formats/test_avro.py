@@ -16,8 +16,8 @@ from hypothesis import strategies as st
 from ratchet import Avro
 from ratchet.formats.avro.decoder import AvroDecoder, Written
 from ratchet.formats.avro.schema import reader_of, schema_of
+from ratchet.formats.columnar.scan import OneSchema
 from ratchet.formats.port import Use
-from ratchet.formats.walked import OneSchema
 from ratchet.spec.columns import parse_columns
 
 from .conformance import rows_of

@@ -8,10 +8,10 @@ from hypothesis import strategies as st
 
 from ratchet import Bytes, Text
 from ratchet.formats.cells import Cells
+from ratchet.formats.columnar.text import vector
 from ratchet.formats.envelope import HEADERS as HEADERS_TYPE
 from ratchet.formats.headers import last
 from ratchet.formats.port import Use
-from ratchet.formats.texts import vector
 from ratchet.spec.columns import parse_columns
 from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import Unfit

@@ -12,8 +12,8 @@ import pyarrow as pa
 
 from ratchet.formats.avro.decoder import WANTED, AvroDecoder, Written
 from ratchet.formats.avro.schema import Unreadable, schema_of
+from ratchet.formats.columnar.scan import Batch, OneSchema
 from ratchet.formats.object_columns import ObjectColumns
-from ratchet.formats.walked import Batch, OneSchema
 from ratchet.spec.columns import parse_columns
 from tests.fuzz.cases import EDGES, Case, compare, mutate
 

@@ -19,9 +19,9 @@ def unchecked() -> list[str]:
 
     The arrays are views of larger ones, so an unchecked overrun is harmless.
     """
-    from ratchet.formats import compiled_texts
     from ratchet.formats.avro import program as avro_program
     from ratchet.formats.avro import schema as avro_schema
+    from ratchet.formats.columnar import utf8 as compiled_texts
     from ratchet.formats.protobuf import program as protobuf_program
     from ratchet.formats.protobuf import schema as protobuf_schema
     from ratchet.source import records

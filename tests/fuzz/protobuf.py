@@ -6,9 +6,9 @@ from random import Random
 
 import pyarrow as pa
 
+from ratchet.formats.columnar.scan import Batch, OneSchema
 from ratchet.formats.protobuf.decoder import MessageColumns, ProtobufDecoder, Written
 from ratchet.formats.protobuf.schema import of_text, schema_of
-from ratchet.formats.walked import Batch, OneSchema
 from ratchet.spec.columns import parse_columns
 from tests.fuzz.cases import EDGES, Case, compare, mutate
 

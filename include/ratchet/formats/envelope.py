@@ -19,14 +19,14 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats import texts
 from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.columnar import text as texts
+from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.headers import last
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
 from ratchet.formats.port import Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
-from ratchet.formats.vectors import Rows
 from ratchet.formats.wrappers import advice
 from ratchet.spec.columns import Column, RecordPart
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline

@@ -16,11 +16,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import Cell
-from ratchet.formats.decided import Reading, decided, in_doubt
+from ratchet.formats.columnar.arrays import Rows, Vector, numbered, within_years
+from ratchet.formats.columnar.fallback import Reading, decided, in_doubt
 from ratchet.formats.json.structs import path_of
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.vectors import Rows, Vector, numbered, within_years
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Floating, Integer, String, Timestamp, Type
 from ratchet.values.arrow import arrow_schema, arrow_type

@@ -75,9 +75,9 @@ class Avro(Format, frozen=True):
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.avro.decoder import AvroDecoder, RegisteredSchemas, Written
+        from ratchet.formats.columnar.scan import OneSchema
         from ratchet.formats.registry.client import Registry
         from ratchet.formats.registry.framing import Framing
-        from ratchet.formats.walked import OneSchema
 
         if self.registry is not None:
             registry = Registry.of(self.registry, use)

@@ -21,6 +21,8 @@ from numpy.typing import NDArray
 from ratchet.formats.avro.columns import vector
 from ratchet.formats.avro.program import Leaf, Program
 from ratchet.formats.avro.schema import Schema, Unreadable, reader_of, schema_of
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.scan import Batch, Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.connect import schema as connect
 from ratchet.formats.connect.columns import ConnectColumns, Record
 from ratchet.formats.json.structs import path_of
@@ -28,8 +30,6 @@ from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry.client import Registered, Registry, SchemaId
 from ratchet.formats.registry.framing import Framing
-from ratchet.formats.vectors import Rows, Vector
-from ratchet.formats.walked import Batch, Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Integer, String, Type
 from ratchet.values.arrow import arrow_type

@@ -26,7 +26,7 @@ from ratchet.formats.avro.scanner import (
     walk,
 )
 from ratchet.formats.avro.schema import Node, Schema, Unreadable, has_usual_scale, named
-from ratchet.formats.walked import Walked
+from ratchet.formats.columnar.scan import Walked
 from ratchet.values.moments import AFTER_LATEST, EARLIEST
 
 _SIZES = {"float": 4, "double": 8}

@@ -13,7 +13,7 @@ from typing import Any
 import numba
 import numpy as np
 
-from ratchet.formats.compiled_texts import DATA, is_text
+from ratchet.formats.columnar.utf8 import DATA, is_text
 from ratchet.values.compiled import compiled
 
 types: Any = numba.types

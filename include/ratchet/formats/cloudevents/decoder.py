@@ -25,12 +25,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
 
-from ratchet.formats import texts
 from ratchet.formats.cells import NULL, Cells, members_of
+from ratchet.formats.columnar import text as texts
+from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.headers import last
 from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.formats.port import Decoded, Decoder, NoRow
-from ratchet.formats.vectors import Rows
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.types import BINARY, STRING
 from ratchet.values.arrow import arrow_schema

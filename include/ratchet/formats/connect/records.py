@@ -31,9 +31,9 @@ def parser(registry: str | None, use: Use, wanted: str) -> Parser:
         return lambda values, _: [json_record(value, wanted) for value in values.to_pylist()]
     # Avro loads compiled code, which JSON does not need.
     from ratchet.formats.avro.decoder import RegisteredSchemas, connect_records
+    from ratchet.formats.columnar.scan import Batch
     from ratchet.formats.registry.client import Registry
     from ratchet.formats.registry.framing import Framing
-    from ratchet.formats.walked import Batch
 
     schemas = RegisteredSchemas(Registry.of(registry, use), Framing(use.part, "BINARY"), None, ())
     return lambda values, headers: connect_records(Batch(schemas, values, headers))

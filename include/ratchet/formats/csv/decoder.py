@@ -31,12 +31,12 @@ import pyarrow.compute as pc
 from pyarrow import csv as arrow
 
 from ratchet.formats.cells import Cell, Cells
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.fallback import Reading, Row, decided, in_doubt
+from ratchet.formats.columnar.text import vector
 from ratchet.formats.csv import Csv, split
 from ratchet.formats.csv.header import likely_cause, positions
-from ratchet.formats.decided import Reading, Row, decided, in_doubt
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.texts import vector
-from ratchet.formats.vectors import Rows, Vector
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt

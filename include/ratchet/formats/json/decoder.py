@@ -24,11 +24,11 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from ratchet.formats.cells import Cell, Cells, elements_of, members_of, raw_of
-from ratchet.formats.decided import Reading, Row, decided, in_doubt
+from ratchet.formats.columnar.arrays import Rows
+from ratchet.formats.columnar.fallback import Reading, Row, decided, in_doubt
 from ratchet.formats.json.structs import RowsOf, Wire, at, joined, path_of
 from ratchet.formats.missing import Missing
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.vectors import Rows
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema

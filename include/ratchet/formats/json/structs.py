@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from ratchet.formats.cells import NULL, members_of
-from ratchet.formats.vectors import ABSENT, Vector, as_sent, each, vector, wire_type
+from ratchet.formats.columnar.arrays import ABSENT, Vector, as_sent, each, vector, wire_type
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.unfit import Unfit, excerpt
 

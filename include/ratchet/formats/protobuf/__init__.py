@@ -81,10 +81,10 @@ class Protobuf(Format, frozen=True):
         return 2 if self.registry else 1
 
     def decoder(self, use: Use) -> Decoder:
+        from ratchet.formats.columnar.scan import OneSchema
         from ratchet.formats.protobuf.decoder import ProtobufDecoder, RegisteredMessages, Written
         from ratchet.formats.protobuf.framing import MessageFraming
         from ratchet.formats.registry.client import Registry
-        from ratchet.formats.walked import OneSchema
 
         if self.registry is not None:
             registry = Registry.of(self.registry, use)

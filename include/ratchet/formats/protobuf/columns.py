@@ -11,14 +11,14 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.scan import Walked
+from ratchet.formats.columnar.scan_arrays import column, gathered
 from ratchet.formats.protobuf.objects import names_of
 from ratchet.formats.protobuf.program import Leaf, Program
 from ratchet.formats.protobuf.routes import Route
 from ratchet.formats.protobuf.types import BINARY, BOOL, DOUBLE, FIXED64, FLOAT, SFIXED32, STRING, UINT64
 from ratchet.formats.protobuf.well_known import is_moment, is_wrapper
-from ratchet.formats.vectors import Rows, Vector
-from ratchet.formats.walked import Walked
-from ratchet.formats.walked_columns import column, gathered
 from ratchet.spec.types import Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_type
 from ratchet.values.moments import AFTER_LATEST, EARLIEST

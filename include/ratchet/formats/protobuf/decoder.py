@@ -15,6 +15,8 @@ from google.protobuf.message_factory import GetMessageClass
 from numpy.typing import NDArray
 
 from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.scan import Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.json.structs import path_of
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
@@ -27,8 +29,6 @@ from ratchet.formats.protobuf.schema import Schema
 from ratchet.formats.protobuf.schema import registered as schema_of
 from ratchet.formats.protobuf.well_known import Odd
 from ratchet.formats.registry.client import Registered, Registry, SchemaId
-from ratchet.formats.vectors import Rows, Vector
-from ratchet.formats.walked import Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.types import Integer, String
 from ratchet.values.unfit import excerpt

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 import numpy as np
 from numpy.typing import NDArray
 
+from ratchet.formats.columnar.arrays import Rows
+from ratchet.formats.columnar.scan import Walked
 from ratchet.formats.protobuf.scanner import (
     BYTES,
     FAULTS,
@@ -41,8 +43,6 @@ from ratchet.formats.protobuf.types import (
     UINT32,
     UINT64,
 )
-from ratchet.formats.vectors import Rows
-from ratchet.formats.walked import Walked
 
 if TYPE_CHECKING:
     from google.protobuf.descriptor import Descriptor, FieldDescriptor

@@ -13,7 +13,7 @@ from ratchet.spec.types import Binary
 if TYPE_CHECKING:
     import pyarrow as pa
 
-    from ratchet.formats.decided import Reading
+    from ratchet.formats.columnar.fallback import Reading
 
 
 class Text(Format, frozen=True):
@@ -78,8 +78,8 @@ class WholeDecoder:
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         import numpy as np
 
-        from ratchet.formats.decided import decided, in_doubt
-        from ratchet.formats.texts import vector
+        from ratchet.formats.columnar.fallback import decided, in_doubt
+        from ratchet.formats.columnar.text import vector
 
         numbers = np.arange(len(values))
         vectors = [vector(self._column.type, values)]
@@ -92,7 +92,7 @@ class WholeDecoder:
 
     def _read(self, value: bytes) -> Reading:
         from ratchet.formats.cells import Cells
-        from ratchet.formats.decided import Reading
+        from ratchet.formats.columnar.fallback import Reading
         from ratchet.values.unfit import Unfit
 
         column, cells = self._column, Cells()

@@ -12,8 +12,8 @@ import numpy as np
 import pyarrow as pa
 
 from ratchet.formats.cells import Cell
+from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.vectors import Rows, Vector
 
 Row = list[Cell]
 

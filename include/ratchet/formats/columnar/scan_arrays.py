@@ -11,8 +11,8 @@ import pyarrow.compute as pc
 from numpy.typing import NDArray
 
 from ratchet.formats import object_columns
-from ratchet.formats.compiled_texts import gather
-from ratchet.formats.vectors import Rows, Vector
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.utf8 import gather
 from ratchet.spec.types import Binary, Boolean, Date, Floating, Integer, String, Timestamp, Type
 from ratchet.values.arrow import arrow_type
 

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import FALSE_TEXTS, TRUE_TEXTS, Cell, Cells
-from ratchet.formats.vectors import Rows, Vector, moments_of, numbered, plain_decimals
+from ratchet.formats.columnar.arrays import Rows, Vector, moments_of, numbered, plain_decimals
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Floating, Integer, String, Timestamp, Type
 from ratchet.values.arrow import arrow_type

@@ -17,9 +17,9 @@ import numpy as np
 import pyarrow as pa
 from numpy.typing import NDArray
 
+from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.formats.vectors import Rows, Vector
 from ratchet.spec.columns import Column
 
 Data = NDArray[np.uint8]

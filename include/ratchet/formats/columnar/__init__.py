@@ -1,0 +1,1 @@
+"""Building Arrow arrays for whole batches, shared by the decoders."""
