@@ -23,10 +23,12 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
 from ratchet.operate.attention import been_here
-from ratchet.operate.doctor import database, lines, surroundings, topics
+from ratchet.operate.doctor import database, topics
+from ratchet.operate.doctor import environment as surroundings
+from ratchet.operate.doctor import pipelines as lines
 from ratchet.operate.doctor.database import judged_clock, judged_settings, judged_version
+from ratchet.operate.doctor.environment import Api, judged_health
 from ratchet.operate.doctor.finding import CODES, Check, Finding, Severity, examine, ok
-from ratchet.operate.doctor.surroundings import Api, judged_health
 from ratchet.operate.doctor.topics import judged_versions
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
-from ratchet.operate.draft import suggested
+from ratchet.operate.scaffold import suggested
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [

@@ -16,7 +16,7 @@ from ratchet.dev.stack.kafka import Security
 from ratchet.ledger.work import OffsetRange
 from ratchet.source import columnar
 from ratchet.source.columnar import ColumnarSource
-from ratchet.source.configured import configured
+from ratchet.source.config import configured
 from ratchet.source.kafka import Kafka
 from tests.kafka.security import PASSWORD, certificates, refused
 from tests.source.conformance import checked

@@ -14,7 +14,7 @@ from ratchet.dev.stack.server import Server
 from ratchet.ledger.work import OffsetRange
 from ratchet.source import token_provider, tokens
 from ratchet.source.columnar import ColumnarSource
-from ratchet.source.configured import configured
+from ratchet.source.config import configured
 from ratchet.source.kafka import Kafka
 from ratchet.source.topics import Topics
 from tests.kafka.endpoint import AUDIENCE, Identity

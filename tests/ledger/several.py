@@ -8,8 +8,8 @@ from datetime import datetime
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
 from ratchet.errors import UnknownTopic
 from ratchet.ledger.topics import Topics, number_of, of_kafka, of_line
-from ratchet.source.described import numbered
 from ratchet.source.interval import IntervalEnd
+from ratchet.source.metadata import numbered
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from tests.ledger.staging import Log
 

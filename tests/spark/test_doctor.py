@@ -11,8 +11,8 @@ from typer.testing import CliRunner
 from ratchet import Append, Json, Pipeline, Topic, cli
 from ratchet.commands import context as command
 from ratchet.dev.stack import Stack
+from ratchet.operate.doctor.environment import Api, airflow_checks
 from ratchet.operate.doctor.finding import Finding, Severity, examine
-from ratchet.operate.doctor.surroundings import Api, airflow_checks
 from tests.answers import answer
 from tests.until import until
 

@@ -6,7 +6,7 @@ from urllib.error import HTTPError
 import pytest
 from packaging.requirements import Requirement
 
-from ratchet.operate.doctor import surroundings
+from ratchet.operate.doctor import environment as surroundings
 from ratchet.operate.doctor.database import SECURITY_RELEASES, judged_version
 from ratchet.operate.doctor.finding import examine
 from ratchet.operate.doctor.versions import SUPPORTED, check_version

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ratchet.errors import SettingsError
-from ratchet.source.configured import IDLE, TUNING, configured
+from ratchet.source.config import IDLE, TUNING, configured
 from ratchet.source.properties import KNOWN, client_settings
 
 AT = {"bootstrap.servers": "a:9092"}

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from ratchet import Json, Topic
 from ratchet.ledger.topics import MOST_TOPICS, PER_TOPIC, LineTopic, Topics, number_of, of_kafka, of_line
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.described import numbered
+from ratchet.source.metadata import numbered
 
 THREE = Topics((LineTopic("orders", "a"), LineTopic("orders-eu", "b", left=True), LineTopic("orders-us", "c")))
 

@@ -13,7 +13,7 @@ from airflow.sdk.exceptions import AirflowNotFoundException
 
 from ratchet.destinations.storage.s3 import options_of
 from ratchet.errors import SettingsError
-from ratchet.source.configured import configured
+from ratchet.source.config import configured
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint

@@ -280,7 +280,7 @@ def servers(spec: Pipeline) -> Servers:
 
 def kafka_properties() -> dict[str, str]:
     """Kafka's client properties; SettingsError where they cannot be read."""
-    from ratchet.source.configured import configured
+    from ratchet.source.config import configured
 
     if uses_airflow():
         return settings.connections().kafka_properties(settings.connection_id("kafka"))

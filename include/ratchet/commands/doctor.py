@@ -52,7 +52,9 @@ def doctor(
 def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
     """Every check, of one pipeline or of all; what is not named in the environment is said to be left out."""
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.doctor import database, destinations, lines, surroundings, topics
+    from ratchet.operate.doctor import database, destinations, topics
+    from ratchet.operate.doctor import environment as surroundings
+    from ratchet.operate.doctor import pipelines as lines
     from ratchet.spec.loading import load_pipeline, read_specs
 
     specs, unread = ([load_pipeline(name)], []) if name else _read(read_specs())

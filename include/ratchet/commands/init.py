@@ -47,9 +47,9 @@ def init(
     The spec goes into the current project's spec package. A project without one gets `dags/ratchet_pipelines`, and the
     DAG file `dags/ratchet_dags.py`.
     """
-    from ratchet.operate.draft import SINKS, Draft, write
     from ratchet.operate.layout import Layout
     from ratchet.operate.sampling import suggest
+    from ratchet.operate.scaffold import SINKS, Draft, write
 
     layout = Layout.current()
 
@@ -133,7 +133,7 @@ def _registered(connection: str, subject: str, message: str | None, columns: str
 def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
     """Return a line about the topic, and the keys and values of its first records if it can be read."""
     from ratchet.ledger.work import OffsetRange
-    from ratchet.operate.draft import LOOK
+    from ratchet.operate.scaffold import LOOK
     from ratchet.source.columnar import ColumnarSource
     from ratchet.source.kafka import Kafka
 

@@ -22,7 +22,7 @@ from uuid import UUID
 import numpy as np
 
 from ratchet.formats.cells import Cell, Cells
-from ratchet.formats.fine import FineMoment
+from ratchet.formats.nanoseconds import FineMoment
 from ratchet.spec.types import (
     Array,
     Binary,

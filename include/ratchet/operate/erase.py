@@ -20,7 +20,7 @@ from ratchet.operate.remaining_copies import RemainingCopy, remaining_copies
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures, layout
-from ratchet.sinks.kept import Kept
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Stretch
 from ratchet.sinks.types import TXID

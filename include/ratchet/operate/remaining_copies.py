@@ -19,7 +19,7 @@ from ratchet.ledger import steps
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.protocol.halt import command_for
 from ratchet.sinks import retention
-from ratchet.sinks.kept import Kept
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.destination import DeclaredDestination

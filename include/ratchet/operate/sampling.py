@@ -19,7 +19,7 @@ from ratchet.formats.connect.schema import UNKNOWN
 from ratchet.formats.json.structs import path_of
 from ratchet.formats.port import NoRow
 from ratchet.formats.wrappers import detect, unwrap
-from ratchet.operate.draft import suggested
+from ratchet.operate.scaffold import suggested
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.unwrap import DEFAULT_LIMIT, FRAMINGS
 

@@ -12,8 +12,8 @@ from pydantic import Field, field_validator, model_validator
 from sqlalchemy import Connection, MetaData, Table, delete
 
 from ratchet.sinks import delta
-from ratchet.sinks.copied import Copied, target_table
-from ratchet.sinks.kept import Kept
+from ratchet.sinks.user_table import Copied, target_table
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Sink
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION

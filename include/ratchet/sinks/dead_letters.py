@@ -10,7 +10,7 @@ from ratchet.errors import StageMismatch
 from ratchet.ledger import letters
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, dead_letter_deltas, dead_letters
 from ratchet.ledger.work import Relation
-from ratchet.sinks.kept import Kept
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Applied, Delta, Taken, Touched
 from ratchet.sinks.types import PIPELINE, POSITION
 from ratchet.spec.columns import Column

@@ -196,7 +196,7 @@ PLANTS = [
     ),
     plant(
         "a revision leaves the older rows of an Append",
-        "sinks/kept.py",
+        "sinks/append_only.py",
         "            conn.execute(delete(into).where(into.c._txid == of.txid, *self.mine(into, of.pipeline)))\n",
         "            pass\n",
     ),

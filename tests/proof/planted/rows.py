@@ -108,7 +108,7 @@ PLANTS = [
     ),
     plant(
         "a revision leaves the older rows in a table of the user's own",
-        "sinks/copied.py",
+        "sinks/user_table.py",
         "            conn.execute(delete(self.target).where(self.target.c._txid == of.txid))\n",
         "            pass\n",
     ),
@@ -133,7 +133,7 @@ PLANTS = [
     ),
     plant(
         "a release takes the older rows of an Append away",
-        "sinks/kept.py",
+        "sinks/append_only.py",
         "        if of.release is not None:\n            return\n",
         "",
     ),
@@ -203,7 +203,7 @@ PLANTS = [
     ),
     plant(
         "rows in a table of one's own name the first topic of the line",
-        "sinks/copied.py",
+        "sinks/user_table.py",
         "    if len(topics) == 1:\n",
         "    if topics:\n",
     ),

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from ratchet.ledger.work import SliceWork
-from ratchet.source.described import numbered
+from ratchet.source.metadata import numbered
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.source import Beginning, Topic
 from tests.proof.reference import PER_TOPIC, Make

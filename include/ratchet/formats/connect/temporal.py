@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, date, datetime, time, timedelta
 
 from ratchet.formats.connect.config import Infinity
-from ratchet.formats.fine import FineMoment
+from ratchet.formats.nanoseconds import FineMoment
 from ratchet.formats.objects import shown
 from ratchet.spec.types import MICROS, Date, Json, Time, Timestamp, Type, Unit
 from ratchet.values.moments import moment

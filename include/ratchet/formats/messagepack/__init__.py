@@ -90,7 +90,7 @@ class MessagePackDecoder:
 
     def _by_parts(self, sent: Any) -> object:
         """What `sent`, bytes or a msgspec.Raw, is; raises what msgspec raises where it is no MessagePack."""
-        from ratchet.formats.fine import FineMoment
+        from ratchet.formats.nanoseconds import FineMoment
 
         begins = memoryview(sent)[0] if len(memoryview(sent)) else None
         if begins in _MAPS:

@@ -10,7 +10,7 @@ from sqlalchemy import ColumnElement, Connection, MetaData, Table, case, delete,
 
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.sinks import delta
-from ratchet.sinks.kept import Kept
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Applied, Delta, Taken, Touched
 from ratchet.sinks.types import POSITION, TXID, sql_column
 from ratchet.spec.columns import Column, parse_columns
