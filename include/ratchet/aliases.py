@@ -14,6 +14,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
 ALIASES: dict[str, str | dict[str, str]] = {
+    "ratchet.command": "ratchet.commands.context",
     "ratchet.commit": "ratchet.protocol.commit",
     "ratchet.destinations.table": "ratchet.destinations.postgres",
     "ratchet.destinations.kafka_topic": "ratchet.destinations.kafka",

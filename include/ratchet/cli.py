@@ -1,6 +1,7 @@
 """The `ratchet` command.
 
-The ledger is named by RATCHET_LEDGER_URL, Kafka by RATCHET_KAFKA; `ratchet.commands.json_schemas` has the exit statuses.
+The ledger is named by RATCHET_LEDGER_URL, Kafka by RATCHET_KAFKA; `ratchet.commands.json_schemas` has the exit
+statuses.
 """
 
 from __future__ import annotations
@@ -16,7 +17,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.text import Text
 
-from ratchet.commands.init import init
+from ratchet.commands.archive import archive
+from ratchet.commands.columns import columns
 from ratchet.commands.context import (
     DRY_RUN,
     JSON,
@@ -38,28 +40,27 @@ from ratchet.commands.context import (
     spark_url,
     who,
 )
-from ratchet.commands.archive import archive
+from ratchet.commands.delete import drop, erase, prune
 from ratchet.commands.demo import demo
-from ratchet.commands.skip_row import skip_row
-from ratchet.commands.columns import columns
-from ratchet.dev.stack.cli import stack_app
-from ratchet.errors import RatchetError, SpecError
+from ratchet.commands.destinations import attach, detach
 from ratchet.commands.doctor import doctor
 from ratchet.commands.exporter import exporter
+from ratchet.commands.init import init
+from ratchet.commands.inspect import dlq, lag, origin, show, where
+from ratchet.commands.output import print_lines
+from ratchet.commands.pause import pause_at, resume
+from ratchet.commands.plan import plan, preview
+from ratchet.commands.progress import progress
+from ratchet.commands.release import release
+from ratchet.commands.skip_row import skip_row
+from ratchet.commands.verify import verify
+from ratchet.dev.stack.cli import stack_app
+from ratchet.errors import RatchetError, SpecError
 from ratchet.ledger.work import name_of, utc
 from ratchet.logs import choose_form
 from ratchet.operate.reason import reason_given
-from ratchet.commands.plan import plan, preview
-from ratchet.commands.pause import pause_at, resume
-from ratchet.commands.output import print_lines
-from ratchet.commands.progress import progress
-from ratchet.commands.release import release
-from ratchet.commands.delete import drop, erase, prune
-from ratchet.commands.destinations import attach, detach
-from ratchet.commands.inspect import dlq, lag, origin, show, where
 from ratchet.values.plain import plain
 from ratchet.values.withheld import named
-from ratchet.commands.verify import verify
 
 if TYPE_CHECKING:
     from ratchet.ledger.history import Event

@@ -50,9 +50,11 @@ def graph() -> dict[str, set[str]]:
 def test_a_folder_imports_what_its_docstring_says(folder):
     doc = ast.get_docstring(ast.parse((RATCHET / folder / "__init__.py").read_text())) or ""
     assert re.match(r"[A-Z][^\n]+\.$", doc, re.MULTILINE), "the first line says what the folder is for"
-    said = re.search(r"^Imports: (.+)\.$", doc, re.MULTILINE)
+    said = re.search(r"^Imports: ([^.]+)\.$", doc, re.MULTILINE)
     truth = ", ".join(sorted(graph()[folder]))
-    assert said and said[1] == truth, f"ratchet.{folder} imports: {truth}; right, and its docstring is not, or undo it"
+    assert said and said[1].split() == truth.split(), (
+        f"ratchet.{folder} imports: {truth}; right, and its docstring is not, or undo it"
+    )
 
 
 def test_no_folder_imports_itself_by_a_detour():

@@ -1,4 +1,5 @@
 """Subcommands of the `ratchet` command.
 
-Imports: command, dev, errors, extras, operate, sending, spark, spec.
+Imports: airflow, destinations, dev, errors, extras, formats, ledger, logs, operate, protocol, source, spark, spec,
+telemetry, values.
 """

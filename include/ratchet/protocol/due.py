@@ -6,7 +6,7 @@ more, so that what comes later waits for the next one that is asked for. Where r
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
 
 from sqlalchemy import Connection, update
 
@@ -19,8 +19,8 @@ from ratchet.protocol import membership
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
-if TYPE_CHECKING:
-    from ratchet.protocol.begin import KafkaOffsets
+KafkaOffsets = Callable[[None, KnownLogs | None], TopicOffsets]
+"""Returns the current offsets of the pipeline's topics, without a data interval."""
 
 
 def is_asked_for(spec: Pipeline) -> bool:

@@ -1,4 +1,4 @@
 """The files of the docs that are made from the code: commands and their answers, specs, error codes, metrics.
 
-Imports: answers, cli, explained, ratchet, spec, telemetry.
+Imports: cli, commands, error_catalog, ratchet, spec, telemetry.
 """

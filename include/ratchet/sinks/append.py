@@ -12,11 +12,11 @@ from pydantic import Field, field_validator, model_validator
 from sqlalchemy import Connection, MetaData, Table, delete
 
 from ratchet.sinks import delta
-from ratchet.sinks.user_table import Copied, target_table
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.port import Sink
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
+from ratchet.sinks.user_table import Copied, target_table
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import sink_columns
 from ratchet.spec.destination import DeclaredDestination, To, listed

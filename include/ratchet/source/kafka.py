@@ -31,9 +31,9 @@ from ratchet.ledger.topics import Topics, titled
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.client import TIMEOUT_MS
 from ratchet.source.columnar import ColumnarSource
-from ratchet.source.metadata import Describing, Subscription, describing
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
 from ratchet.source.lineage import Compared, EpochEnd, Lineage, compared
+from ratchet.source.metadata import Describing, Subscription, describing
 from ratchet.source.offsets import KnownLogs, TopicOffsets, Undecided
 from ratchet.source.port import Origin
 from ratchet.source.properties import unfit_for_columnar

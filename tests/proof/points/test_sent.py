@@ -19,7 +19,9 @@ pytestmark = [pytest.mark.all, pytest.mark.timeout(3000)]
 
 MOVED = "commit: protocol.follow._take > destinations.postgres.client.Elsewhere.apply: UPDATE ratchet_marks.marks"
 APPLIED = "commit: destinations.postgres.client.Elsewhere.apply > destinations.postgres.client.Elsewhere._begin: COMMIT"
-WRITTEN = "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client._written: WRITE a version"
+WRITTEN = (
+    "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client._written: WRITE a version"
+)
 LINKED = "commit: destinations.files.client.Tree.apply > destinations.files.client.Tree._add: LINK a record"
 SHOWN = "commit: destinations.files.client.Tree._add > destinations.files.client.Tree._show: RENAME a directory"
 NOTED = "commit: protocol.follow._bring > ledger.steps.reached: UPDATE ratchet.destinations"
@@ -28,7 +30,9 @@ MARKED = "commit: protocol.follow._take > destinations.kafka.client.TopicOutside
 ENDED = "commit: protocol.follow._take > destinations.kafka.client.TopicOutside.apply: COMMIT"
 COMMITTED = "commit: protocol.commit._commit > protocol.commit._commit_in_turn: COMMIT"
 WROTE = "spark worker: spark.writing.Writing.__call__ > sinks.writer.Writer.finish: COMMIT"
-MERGED = "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client.Lake._merged: MERGE a version"
+MERGED = (
+    "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client.Lake._merged: MERGE a version"
+)
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.sending._puts > protocol.sending._touching: SELECT ratchet.slices"
 BEGUN = "begin: airflow.begin.BeginOperator.execute > protocol.begin.begin: COMMIT #3"

@@ -2,7 +2,7 @@
 
 from contextlib import nullcontext
 
-from ratchet.commands import context as command
+from ratchet import command
 from ratchet.spark.engine import driver_session
 from tests.upgrade.format2.tasks import DagRun, ratchet
 

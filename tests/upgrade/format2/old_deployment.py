@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ratchet.commands import context as command
+from ratchet import command
 from ratchet.errors import SettingsError
 from ratchet.protocol.follow import nowhere
 from ratchet.spark.engine import driver_session

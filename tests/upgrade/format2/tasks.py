@@ -10,8 +10,7 @@ from functools import partial
 from pyspark.sql import SparkSession
 from typer.testing import CliRunner
 
-from ratchet import Pipeline, cli
-from ratchet.commands import context as command
+from ratchet import Pipeline, cli, command
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.protocol.begin import begin
