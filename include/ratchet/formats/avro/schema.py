@@ -91,9 +91,15 @@ def _lenient(root: Any) -> Any:
                 each[WRITER_DEFAULT] = each.pop("default")
         if node.get("logicalType") == "decimal" and has_usual_scale(node):
             node[_LOGICAL_TYPE] = node.pop("logicalType")
-        elif not isinstance(node.get("logicalType", ""), str):
+        elif _has_invalid_logical_type(node):
             del node["logicalType"]  # Avro readers ignore an invalid logical type.
     return root
+
+
+def _has_invalid_logical_type(node: dict[str, Any]) -> bool:
+    """Find the cases that fastavro's parser accepts. It does not validate a scale that is null or empty."""
+    logical, scale = node.get("logicalType", ""), node.get("scale", 0)
+    return not isinstance(logical, str) or (logical == "decimal" and not scale and not isinstance(scale, int))
 
 
 def has_usual_scale(node: dict[str, Any]) -> bool:
