@@ -71,6 +71,7 @@ nav:
       - reference/errors.md
       - reference/checks.md
       - reference/bad-input.md
+      - reference/limits.md
       - reference/metrics.md
       - reference/http-api.md
       - reference/extension-api.md

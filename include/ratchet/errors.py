@@ -35,6 +35,12 @@ class NotGranted(SettingsError):
     code = "RAT-103"
 
 
+class LimitExceeded(SettingsError):
+    """A record or record batch exceeds one of the topic's limits; raise the limit that the message names."""
+
+    code = "RAT-311"
+
+
 class LedgerUnreachable(RatchetError):
     """The ledger's database does not answer; check that it runs and that the connection is right."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from ratchet.errors import RatchetError, SettingsError
+from ratchet.errors import LimitExceeded
 from ratchet.spec.declaration import Declaration
 
 DEFAULT_BATCH_BYTES = 128 * 2**20
@@ -37,9 +37,9 @@ _PROBLEMS = {
 }
 
 
-def exceeded(setting: str, limit: int, topic: str, partition: int, offset: int) -> RatchetError:
+def exceeded(setting: str, limit: int, topic: str, partition: int, offset: int) -> LimitExceeded:
     """Return the error for input beyond a field of `Limits`."""
-    return SettingsError(
+    return LimitExceeded(
         f"{topic}-{partition} offset {offset}: {_PROBLEMS[setting].format(limit)}. "
         f"To read it, raise Topic(limits=Limits({setting}=…))"
     )

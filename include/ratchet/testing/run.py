@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.checks.screen import Screen
-from ratchet.formats.envelope import Envelope
+from ratchet.formats.envelope import Envelope, needs_value_in_every_row
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol import row_limits
@@ -99,6 +99,7 @@ def _made(
         private=spec.private,
         endpoints=endpoints,
         deletions=spec.deletion_columns,
+        repeat_value=needs_value_in_every_row(spec),
     )
     opened = envelope.open(batch_of(given))
     if kind_of(spec).only_spark:

@@ -85,7 +85,7 @@ class TableTransform:
 
     def _picked(self, sink: Sink, table: pa.Table, column: Column) -> pa.ChunkedArray:
         """A declared column, widened where nothing is lost."""
-        if column.name not in table.column_names:
+        if not table.schema.get_all_field_indices(column.name):
             raise missing_column(self._spec, sink.name, column, table.column_names)
         found = table.column(column.name)
         wanted, actual = arrow_type(column.type), _SAME.get(found.type, found.type)
