@@ -20,11 +20,13 @@ from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import patch
 from uuid import uuid4
 
 import psutil
 import psycopg
 from hypothesis import HealthCheck, Phase, seed, settings
+from hypothesis.internal.conjecture import providers
 from hypothesis.stateful import run_state_machine_as_test
 from psycopg import sql
 
@@ -145,7 +147,8 @@ def _process(stack: Stack, lots: Lots, shrink: bool) -> str | None:
 
 def _job(url: str, shrink: bool) -> None:
     """The lots that come by standard input, in a database of its own."""
-    with hooked():
+    # Hypothesis also draws constants from the project's source, so any edit could change the schedules of a seed.
+    with hooked(), patch.object(providers, "_get_local_constants", providers.Constants):
         Machine.theatre = Theatre(url)
         # All that is imported is looked through at each full collection: an eighth of a schedule's time.
         gc.freeze()

@@ -16,10 +16,10 @@ from ratchet.dev.stack.server import die_with_parent
 
 from .schedule import COMMITS, GROUPS, WAITS
 
-SCHEDULES, SEED, JOBS = 12, 4, 2
+SCHEDULES, SEED, JOBS = 12, 5, 2
 """The same ones every time, so that no change is blamed for what another one has done; `make simulate` draws others.
 
-Among these topics join a line, are left and come back, a spec grows, and a ledger is restored."""
+Among these topics join a line, are left and come back, rows are refused, and a ledger is restored."""
 WITH_WHAT_IS_LEFT = 19
 """The nice value of them and of their PostgreSQL: where tests run side by side, most of them wait for servers."""
 
