@@ -1,4 +1,4 @@
-"""What the commands share: options, the servers that the environment names, and how answers are printed."""
+"""Options, connection settings and output helpers that the commands share."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ DRY_RUN = typer.Option("--dry-run", help="Say what would be done, and change not
 
 
 def _pipelines(begun: str) -> list[str]:
-    """The names of pipelines that begin so, for a shell; one whose spec is wrong is left out."""
+    """Complete pipeline names for the shell, omitting invalid specs."""
     from ratchet.spec.loading import read_specs
 
     try:
@@ -52,23 +52,23 @@ TXID = typer.Argument(help="The transaction.", min=1, show_default=False)
 
 TOPIC = typer.Option(help="Which topic is meant, where the line is of several.", show_default=False)
 REGISTRY = '{"url": "https://HOST:8081", "login": "…", "password": "…"}'
-"""An example of the endpoint of a registry of schemas."""
+"""An example endpoint of a schema registry."""
 FAULTS = 3
-"""The exit status where something is not as it should be."""
+"""The exit status when a check finds a fault."""
 _DATA_SERVERS = ("RATCHET_LEDGER_URL", "RATCHET_KAFKA", "RATCHET_SPARK")
 _SERVERS = (*_DATA_SERVERS, "RATCHET_AIRFLOW_URL", "RATCHET_AIRFLOW_TOKEN")
 
 
 @cache
 def variables() -> Mapping[str, str]:
-    """The environment, by which servers are named: an argument could be read by everybody on the machine.
+    """Return the variables that configure servers. Arguments are not used, because other users could read them.
 
-    Where it names none, that of the stack that runs in this checkout. Never some of one and some of the other: the
-    offsets of one Kafka say nothing of another one's ledger.
+    If the environment configures no server, this project's embedded stack is used. The two are never mixed, because a
+    ledger's offsets are meaningless for another Kafka cluster.
     """
     from ratchet.dev.stack.addresses import DEMO, published
 
-    # One that is empty is set: it names nothing.
+    # An empty variable counts as set.
     if any(name in os.environ for name in _SERVERS):
         return os.environ
     found = published(DEMO)
@@ -107,28 +107,28 @@ def ledger_url() -> str:
 
 @contextmanager
 def ledger_of_environment(lock_seconds: float = 0) -> Iterator[Ledger]:
-    """The ledger that the environment names, open; with `lock_seconds` no lock is waited for any longer."""
+    """Open the configured ledger. A nonzero `lock_seconds` limits lock waits."""
     from ratchet.ledger.connection import Ledger
 
-    # A person sees what is in the way, and tries again.
+    # Fail at once: the operator sees the cause and can retry.
     with Ledger(ledger_url(), waits=False, lock_seconds=lock_seconds) as opened:
         yield opened
 
 
 def who() -> str:
-    """Who makes a move, as the history has it."""
+    """Return the actor to record in the history."""
     return f"{getpass.getuser()} by command"
 
 
 def say(outcome: Outcome, as_json: bool) -> None:
-    """Print what a move has done."""
+    """Print the outcome of an operator action."""
     from ratchet.operate.outcome import lines_of
 
     print_done(outcome, lines_of(outcome), as_json)
 
 
 def print_done(done: DataclassInstance, said: list[str], as_json: bool) -> None:
-    """Print the lines that a person reads of what was done; as JSON, its fields with them."""
+    """Print a result's summary lines, or its fields and those lines as JSON."""
     if as_json:
         print_json({**asdict(done), "said": said})
     else:
@@ -136,12 +136,11 @@ def print_done(done: DataclassInstance, said: list[str], as_json: bool) -> None:
 
 
 def print_json(document: object) -> None:
-    """Print one JSON document."""
     typer.echo(json.dumps(document, indent=2, default=plain, ensure_ascii=False))
 
 
 def print_json_each(documents: Iterable[object]) -> None:
-    """Print one JSON document, an array, of which one element at a time is in memory."""
+    """Print a JSON array, holding one element in memory at a time."""
     typer.echo("[", nl=False)
     for number, document in enumerate(documents):
         said = json.dumps(document, indent=2, default=plain, ensure_ascii=False)
@@ -150,7 +149,7 @@ def print_json_each(documents: Iterable[object]) -> None:
 
 
 def print_tried(found: Iterable[DataclassInstance], fails: bool, as_json: bool) -> None:
-    """The end of a dry run that has said each result already; exit status 1 where one of them says that it fails."""
+    """Finish a dry run whose results were printed as it ran. Exits with status 1 if `fails`."""
     if as_json:
         print_json([asdict(of) for of in found])
     else:
@@ -160,7 +159,7 @@ def print_tried(found: Iterable[DataclassInstance], fails: bool, as_json: bool) 
 
 
 def moment_given(said: str | None, option: str = "--at") -> datetime | None:
-    """The moment that an option names, if it was given."""
+    """Parse an optional timestamp, which must have a time zone."""
     if said is None:
         return None
     try:
@@ -173,7 +172,7 @@ def moment_given(said: str | None, option: str = "--at") -> datetime | None:
 
 
 def check_order(first: int, last: int) -> None:
-    """SettingsError where the last of some transactions is before the first."""
+    """Raise SettingsError if a transaction range ends before it starts."""
     if last < first:
         raise SettingsError(f"--to {last} is before --from {first}; --to is the last one, so give it {first} or more")
 
@@ -205,7 +204,7 @@ def spark_url() -> str:
 
 
 def endpoints(spec: Pipeline) -> dict[str, Endpoint]:
-    """The servers that a spec's formats name, by their connections; SettingsError where one is missing."""
+    """Return the endpoints of a spec's formats by connection ID. Raises SettingsError if one is missing."""
     return _registries(spec, spec.connections)
 
 
@@ -214,7 +213,7 @@ def _registries(spec: Pipeline, names: Iterable[str]) -> dict[str, Endpoint]:
 
 
 def opener(spec: Pipeline) -> Open:
-    """Opens a destination of a pipeline by its connection; SettingsError where that is missing."""
+    """Return a function that opens the pipeline's destinations, or raises SettingsError for a missing connection."""
 
     def opens(destination: Destination, owner: Owner) -> Reach:
         by = connection_of(spec, destination)
@@ -224,7 +223,7 @@ def opener(spec: Pipeline) -> Open:
 
 
 def connection_of(spec: Pipeline, destination: Destination) -> str:
-    """What a destination of a pipeline is opened by; SettingsError where its connection is missing."""
+    """Return the `by` argument for opening a destination. Raises SettingsError if its connection is missing."""
     from ratchet.destinations.storage.s3 import EXAMPLE, options_of
     from ratchet.values.endpoint import CONNECTIONS
 
@@ -254,7 +253,7 @@ def connection_of(spec: Pipeline, destination: Destination) -> str:
 
 
 def endpoint(name: str, user: str, example: str) -> Endpoint:
-    """The server of a connection that `user` names; SettingsError, with an example of one, where it is missing."""
+    """Return a connection's endpoint. If it is missing, raise SettingsError that names `user` and shows `example`."""
     from ratchet.values.endpoint import CONNECTIONS, endpoints_of
 
     if uses_airflow() and CONNECTIONS not in variables():
@@ -272,14 +271,14 @@ def endpoint(name: str, user: str, example: str) -> Endpoint:
 
 
 def servers(spec: Pipeline) -> Servers:
-    """What the jobs of a pipeline ask besides Spark and the ledger."""
+    """Return the servers that a pipeline's jobs need besides Spark and the ledger."""
     from ratchet.spark.servers import Servers
 
     return Servers(kafka_properties(), endpoints(spec))
 
 
 def kafka_properties() -> dict[str, str]:
-    """Kafka's client properties; SettingsError where they cannot be read."""
+    """Return Kafka's client properties. Raises SettingsError if they are invalid."""
     from ratchet.source.config import configured
 
     if uses_airflow():

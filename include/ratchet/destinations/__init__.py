@@ -1,4 +1,4 @@
-"""Where the rows of sinks go outside of the ledger's database: what is declared of each kind, and how it is written.
+"""Destinations outside the ledger's database: one package for each kind, with its config and client.
 
 Imports: checks, errors, extras, formats, ledger, sinks, source, spec, values.
 """

@@ -1,6 +1,6 @@
-"""Rows as Arrow has them, for destinations that are files: read as CSV from PostgreSQL, each value exactly."""
+"""Lossless conversion of PostgreSQL's CSV output to Arrow batches, for file-based destinations."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _NESTED, _UNFIT = "_ratchet_nested", "_ratchet_unfit"
 
 
 def arrow_rows(content: Content, columns: Sequence[Column], where: str) -> Generator[pa.RecordBatch]:
-    """The rows with these columns, of `arrow_schema`, in batches of some MiB; one of them is `_txid`.
+    """Yield batches of a few MiB with the `arrow_schema` of `columns`, which must include `_txid`.
 
-    Raises as reading the content does; DestinationRefused for what cannot be kept as it is.
+    Raises DestinationRefused for a value that cannot be stored exactly, besides the errors of reading `content`.
     """
-    # A number first: of a text at the beginning the reader would take a byte-order mark away.
+    # A number goes first, because the CSV reader would strip a byte-order mark from a leading string.
     plain = sorted((c for c in columns if not _is_nested(c.type)), key=lambda column: column.name != TXID.name)
     nested = tuple(as_rendered(column) for column in columns if _is_nested(column.type))
     asked = [_plain(column.type, sql.Identifier(column.name)) for column in plain]
@@ -71,7 +71,7 @@ def _plain(kind: Type, value: sql.Composable) -> sql.Composable:
 
 
 def _carried(kind: Type) -> pa.DataType:
-    """The type that is read from the text; days and moments are numbers there."""
+    """Return the type to parse from CSV, in which dates and timestamps are numbers."""
     match kind:
         case Date():
             return pa.int32()
@@ -82,11 +82,8 @@ def _carried(kind: Type) -> pa.DataType:
 
 
 def read_csv(chunk: bytes, names: list[str], types: list[pa.DataType], where: str) -> dict[str, pa.Array]:
-    """The columns of whole rows of CSV as PostgreSQL gives it.
-
-    Nothing is read ahead, so that no thread is left with the cursor.
-    """
-    # Under names of its own: a column may be called as one that is added here.
+    """Parse complete rows of PostgreSQL's CSV. There is no read-ahead, so no thread is left holding the cursor."""
+    # Number the columns, because a user's column may have the same name as an internal one.
     numbered = [str(number) for number in range(len(names))]
     try:
         read = csv.read_csv(
@@ -95,7 +92,7 @@ def read_csv(chunk: bytes, names: list[str], types: list[pa.DataType], where: st
             csv.ParseOptions(newlines_in_values=True),
             csv.ConvertOptions(
                 column_types=dict(zip(numbered, types, strict=True)),
-                # PostgreSQL quotes an empty text, and no null.
+                # PostgreSQL quotes an empty string, but not a null.
                 null_values=[""],
                 strings_can_be_null=True,
                 quoted_strings_can_be_null=False,
@@ -104,7 +101,7 @@ def read_csv(chunk: bytes, names: list[str], types: list[pa.DataType], where: st
             ),
         )
     except pa.ArrowInvalid as error:
-        # It may quote a value.
+        # The original message may quote a value.
         raise DestinationRefused(f"{where}: a row cannot be read as Arrow; nothing was sent") from error
     return {name: column.combine_chunks() for name, column in zip(names, read.columns, strict=True)}
 

@@ -1,4 +1,4 @@
-"""Which declared columns fit into Kafka records, so that they are read back as they are."""
+"""Checks that declared columns survive a round trip through Kafka records and text files."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from ratchet.spec.types import Array, Map, Struct, Timestamp, Type, as_stored, i
 
 
 def unfit_for_json(kind: Type) -> str | None:
-    """Why values of a type cannot be written so that they are read back, in a line; None where they can."""
+    """Return a one-line reason why the type cannot be written and read back, or None."""
     match kind:
         case Array(inner) | Map(inner):
             within = [inner]
@@ -24,7 +24,7 @@ def unfit_for_json(kind: Type) -> str | None:
 
 
 def unfit_for_key(column: Column) -> str | None:
-    """Why a column cannot be the key, in a line; None where it can."""
+    """Return a one-line reason why the column cannot be the record key, or None."""
     return None if is_scalar(column.type) else f"a {column.type} has no one text; a key is a column of a single value"
 
 

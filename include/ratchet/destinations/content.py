@@ -1,4 +1,4 @@
-"""What destinations get: rows as they stand in the ledger's database."""
+"""The rows to deliver, streamed from the ledger's database."""
 
 from __future__ import annotations
 
@@ -19,9 +19,8 @@ from ratchet.spec.columns import Column
 from ratchet.values.withheld import postgres_said
 
 UTF8 = "set local client_encoding to 'UTF8'"
-"""What COPY gives and takes has texts in the session's encoding, which is each database's own where nobody says so."""
+"""COPY uses the session's encoding, which defaults to that of each database."""
 _AT_A_TIME = 5_000
-"""So many rows are in memory."""
 _BYTES_AT_A_TIME = 1 << 20
 
 
@@ -31,22 +30,20 @@ class TrialEnded(StageMismatch):
 
 @dataclass(frozen=True)
 class Content:
-    """Rows as they stand in the ledger's database: here all that readers see up to `until`, in the order of the line,
-    or in that of their keys.
+    """All visible rows up to transaction `until`, in commit order or in key order.
 
-    `conn` is the database transaction in which they are read, a snapshot; `relation` the delta table or, of a sink with
-    keys, the state.
+    `conn` holds the snapshot in which they are read. `relation` is the delta table, or a keyed sink's state table.
     """
 
     conn: psycopg.Connection[Any]
     relation: Relation
     until: int
     fields: tuple[Column, ...]
-    """The columns that they were written with, but for those that each row has."""
+    """The declared columns at the time the rows were written."""
     added: tuple[Column, ...] = field(default=SENT, kw_only=True)
-    """The columns that each row has besides."""
+    """The metadata columns that ratchet adds to every row."""
     key: tuple[Column, ...] = field(default=(), kw_only=True)
-    """The columns that make a row one of its kind; none where every row is kept."""
+    """The key columns, or none for an append-only sink."""
     skipped: tuple[str, ...] = field(default=(), kw_only=True)
     """The ids of rows to omit."""
     trial: range | None = field(default=None, kw_only=True)
@@ -54,12 +51,12 @@ class Content:
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """All columns of the rows."""
         return (*self.fields, *self.added)
 
     def copied(self, columns: Sequence[sql.Composable]) -> Iterator[bytes | bytearray | memoryview]:
-        """These expressions over the columns of the delta table, of each row, as COPY gives them in PostgreSQL's binary
-        form; of one step in the order in which they were written. Raises as `selected` does.
+        """Yield the expressions for each row in binary COPY format, raising the same errors as `selected`.
+
+        The rows of a single step come in the order in which they were written.
         """
         query = self._query(columns, in_order=self._is_sorted)
         statement = sql.SQL("copy ({}) to stdout (format binary)").format(query)
@@ -70,17 +67,18 @@ class Content:
             self._finish(cursor.rowcount)
 
     def as_csv(self, columns: Sequence[sql.Composable]) -> Generator[bytes]:
-        """The same as CSV in UTF-8, without a header, whole rows at a time: a null is nothing, an empty text is quoted.
-        Floats have as many digits as tell them from all others. Raises as `selected` does.
+        """Like `copied`, but yield chunks of complete rows as UTF-8 CSV without a header.
+
+        A null is an empty field and an empty string is quoted. Floats have enough digits to round-trip.
         """
         query = self._query(columns, in_order=self._is_sorted)
         statement = sql.SQL("copy ({}) to stdout (format csv)").format(query)
         with self._told(), self.conn.cursor() as cursor:
             cursor.execute(UTF8)
-            # A setting of the session decides how many digits a float has.
+            # The precision of floats depends on session settings.
             cursor.execute("set local extra_float_digits = 1")
             with cursor.copy(statement) as rows:
-                # A row comes at a time, which is little for whoever reads them.
+                # COPY yields single rows, which are too small to parse efficiently.
                 held = bytearray()
                 for row in rows:
                     held += row
@@ -92,10 +90,10 @@ class Content:
             self._finish(cursor.rowcount)
 
     def selected(self, columns: Sequence[sql.Composable]) -> Generator[tuple[Any, ...]]:
-        """These expressions of each row, some at a time; LedgerUnreachable.
+        """Yield the expressions for each row as a tuple, fetching in batches. May raise LedgerUnreachable.
 
-        Between two fetches the session is idle, so whoever is stopped there loses it by PostgreSQL's limit for that;
-        amid a COPY it would not.
+        Unlike during a COPY, the session is idle between fetches, so PostgreSQL's idle timeout disconnects a suspended
+        process.
         """
         with self._told(), self.conn.cursor(name="step") as cursor:
             if self.skipped:
@@ -164,27 +162,27 @@ class Content:
 
     @property
     def _is_sorted(self) -> bool:
-        """Whether whole tables and files get the rows in the order of the line, or of their keys."""
+        """Whether COPY output is sorted by position or key."""
         return True
 
     @property
     def _rows(self) -> sql.Composed:
-        """Where they come from, with the condition for them."""
-        # A state has no row above the head.
+        """The FROM item and WHERE clause that select the rows."""
+        # A state table has no rows above the head.
         return sql.SQL("{} where _txid <= {}").format(sql.Identifier(*self.relation), self.until)
 
     def _check(self, found: int) -> None:
-        """Look whether these are all."""
+        """Raise if the row count is not the expected one."""
 
     @contextmanager
     def _told(self) -> Iterator[None]:
-        """An error of the ledger's database is not to be taken for one of the destination's."""
+        """Translate errors of the ledger's database, so that they are not attributed to the destination."""
         try:
             yield
         except (psycopg.OperationalError, psycopg.InterfaceError) as error:
             raise LedgerUnreachable(f"the ledger did not answer while rows were read: {error}") from error
         except psycopg.Error as error:
-            # Its words may quote a value.
+            # The original message may quote a value.
             said = postgres_said(error, private=True)
             raise StageMismatch(
                 f"{'.'.join(self.relation)}: its rows cannot be read: {said}; nothing was sent"
@@ -193,23 +191,23 @@ class Content:
 
 @dataclass(frozen=True)
 class Puts(Content):
-    """What has become of the keys that some steps have touched, the last of which is of transaction `until`: the row of
-    each as it is after them, or none, where every column but those of the key is null, `_txid` among them.
+    """The current row of each key changed by a range of steps that ends with transaction `until`.
 
-    Steps come together, since the state is that after the last one of them: a destination is never between two.
+    For a deleted key, all other columns are null, including `_txid`. The steps are delivered together, because the
+    state table only holds the result of the last one.
     """
 
     delta: Relation
     txids: tuple[int, ...]
     writers: tuple[int, ...]
-    """Who has written the deltas of these transactions that are to be heard of."""
+    """The writers whose deltas count for these transactions."""
     pipeline: str
     steps: tuple[int, int]
-    """Behind the first, up to the last."""
+    """The range of steps, exclusive at the start and inclusive at the end."""
 
     @property
     def _taken(self) -> sql.Composed:
-        """SELECT the keys of deltas that are not there any more, which revisions among the steps have replaced."""
+        """A SELECT for the keys of deltas that revisions in these steps have replaced."""
         read = [
             sql.SQL("(key)[{}]::{}").format(number, sql.SQL(_type_of(column)))
             for number, column in enumerate(self.key, 1)
@@ -238,11 +236,10 @@ class Puts(Content):
 
 @dataclass(frozen=True)
 class Change(Content):
-    """The rows of one step, those of the writers that the votes of `until` name, its transaction.
+    """The rows of one step: those of the writers named in the votes of transaction `until`.
 
-    `replaces` says that they take the place of all rows of the same txid that the destination has; else they are added
-    to these. Reading them raises StageMismatch, behind the last, where there are not as many as `rows`, which the votes
-    say.
+    If `replaces` is true, they replace the destination's rows of the same txid; otherwise they are appended. Reading
+    raises StageMismatch after the last row if the count differs from `rows`, the total in the votes.
     """
 
     revision: int
@@ -252,12 +249,11 @@ class Change(Content):
 
     @property
     def txid(self) -> int:
-        """The transaction."""
         return self.until
 
     @property
     def _is_sorted(self) -> bool:
-        # Each writer has written its rows in order, and to sort millions takes as long as to read them.
+        # Each writer wrote its rows in order, and sorting millions takes as long as reading them.
         return False
 
     @property
@@ -277,5 +273,5 @@ class Change(Content):
 
 
 def _type_of(column: Column) -> LiteralString:
-    # A type of our own, and no text of anybody's.
+    # The type name is generated, and contains no user input.
     return cast("LiteralString", sql_type(column.type).compile(dialect=postgresql.dialect()))

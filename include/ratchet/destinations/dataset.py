@@ -1,7 +1,7 @@
-"""What a destination is called by tools that follow data: a namespace and a name, as OpenLineage gives them.
+"""OpenLineage dataset names for destinations.
 
-https://openlineage.io/docs/spec/naming says which, so that other tools' events are of the same places. A name is made
-of addresses alone: nothing of a login is in it.
+They follow https://openlineage.io/docs/spec/naming, so that they match other tools' events. They never contain
+credentials.
 """
 
 from __future__ import annotations
@@ -11,25 +11,25 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Dataset:
-    """A place that holds data: where it is, and what it is called there."""
+    """An OpenLineage dataset identifier."""
 
     namespace: str
     name: str
 
     @classmethod
     def of_table(cls, host: str, port: int | str, database: str, place: tuple[str, str]) -> Dataset:
-        """A table in PostgreSQL, by its (schema, name)."""
+        """Identify a PostgreSQL table; `place` is (schema, name)."""
         return cls(f"postgres://{host}:{port}", ".".join((database, *place)))
 
     @classmethod
     def of_topic(cls, servers: str, topic: str) -> Dataset:
-        """A topic in Kafka, by the first of its bootstrap servers."""
+        """Identify a Kafka topic, using the first bootstrap server."""
         first = servers.split(",")[0].rpartition("://")[2].strip()
         return cls(f"kafka://{first if ':' in first else f'{first}:9092'}", topic)
 
     @classmethod
     def of_place(cls, place: str) -> Dataset:
-        """A directory, by its path or as `file:///…`, or a place in an object store, as `s3://bucket/key`."""
+        """Identify a location given as a path, `file:///…` or `s3://bucket/key`."""
         path = place.removeprefix("file://").removeprefix("file:")
         scheme, separated, rest = path.partition("://")
         if not separated:

@@ -1,4 +1,4 @@
-"""The port of destinations: what the protocol asks of one, whatever its kind."""
+"""The interface that every destination implements."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Mark:
-    """What a destination says of itself: the number of the step that it took last, and that one's random token."""
+    """A commit marker: the sequence number of the last step that a destination applied, and its random token."""
 
     step: int
     token: int
@@ -35,19 +35,19 @@ class Mark:
 
 @dataclass(frozen=True)
 class Owner:
-    """Whose the rows are: a pipeline and one of its sinks, with the columns that the spec declares."""
+    """The pipeline and sink that write to a destination, with the declared columns."""
 
     pipeline: str
     sink: str
     fields: tuple[Column, ...]
     renamed: tuple[tuple[str, str], ...] = ()
-    """(column, what it was called)."""
+    """Pairs of (current name, previous name)."""
     private: bool = False
     """Whether errors must not show values."""
     added: tuple[Column, ...] = SENT
-    """The columns that rows have besides."""
+    """The metadata columns that ratchet adds to every row."""
     key: tuple[Column, ...] = ()
-    """The columns that make a row one of its kind; none where every row is kept."""
+    """The key columns, or none for an append-only sink."""
 
     @classmethod
     def of(cls, spec: Pipeline, sink: Sink) -> Owner:
@@ -55,7 +55,6 @@ class Owner:
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """All columns of the rows."""
         return (*self.fields, *self.added)
 
     def __str__(self) -> str:
@@ -63,18 +62,18 @@ class Owner:
 
 
 class Undecided(Exception):
-    """Somebody changes a destination just now, or has left a change undecided: what it took last is not known."""
+    """The marker is unknown, because a write is in progress or was left unfinished."""
 
 
 class Outside(ABC):
-    """A destination that is open for one pipeline and sink.
+    """A destination's client, open for one pipeline and sink.
 
-    All that it does raises DestinationUnreachable where it does not answer, after which nobody knows whether the last
-    change was made until its mark is read; DestinationRefused where it does not take what it is given.
+    Any method may raise DestinationRefused if the system rejects a change, or DestinationUnreachable if it does not
+    respond. After the latter, only the marker shows whether the change took effect.
     """
 
     GONE: ClassVar = "its mark is gone"
-    """What is said where it was started and has no mark."""
+    """The message for a destination that was started but has no marker."""
     EXACT_TRIALS: ClassVar[bool] = False
     """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
 
@@ -87,50 +86,51 @@ class Outside(ABC):
 
     @abstractmethod
     def mark(self) -> Mark | None:
-        """What it took last; None where it has never been started."""
+        """Return the stored marker, or None if the destination has never been started."""
 
     def look(self) -> Mark | None:
-        """`mark`, for somebody who only looks: what others are about to change is left to them.
+        """Read the marker without disturbing a delivery in progress.
 
-        Raises Undecided where nobody can say before they are done.
+        Raises Undecided if the marker is unknown until that delivery ends.
         """
         return self.mark()
 
     @abstractmethod
     def start(self, mark: Mark) -> None:
-        """Give it its first mark, if it has none; nothing changes where it has one, whoever's that is."""
+        """Store the first marker. Do nothing if there is one already, regardless of its owner."""
 
     @abstractmethod
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
-        """Take the rows and move the mark, both or neither; False, with nothing changed, where the mark is not `at`.
+        """Atomically write the rows and move the marker. Return False, changing nothing, if it is not `at`.
 
-        A `Change` adds the rows of the step after `at`, or has them take the place of those of its transaction. `Puts`
-        says of keys which row each has now, or that it has none; what stands under them gives way.
+        A `Change` appends the rows of the step after `at`, or replaces those of its transaction. `Puts` replaces or
+        deletes the row of each key.
         """
 
     def counted(self) -> Iterable[tuple[int, int]] | None:
-        """(txid, number of rows), of all rows that it has now and that have a txid, by reading them; a txid may come
-        several times. None where they cannot be counted.
+        """Count the stored rows that have a txid, as (txid, count) pairs in which a txid may repeat.
+
+        Return None if the destination cannot count its rows.
         """
         return None
 
     @abstractmethod
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
-        """Put these rows in place of all that it has, or leave what it has where there are none, and move the mark.
+        """Replace all rows, or keep them if `content` is None, and move the marker.
 
-        False, with nothing changed, where the mark is not `at`. DestinationRefused where rows cannot give way.
+        Return False, changing nothing, if the marker is not `at`. Raise DestinationRefused if rows cannot be replaced.
         """
 
 
 def no_answer(where: str, said: str) -> DestinationUnreachable:
-    """What to raise where a destination does not answer, so that nobody knows whether it has taken the last change."""
+    """Build the error for a destination that did not respond, which leaves the outcome unknown."""
     return DestinationUnreachable(
         f"{where}: {said}; what is committed waits for it, and its mark tells what it has taken"
     )
 
 
 def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRefused:
-    """What to raise where a destination does not take a change, as it says, and the mark says whether it did."""
+    """Build the error for a rejected change. The marker shows whether it took effect."""
     return DestinationRefused(
         f"{where}: {said}; its mark tells what it has taken; correct that there, or `ratchet detach {owner.pipeline} "
         f"{address} --reason …`"
@@ -139,17 +139,18 @@ def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRe
 
 Reach = AbstractContextManager[Outside]
 Registries = Mapping[str, Endpoint]
-"""By their connections."""
+"""Schema registries by connection ID."""
 NONE: Registries = {}
 
 
 class Destination(DeclaredDestination, ABC, frozen=True):
-    """A declared destination that knows how it is written."""
+    """A destination in a spec, which can open its client."""
 
     @abstractmethod
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Reach:
-        """The destination, by its connection as text: a libpq URL; as JSON the properties of Kafka's client or of
-        pyiceberg's catalog, or the options of an object store; nothing for a path. `registries` has those that it
+        """Return a context manager that yields the client.
+
+        `by` is the result of `resolve_connection`, and `registries` has the schema registries that the destination
         names.
         """
 
@@ -168,5 +169,5 @@ class Destination(DeclaredDestination, ABC, frozen=True):
         return None
 
     def dataset(self, by: str) -> Dataset | None:
-        """What lineage calls it, by the same connection, which it may ask; None where nothing is said of it."""
+        """Return the OpenLineage dataset, or None to omit it. This may contact the server."""
         return None

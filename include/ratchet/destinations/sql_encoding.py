@@ -1,8 +1,7 @@
-"""Rows as Kafka records and files have them, written by PostgreSQL.
+"""SQL expressions that encode rows for Kafka records and files.
 
-`Json(…)` of the same columns reads the JSON back as it is, and `Csv(…)` the CSV.
-
-Nothing depends on how a session has dates, times or bytes shown.
+`Json(…)` and `Csv(…)` with the same columns read the output back exactly. It does not depend on the session's output
+format for dates, times or bytes.
 """
 
 from __future__ import annotations
@@ -31,15 +30,15 @@ from ratchet.spec.types import (
 )
 
 Expression = sql.Composable
-"""Of SQL, over the columns of a row."""
+"""A SQL expression over the columns of a row."""
 
 _NULL = sql.SQL("null::text")
 _FORMULA_STARTS = "=+-@\t\r\n\uff1d\uff0b\uff0d\uff20"
 
 
 def of_rows(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
-    """What is asked of each row besides its value: key, where it comes from as JSON."""
-    # Written by us, since a function that makes JSON takes as long as all the rest.
+    """Return the record key and the header, which holds the row's source position as JSON."""
+    # Concatenated, because a JSON function would double the query time.
     said = sql.SQL(
         "{} || _source || ',\"partition\":' || _partition || ',\"offset\":' || _offset || ',\"n\":' || _n || '}}'"
     )
@@ -48,8 +47,9 @@ def of_rows(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
 
 
 def of_keys(key: Sequence[Column], pipeline: str, step: int) -> list[Expression]:
-    """What is asked of each key besides its value: the key, of one column as `key_of` has it, of several a JSON object;
-    as JSON the step and the transaction that has touched its row last, which is null where it has no row.
+    """Return the record key and header for a keyed sink.
+
+    A composite key is a JSON object. The header has the step and the row's latest txid, which is null for a deletion.
     """
     said = sql.SQL("{} || coalesce(_txid::text, 'null') || '}}'")
     said = said.format(_begun({"pipeline": pipeline, "step": step}, "txid"))
@@ -57,7 +57,7 @@ def of_keys(key: Sequence[Column], pipeline: str, step: int) -> list[Expression]
 
 
 def json_of(fields: Sequence[Column]) -> Expression:
-    """The text of a JSON object with all of these columns, in their order."""
+    """Encode the columns, in order, as a JSON object."""
     members = [
         sql.SQL("{} || coalesce({}, 'null')").format(sql.Literal(f'"{column.name}":'), _json(column))
         for column in fields
@@ -66,32 +66,31 @@ def json_of(fields: Sequence[Column]) -> Expression:
 
 
 def csv_of(fields: Sequence[Column], spreadsheet_safe: bool = False) -> Expression:
-    """The text of a line of CSV with all of these columns, in their order.
-
-    A null is nothing; whatever may be an empty text, or have a separator in it, is in quotes.
-    """
+    """Encode the columns as a CSV line. Null is an empty field; types that can be empty or contain commas are quoted."""
     cells = [sql.SQL("coalesce({}, '')").format(_field(column, spreadsheet_safe)) for column in fields]
     return sql.SQL(" || ',' || ").join(cells)
 
 
 def key_of(column: Column) -> Expression:
-    """The bytes that a declared key of the same type is read from: UTF-8 text, or bytes as they are."""
+    """Encode a record key as a source's key declaration reads it: as UTF-8 text, or as raw bytes."""
     if isinstance(column.type, Binary):
         return sql.Identifier(column.name)
     return _text(column.type, sql.Identifier(column.name))
 
 
 def number_of(kind: Date | Timestamp | Time, value: Expression) -> Expression:
-    """Days since 1970 of a date, microseconds since 1970 of a moment, and since midnight of a time."""
+    """Encode a date as days since 1970, and a timestamp or time as microseconds since 1970 or midnight."""
     if isinstance(kind, Date):
         return sql.SQL("{} - date '1970-01-01'").format(value)
-    # Exact: PostgreSQL takes the seconds apart as numeric.
+    # Exact, because EXTRACT returns numeric.
     return sql.SQL("(extract(epoch from {}) * 1000000)::bigint").format(value)
 
 
 def unfit_of(fields: Sequence[Column]) -> Expression:
-    """The name of a column whose value JSON does not hold, or null: NaN and infinities, JSON's own null, which is read
-    as no value at all, and days outside of the years 1 to 9999, which ISO 8601 writes in four digits.
+    """Select the name of a column whose value JSON cannot represent, or null.
+
+    Those values are NaN, infinities, JSON null (which reads back as SQL null), and dates outside the four-digit years 1
+    to 9999.
     """
     whens = [
         sql.SQL("when {} then {}").format(unfit, sql.Literal(column.name))
@@ -102,7 +101,7 @@ def unfit_of(fields: Sequence[Column]) -> Expression:
 
 
 def _begun(members: dict[str, str | int], following: str) -> Expression:
-    """The text of a JSON object up to the value of the member that follows these."""
+    """Return the start of a JSON object, up to the value of the member `following`."""
     return sql.Literal(json.dumps(members, separators=(",", ":"))[:-1] + f',"{following}":')
 
 
@@ -160,11 +159,11 @@ def _escape_formula(text: Expression) -> Expression:
 def _text(kind: Type, value: Expression) -> Expression:
     match kind:
         case Floating():
-            # To the formats -0 is a whole number, which has no sign.
+            # Decoders read -0 as an integer, which loses the sign.
             return sql.SQL("case {0}::text when '-0' then '-0.0' else {0}::text end").format(value)
         case Timestamp(unit) if unit is not None:
             numerator, denominator = MICROS[unit]
-            # Exact: PostgreSQL takes the seconds apart as numeric.
+            # Exact, because EXTRACT returns numeric.
             return sql.SQL("trim_scale(extract(epoch from {}) * {})::text").format(
                 value, sql.Literal(1_000_000 * denominator // numerator)
             )

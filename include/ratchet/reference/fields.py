@@ -99,7 +99,6 @@ _LIMITS = ((Ge, "ge", "at least {}"), (Gt, "gt", "more than {}"), (Le, "le", "at
 
 
 def document() -> str:
-    """docs/reference/spec.md."""
     lines = [*_HEAD]
     for heading, kinds in SECTIONS.items():
         lines += ["", f"## {heading}"]
@@ -114,12 +113,12 @@ def document() -> str:
 
 
 def meanings(kind: type[BaseModel]) -> dict[str, str]:
-    """{field: the docstring behind it}, those of the classes it inherits from among them."""
+    """Map each field to its docstring, including inherited fields."""
     return dict(pair for base in reversed(kind.__mro__) if issubclass(base, Declaration) for pair in _said(base))
 
 
 def shown(kind: type[BaseModel]) -> dict[str, FieldInfo]:
-    """The fields that a person gives: not `kind`, which tells a declaration from others; the needed ones first."""
+    """Return the fields that users set, which excludes `kind`, with the required ones first."""
     fields = {name: field for name, field in kind.model_fields.items() if name != "kind"}
     return dict(sorted(fields.items(), key=lambda item: not item[1].is_required()))
 
@@ -157,7 +156,7 @@ def _type_of(field: FieldInfo) -> str:
 
 
 def _words(kind: Any) -> str:
-    """A type as a person reads it, with its limits."""
+    """Describe a type and its bounds in words."""
     inner = get_args(kind)
     match get_origin(kind):
         case None:
@@ -168,7 +167,7 @@ def _words(kind: Any) -> str:
         case origin if origin is Literal:
             return " or ".join(f"`{_plain(value)}`" for value in inner)
         case origin if origin in (Union, UnionType):
-            # What may be left out has None as its default.
+            # The default column already shows None for an optional field.
             return " or ".join(_words(part) for part in inner if part is not NoneType)
         case origin if origin is dict:
             return "dict"
@@ -189,7 +188,7 @@ def _default(field: FieldInfo) -> str:
 
 
 def _plain(value: object) -> str:
-    """A value as a spec has it."""
+    """Format a value as it is written in a spec."""
     match value:
         case timedelta():
             return f"timedelta(days={value.days})" if not value.seconds else f"timedelta(seconds={value.seconds})"

@@ -1,4 +1,4 @@
-"""What a pipeline asks of the destinations that its sinks name, whatever their kind."""
+"""The part of a destination that spec validation needs."""
 
 from __future__ import annotations
 
@@ -12,46 +12,44 @@ from ratchet.spec.columns import Column
 from ratchet.spec.declaration import Declaration
 
 ReachedBy = Literal["postgres", "kafka", "aws", "iceberg", "path"]
-"""By an Airflow connection of one of these types, or by a path."""
+"""A built-in Airflow connection type, or "path" for none."""
 
 
 class DeclaredDestination(Declaration, ABC, frozen=True):
-    """A place outside of the ledger's database that gets the rows of a sink, commit by commit."""
+    """A system outside the ledger's database that receives a sink's rows, commit by commit."""
 
     name: str = Field(kw_only=False)
-    """What it is called where it is: a topic, a table, a directory."""
+    """The name of the topic, table or directory."""
     can_revise: ClassVar[bool]
-    """Whether rows that it has can give way to others, as a revision asks."""
+    """Whether delivered rows can be replaced, as a revision requires."""
 
     @property
     @abstractmethod
     def reached_by(self) -> ReachedBy:
-        """What leads to it."""
+        """The connection type: a `ReachedBy` value, or any other if `resolve_connection` is overridden."""
 
     @property
     @abstractmethod
     def connection(self) -> str | None:
-        """The id of the Airflow connection to it; None for the pipeline's own of that type, or by a path."""
+        """The Airflow connection ID, or None for a path or the pipeline's own connection."""
 
     @property
     def registries(self) -> tuple[str, ...]:
-        """The ids of the connections of the registries that get the schemas of its rows."""
+        """The connection IDs of the schema registries that it uses."""
         return ()
 
     @property
     @abstractmethod
     def address(self) -> str:
-        """What the ledger, commands and people call it; unlike all others of its pipeline, and of one line."""
+        """A single-line identifier for the ledger and commands, unique within the pipeline."""
 
     @abstractmethod
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
-        """Why rows of these declared columns, of which these are their key, cannot be kept there, in a line; None where
-        they can.
-        """
+        """Return a one-line reason why the columns or the key are unsupported, or None."""
 
 
 def _are_destinations(given: object) -> object:
-    """pydantic would say the name of a class that no user knows; one need not be a list."""
+    """Accept one destination or several. pydantic's own error would name an internal class."""
     parts = cast("Sequence[object]", given if isinstance(given, list | tuple) else (given,))
     for part in parts:
         if not isinstance(part, DeclaredDestination):
@@ -65,13 +63,12 @@ To = Annotated[_One | Sequence[_One], BeforeValidator(_are_destinations)]
 
 
 def listed(to: To) -> tuple[DeclaredDestination, ...]:
-    """The destinations of a declaration."""
-    # Its validator has made it a tuple.
+    """Return a validated `to` field as a tuple."""
     return cast("tuple[DeclaredDestination, ...]", to)
 
 
 def misfit_of_keys(key: Sequence[Column]) -> str | None:
-    """Why a destination cannot tell rows by this key, in a line; None where it can."""
+    """Return a one-line reason why destinations cannot identify rows by this key, or None."""
     for column in key:
         if column.nullable:
             return f"key {column.name!r} may be null, by which no destination finds a row; declare it not null"

@@ -1,4 +1,4 @@
-"""DeltaLake: a Delta Lake table in a directory or an object store, which Spark, DuckDB, pandas and others read."""
+"""The Delta Lake destination."""
 
 from __future__ import annotations
 
@@ -19,24 +19,23 @@ from ratchet.spec.destination import ReachedBy
 
 
 class DeltaLake(Destination, frozen=True):
-    """A Delta Lake table, which gets every row of its sink; each commit is one version of it.
+    """A Delta Lake table that receives every row of its sink, with one table version per commit.
 
-    Its name is a directory that every process of Airflow sees under the same path, or a place in an object store with
-    the interface of Amazon S3: `s3://bucket/orders`.
+    Its name is a directory that all Airflow processes see under the same path, or an S3-compatible location such as
+    `s3://bucket/orders`.
     """
 
     can_revise: ClassVar[bool] = True
     kind: Literal["delta_lake"] = "delta_lake"
     store: str | None = None
-    """The id of the Airflow connection to the object store, of type `aws`; none for a directory."""
+    """The ID of the `aws` connection to the object store. Omit it for a directory."""
     partition_by: tuple[str, ...] = ()
-    """Columns by which the files of a table that is made are divided into directories: dates, booleans, numbers without
-    fraction, or strings, of few values each."""
+    """The partition columns of a new table: dates, booleans, integers or strings with few distinct values."""
 
     @field_validator("name")
     @classmethod
     def _is_place(cls, name: str) -> str:
-        # One table has one address.
+        # Normalized, so that each table has exactly one address.
         return spelt(name) if is_in_store(name) else directory_of(name)
 
     @model_validator(mode="after")

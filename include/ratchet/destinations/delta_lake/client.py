@@ -1,10 +1,10 @@
-"""A Delta Lake table as a destination: rows and mark in one version of it.
+"""Writes rows and the commit marker to a Delta Lake table in one version.
 
-The mark is two of the transaction identifiers that a table keeps for applications, the step and its token. Of two
-versions that are written at once over the same identifier the library, delta-rs, refuses one: that is the comparison.
+The marker is two application transaction identifiers, for the step and its token. delta-rs rejects one of two
+concurrent commits with the same identifier, which provides the compare-and-set.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -37,21 +37,21 @@ if TYPE_CHECKING:
     from ratchet.destinations.storage.s3 import ObjectStore
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
-"""The table's properties that say whose it is."""
+"""The table properties that identify its owner."""
 _UNTRIED = {"deletionVectors"}
 _TRIES = 5
-"""So often others may change the table while a step is about to be committed."""
+"""The maximum number of attempts when other writers change the table during a commit."""
 T = TypeVar("T")
 _Writes = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
-"""Writes rows into a table, which has all of their columns and no others or not, as one version of it."""
+"""Writes rows as one table version. The flag states whether the table has exactly their columns."""
 
 
 class _ChangedMeanwhile(DestinationUnreachable):
-    """Whoever has changed the table has left the mark: a person, or one who has made the table at the same time."""
+    """A user or a concurrent table creation changed the table without moving the marker."""
 
 
 class Lake(Outside):
-    """The table, in its directory or object store."""
+    """A Delta Lake table in a directory or an object store."""
 
     GONE = (
         "there is no such table here, or it has no mark any more (a disk that is not mounted on this machine looks "
@@ -117,7 +117,7 @@ class Lake(Outside):
             return self._own(table, at, to)
         if self._correct_statistics(table, content):
             return self._restart(at, to, content)
-        # What is a person's own has no txid.
+        # Rows that users inserted have no txid, and are kept.
         return self._write(table, at, to, content, partial(_written, gone="_txid is not null"))
 
     def _correct_statistics(self, table: DeltaTable, content: Content) -> bool:
@@ -139,7 +139,7 @@ class Lake(Outside):
         return True
 
     def _table(self) -> DeltaTable | None:
-        """The table as it is now; DestinationRefused where it is another pipeline's."""
+        """Load the current table. Raises DestinationRefused if another sink owns it."""
         try:
             table = DeltaTable(self._storage.place, storage_options=self._storage.options)
         except TableNotFoundError:
@@ -154,7 +154,7 @@ class Lake(Outside):
         return table
 
     def _made(self) -> DeltaTable:
-        """The table, made where there is none; one that is there is this sink's, or has no rows."""
+        """Create the table if it is missing. An existing one must be empty or belong to this sink."""
         if self._store is not None and not self._store.compares():
             raise DestinationRefused(
                 f"{self._where}: the store does not honour If-None-Match: it has put an object over one that was "
@@ -164,7 +164,7 @@ class Lake(Outside):
         if table is None:
             schema = pa.schema([field.with_nullable(True) for field in arrow_schema(self._owner.columns)])
             try:
-                # Its first mark is a version of its own: two that make the table at once find the same one.
+                # The first marker is a separate version, so concurrent creators agree on it.
                 return DeltaTable.create(
                     self._storage.place,
                     schema,  # pyright: ignore[reportArgumentType]
@@ -193,7 +193,7 @@ class Lake(Outside):
         return None if step is None or token is None else Mark(step, token)
 
     def _own(self, table: DeltaTable, at: Mark | None, to: Mark) -> bool:
-        """Give it a mark and leave its rows; False where somebody else was first."""
+        """Set the marker without changing rows. Returns False if another writer got there first."""
         before = table.version()
         nothing = pa.RecordBatchReader.from_batches(pa.schema(table.schema().to_arrow()), iter(()))
         try:
@@ -207,7 +207,7 @@ class Lake(Outside):
         divided = self._divided(table)
         columns = content.columns
         if isinstance(content, Puts):
-            # Of a key that has no row any more the others are null.
+            # The non-key columns of a deleted key are null.
             columns = tuple(c if c in content.key else replace(c, nullable=True) for c in columns)
         rows = _Rows(arrow_rows(content, columns, self._where), divided, self._where)
         reader = pa.RecordBatchReader.from_batches(arrow_schema(columns), rows)
@@ -223,18 +223,18 @@ class Lake(Outside):
             return self._after(before, at, error)
         except Exception:
             if rows.failed is not None:
-                # The library says it in words of its own.
+                # The library wraps the original error in its own.
                 raise rows.failed from None
             raise
         finally:
-            # Else what is kept of an error keeps the cursor in the midst of its rows.
+            # Close explicitly, or a retained traceback would keep the cursor open.
             rows.close()
         if rows.failed is not None:
             raise rows.failed
         return True
 
     def _merged(self, table: DeltaTable, reader: pa.RecordBatchReader, is_alike: bool, moved: CommitProperties) -> None:
-        """Put the rows of keys in place of what stands under them. A person's own row, without a txid, is left."""
+        """Upsert or delete the row of each changed key. Rows under other keys are left alone."""
         keys, columns = (
             [f"`{column.name}`" for column in self._owner.key],
             [f"`{name}`" for name in reader.schema.names],
@@ -257,7 +257,7 @@ class Lake(Outside):
         return [column.name for column in self._owner.key]
 
     def _moved_to(self, at: Mark, to: Mark) -> bool:
-        """Whether the mark is there, which the library leaves where a merge has changed no row."""
+        """Ensure that the marker is `to`, and return whether it is. A merge that changes no row commits nothing."""
         table = self._table()
         if table is None:
             return False
@@ -273,12 +273,12 @@ class Lake(Outside):
             )
 
     def _after(self, version: int, at: Mark | None, error: CommitFailedError) -> Literal[False]:
-        """False where another has moved the mark since the version that was read; else the error of the commit."""
+        """Return False if another writer has moved the marker, and otherwise raise for the failed commit."""
         now = self._table()
         if now is None or self._mark(now) != at:
             return False
         if now.version() == version:
-            # Nobody was in the way: it is the table that cannot be written so.
+            # There was no conflict, so the table itself rejects this write.
             raise self._refused(error) from error
         raise _ChangedMeanwhile(
             f"{self._where}: somebody else has changed the table meanwhile; the step is tried again"
@@ -292,7 +292,7 @@ class Lake(Outside):
         )
 
     def _fit(self, table: DeltaTable, columns: tuple[Column, ...]) -> bool:
-        """See that each column that is there has the very type that is sent; whether all are there, and no other."""
+        """Check that existing columns have exactly the written types, and return whether the column sets are equal."""
         held, renamed = pa.schema(table.schema().to_arrow()), dict(self._owner.renamed)
         spelt = {name.casefold(): name for name in held.names}
         otherwise = "`ratchet detach` it and name another directory, or move the table away and `ratchet attach --anew`"
@@ -313,11 +313,10 @@ class Lake(Outside):
         return set(held.names) == {column.name for column in columns}
 
     def _divided(self, table: DeltaTable) -> list[str]:
-        """The texts among the columns by which the table is divided; DestinationRefused for values that no name has."""
+        """Return the string partition columns. Raises DestinationRefused for an unsupported partition type."""
         held = pa.schema(table.schema().to_arrow())
         kinds = {name: held.field(name).type for name in table.metadata().partition_columns}
         for name, kind in kinds.items():
-            # A column of somebody else's has no values of ours.
             if not (pa.types.is_integer(kind) or kind in (pa.bool_(), pa.date32(), pa.string())):
                 raise DestinationRefused(
                     f"{self._where} is divided by {name}, a {kind}, of which the name of a directory does not hold "
@@ -336,7 +335,7 @@ class Lake(Outside):
         except RatchetError:
             raise
         except Exception as error:
-            # Also what the library raises without a class of its own: no other destination waits for this one.
+            # The library also raises plain exceptions, which must not hold up other destinations.
             if passes(error) or isinstance(error, CommitFailedError | TableNotFoundError):
                 raise no_answer(self._where, self._said(error)) from error
             raise self._refused(error) from error
@@ -349,7 +348,7 @@ class Lake(Outside):
 
 
 class _Rows(Iterator[pa.RecordBatch]):
-    """Batches, which another thread takes, and the error with which they ended early."""
+    """An iterator that another thread consumes. It records the error that ended it."""
 
     def __init__(self, batches: Generator[pa.RecordBatch], divided: Sequence[str], where: str):
         self._batches, self._divided, self._where = batches, divided, where
@@ -359,7 +358,7 @@ class _Rows(Iterator[pa.RecordBatch]):
     def __next__(self) -> pa.RecordBatch:
         with self._taking:
             if self._is_closed:
-                # No end that could pass for that of all rows.
+                # StopIteration would look like a complete read.
                 raise RuntimeError("it was closed")
             try:
                 batch = next(self._batches)
@@ -372,7 +371,7 @@ class _Rows(Iterator[pa.RecordBatch]):
             return batch
 
     def close(self) -> None:
-        """Give the cursor back; whoever still takes batches gets an error."""
+        """Release the cursor. Later reads raise an error."""
         with self._taking:
             self._is_closed = True
             self._batches.close()
@@ -392,7 +391,7 @@ class _Rows(Iterator[pa.RecordBatch]):
 
 
 def _again(change: Callable[[], T]) -> T:
-    """What a change comes to, which is made once more where others have changed the table while it was made."""
+    """Run a change, and retry it if the table was modified concurrently."""
     for _ in range(_TRIES - 1):
         with suppress(_ChangedMeanwhile):
             return change()
@@ -402,8 +401,8 @@ def _again(change: Callable[[], T]) -> T:
 def _written(
     table: DeltaTable, reader: pa.RecordBatchReader, is_alike: bool, moved: CommitProperties, gone: str | None
 ) -> None:
-    """Add rows, in place of those that are `gone`."""
-    # Tables whose columns are mapped take rows by this way alone.
+    """Append rows, replacing those that match the predicate if there is one."""
+    # Tables with column mapping accept rows only without schema merging.
     schema_mode = None if is_alike else "merge"
     if gone is None:
         write_deltalake(table, reader, mode="append", schema_mode=schema_mode, commit_properties=moved)

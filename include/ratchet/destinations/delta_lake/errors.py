@@ -1,22 +1,22 @@
-"""What errors of delta-rs and obstore say of an object store or a disk, in a line and without what is secret."""
+"""Classifies errors of delta-rs and obstore, and summarizes them without secrets."""
 
 from __future__ import annotations
 
 import re
 
 _OF_STORAGE = "os error", "ObjectStore", "Object Store", "LocalFileSystem", "Generic S3 error"
-"""By these an error is told to be of the disk or the store, and not of what is in it."""
+"""Substrings that identify a failure of the disk or store, as opposed to its contents."""
 _COLOURED = re.compile(r"\x1b\[[0-9;]*m")
 _STATUS = re.compile(r"\b([45]\d\d) ([A-Z][A-Za-z ]+?)(?=\s*(?::|<|$))")
 _CODE, _MESSAGE = re.compile(r"<Code>([^<]*)</Code>"), re.compile(r"<Message>([^<]*)</Message>")
 _PASSING, _LASTING = ("408", "429"), ("501",)
-"""Answers that pass though they are a client's fault, and that last though they are a server's."""
+"""The 4xx statuses that are transient, and the 5xx statuses that are permanent."""
 _OF_A_ROLE = "/latest/api/token", "/latest/meta-data/", "loading credentials"
-"""By these an error is told to be of the search for a role that the machine has."""
+"""Substrings that identify a failed lookup of the machine's role."""
 
 
 def passes(error: Exception) -> bool:
-    """Whether it is of the place, which may be there again, and not of what is in it or of who asks."""
+    """Whether the storage is temporarily unavailable, as opposed to rejecting the data or the credentials."""
     status = _STATUS.search(_plain(error))
     if status is not None:
         return status[1] in _PASSING or (status[1].startswith("5") and status[1] not in _LASTING)
@@ -24,7 +24,7 @@ def passes(error: Exception) -> bool:
 
 
 def said(error: Exception, private: bool) -> str:
-    """What it says, in a line; of a private pipeline nothing that could be a value, as paths have some."""
+    """Summarize an error in one line. If `private`, omit anything that could contain a value, including paths."""
     text = _plain(error)
     status = _STATUS.search(text)
     if any(sign in text for sign in _OF_A_ROLE):
@@ -37,6 +37,6 @@ def said(error: Exception, private: bool) -> str:
 
 
 def _plain(error: Exception) -> str:
-    # obstore adds what developers of it see, and delta-rs draws a tree of what has caused what.
+    # obstore appends debug output, and delta-rs draws a tree of causes.
     text = _COLOURED.sub("", str(error).partition("\nDebug source:")[0]).replace(" ↳", ":")
     return " ".join(text.split()).replace(" :", ":")

@@ -1,4 +1,4 @@
-"""Where the files of a lake are, as delta-rs is told it."""
+"""Storage locations and options for delta-rs."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ _LIMITS = {
 
 @dataclass(frozen=True)
 class Storage:
-    """A directory, or a place in an object store, and the options by which delta-rs reaches it."""
+    """A directory or object store location, with its delta-rs options."""
 
     place: str
     options: dict[str, str] | None = field(default=None, repr=False)
 
     @classmethod
     def of(cls, name: str, store: ObjectStore | None) -> Storage:
-        """By the name of a destination."""
+        """Build the storage for a destination's name."""
         if store is None:
             return cls(name)
-        # Never from the environment: without it one of two writers wins by a conditional request.
+        # The environment must not enable unsafe renames: conditional requests decide between concurrent writers.
         return cls(store.url, {**store.options, **_LIMITS, "AWS_S3_ALLOW_UNSAFE_RENAME": "false"})

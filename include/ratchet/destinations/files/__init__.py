@@ -1,4 +1,4 @@
-"""Files: files in a directory, in Parquet, CSV or JSON, which whatever reads files reads."""
+"""The destination for Parquet, CSV and JSON files in a directory."""
 
 from __future__ import annotations
 
@@ -17,26 +17,27 @@ from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
 LEVELS = "ratchet_version", "ratchet_txid"
-"""Of the directories of files, from above: what readers of directories take for columns."""
+"""The directory levels, outermost first. Readers treat them as partition columns."""
 FileFormat = Literal["parquet", "csv", "json"]
 _LONGEST_FILE = "_ratchet/incoming/999999999-0123456789abcdef/ratchet_txid=999999999/part-00000"
 """The path of a file before it is published, without partition directories."""
 
 
 class Files(Destination, frozen=True):
-    """Files in a directory, which get every row of an Append; each commit is a directory `ratchet_version=N` in
-    `data`, which is what readers read.
+    """Files that receive every row of an Append, with one directory `data/ratchet_version=N` per commit.
 
-    Its name is a directory that every process of Airflow sees under the same path.
+    Its name is a directory that all Airflow processes see under the same path. Point readers at its `data`
+    subdirectory.
     """
 
     can_revise: ClassVar[bool] = True
     kind: Literal["files"] = "files"
     format: FileFormat = "parquet"
-    """`"parquet"`; `"csv"` with a line of names; or `"json"`, an object a line."""
+    """The file format. CSV has a header line, and JSON has one object per line."""
     partition_by: tuple[str, ...] = ()
-    """Columns by which files are divided into directories, `day=2013-01-01`, and which the files then lack: dates,
-    booleans, numbers without fraction, or strings, of few values each."""
+    """The partition columns: dates, booleans, integers or strings with few distinct values. They are stored in
+    directory names such as `day=2013-01-01`, not in the files.
+    """
     spreadsheet_safe: bool = False
     """For CSV: put an apostrophe before text that a spreadsheet would run as a formula. Numbers are unchanged."""
 
@@ -105,7 +106,7 @@ class Files(Destination, frozen=True):
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        # Specs are read without Arrow.
+        # Loading a spec must not import Arrow.
         from ratchet.destinations.files.client import Tree
 
         yield Tree(self, owner)

@@ -1,10 +1,14 @@
-"""A directory of files as a destination: each change is a version, which its log decides and its names then show.
+"""Writes each change to a directory as a new version, in three steps.
 
-1. The rows are written where no reader looks, and are on the disk.
-2. The record of the next version is made, by a link, which one of several gets: that is the comparison, and the commit.
-   It says which directories come into sight, and which go out of it.
-3. These go, and that one comes, each by one renaming. Whoever finds a version of which something is left to do does it:
-   no directory is ever called like another one that was there before, so that who is late finds nothing to do.
+1. Write and sync the rows in a hidden directory.
+
+2. Commit by hard-linking the next version's log record, which only one writer can do. The record lists the directories
+to publish and to remove.
+
+3. Remove and then publish those directories, with one rename each.
+
+Any writer that finds an unfinished version completes it. Directory names are never reused, so a late writer finds
+nothing to do.
 """
 
 from __future__ import annotations
@@ -32,7 +36,7 @@ _OTHERWISE = "`ratchet detach` it and name another directory, or `ratchet attach
 
 
 class Tree(Outside):
-    """The directory, and the log in it."""
+    """A directory of data files and its log."""
 
     GONE = (
         "there is no such directory here, or it has no log any more (a disk that is not mounted on this machine looks "
@@ -80,7 +84,7 @@ class Tree(Outside):
             return self._add(newest, to, change, taken, change.txid)
 
     def counted(self) -> Iterator[tuple[int, int]]:
-        """By its records: a file that is not there, or has another size, has no row."""
+        """Count from the log. A file that is missing or has the wrong size counts as empty."""
         with self._told():
             for directory in self._versions():
                 version = self._log.read(int(directory.partition("=")[2]))
@@ -102,7 +106,7 @@ class Tree(Outside):
             return self._add(newest, to, content, tuple(self._versions()), None)
 
     def _check_free(self, names: Iterable[str]) -> None:
-        """DestinationRefused where readers see something among these."""
+        """Raise DestinationRefused if any of the names is visible to readers."""
         there = [name for name in names if not name.startswith(("_", "."))]
         if there:
             raise DestinationRefused(
@@ -111,7 +115,7 @@ class Tree(Outside):
             )
 
     def _newest(self) -> Version | None:
-        """The last version; DestinationRefused where the directory is another pipeline's."""
+        """Return the latest version. Raises DestinationRefused if another sink owns the directory."""
         try:
             newest = self._log.newest()
         except Unreadable as error:
@@ -131,7 +135,7 @@ class Tree(Outside):
         return Version.model_validate({"number": number, **whose, **more})
 
     def _after(self, newest: Version | None) -> int:
-        """The number of the next version, which no directory has, even if the log of those that are there is gone."""
+        """Return a version number that no directory uses, even if the log has been lost."""
         if newest is not None:
             return newest.number + 1
         return max((int(name.partition("=")[2]) for name in self._versions()), default=-1) + 1
@@ -139,7 +143,7 @@ class Tree(Outside):
     def _add(
         self, newest: Version | None, to: Mark, content: Content, takes: tuple[str, ...], txid: int | None
     ) -> bool:
-        """Write the rows, and make the version that has them; False, with nothing changed, where another was first."""
+        """Write the rows and commit their version. Returns False, changing nothing, if another writer won."""
         number, layout = self._after(newest), self._layout(content)
         if txid is not None and newest is not None and newest.layout is not None:
             layout = layout.with_those_of(newest.layout)
@@ -149,12 +153,12 @@ class Tree(Outside):
             brings = name if files else None
             more = {"txid": txid, "layout": layout, "brings": brings, "takes": takes, "files": files}
             version = self._version(number, to, **more)
-            # What it has written stays if this fails: nobody knows then whether there is a record that says so.
+            # If this fails the files must stay, because the record may exist.
             made = self._log.add(version)
         except OSError:
             if self._log.newest() == newest:
                 raise
-            # Who was first has removed what was being written.
+            # The writer that won has removed the unfinished files.
             return False
         if made:
             self._show(version)
@@ -164,7 +168,7 @@ class Tree(Outside):
         return made
 
     def _write(self, directory: Path, content: Content) -> tuple[File, ...]:
-        """Write the rows below a directory, which is made, and removed if that fails."""
+        """Write the rows into a new directory, and remove it on failure."""
         form, by = self._declared.format, self._declared.partition_by
         header = file_rows.header_of(content.fields, by) if form == "csv" else b""
         writers = Writers(directory, form, header)
@@ -187,7 +191,7 @@ class Tree(Outside):
         return Layout(format=self._declared.format, partition_by=self._declared.partition_by, columns=columns)
 
     def _fit(self, before: Layout | None, content: Content) -> None:
-        """See that who reads the files that are there reads these too."""
+        """Check that readers of the existing files can also read the new ones."""
         now = self._layout(content)
         if before is None:
             return
@@ -219,13 +223,13 @@ class Tree(Outside):
         return tuple(place for place in places if (self._seen / place).is_dir())
 
     def _unshown(self, version: Version) -> Iterator[Path]:
-        """What has yet to go, and what has yet to come; each is there until that is done."""
+        """Yield the directories to remove and then the one to publish. Each exists until it has been moved."""
         yield from (self._seen / place for place in version.takes)
         if version.brings is not None:
             yield self._log.incoming / version.brings
 
     def _show(self, version: Version) -> None:
-        """Do what a version says, as far as that is not done; readers see no row twice on the way."""
+        """Finish a version's renames, in an order that never shows a row twice."""
         removed = self._removed / str(version.number)
         for number, place in enumerate(self._unshown(version)):
             if place.exists():
@@ -236,16 +240,16 @@ class Tree(Outside):
                 sync(self._seen)
 
     def _tidy(self, newest: Version) -> None:
-        """Remove what no reader sees, of this version and of earlier ones: who still writes for these is too late."""
+        """Delete hidden files up to this version. A writer that still uses them has already lost."""
         for directory in (self._removed, self._log.incoming):
             with suppress(OSError):
                 for name in os.listdir(directory):
                     number = name.partition("-")[0]
-                    # A network file system leaves names of its own there.
+                    # Network file systems create entries of their own.
                     if number.isdigit() and int(number) <= newest.number:
                         _remove(directory / name)
         for version in {place.partition("/")[0] for place in newest.takes}:
-            # One of which all transactions were revised.
+            # A version is empty once all its transactions have been revised.
             with suppress(OSError):
                 (self._seen / version).rmdir()
 
@@ -269,7 +273,7 @@ class Tree(Outside):
 
 
 def _has(path: Path, size: int) -> bool:
-    """Whether a file is there, of this size in bytes."""
+    """Whether the file exists with this size in bytes."""
     try:
         return path.stat().st_size == size
     except FileNotFoundError:
@@ -277,7 +281,7 @@ def _has(path: Path, size: int) -> bool:
 
 
 def _names(directory: Path) -> list[str]:
-    """What is in a directory; nothing where it is not there."""
+    """List a directory, treating a missing one as empty."""
     try:
         return os.listdir(directory)
     except FileNotFoundError:
@@ -288,13 +292,13 @@ def _rename(place: Path, to: Path) -> None:
     try:
         place.rename(to)
     except FileNotFoundError:
-        # Somebody else has done so.
+        # Another writer may have renamed it already.
         if place.exists():
             raise
 
 
 def _remove(place: Path) -> None:
-    """As far as it is there, and may be removed."""
+    """Remove a file or directory, ignoring errors."""
     if place.is_dir():
         shutil.rmtree(place, ignore_errors=True)
     else:

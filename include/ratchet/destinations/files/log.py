@@ -1,4 +1,4 @@
-"""The log of a directory of files: a record for each version, of which of all who try only one makes the next."""
+"""The commit log of a Files destination: one record per version, which only one writer can create."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from ratchet.destinations.files import LEVELS
 from ratchet.destinations.port import Mark
 
 SEEN, HIDDEN = "data", "_ratchet"
-"""What readers see, and what they do not."""
+"""The subdirectories for readers and for internal use."""
 _NO_LINKS = errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS
 _A_SHARD = 1_000
-"""So many records stand in one directory, so that the newest is found without a look at all."""
+"""Records per directory, so that finding the newest does not list them all."""
 
 
 class File(BaseModel):
-    """A file that a version has brought: where, below the version's directory, its rows and its size in bytes."""
+    """A data file, with its path relative to the version's directory, its row count and its size."""
 
     model_config = ConfigDict(frozen=True)
     path: str
@@ -29,21 +29,21 @@ class File(BaseModel):
 
 
 class Layout(BaseModel):
-    """What all files of a directory have in common, so that one reader reads them."""
+    """The properties that all files must share to be readable as one dataset."""
 
     model_config = ConfigDict(frozen=True)
     format: str
     partition_by: tuple[str, ...]
     columns: dict[str, str]
-    """Each column, and its type as specs have it."""
+    """Maps column names to their declared types."""
 
     def with_those_of(self, before: Layout) -> Layout:
-        """The same with the columns of files from before."""
+        """Return this layout extended by the columns of earlier files."""
         return self.model_copy(update={"columns": before.columns | self.columns})
 
 
 class Version(BaseModel):
-    """What one version changes: directories that it brings into sight, and others that it takes out of it."""
+    """A log record: the directories that one version publishes and removes."""
 
     model_config = ConfigDict(frozen=True)
     number: int
@@ -52,13 +52,13 @@ class Version(BaseModel):
     step: int
     token: int
     txid: int | None = None
-    """The transaction whose rows it has; None for the first version, and for one that has all."""
+    """The transaction of its rows, or None for the first version and for a full reload."""
     layout: Layout | None = None
-    """None as long as nothing was written."""
+    """None until rows have been written."""
     brings: str | None = None
-    """Where its files wait, in `incoming`; None where it has none."""
+    """The directory in `incoming` to publish, or None if there are no files."""
     takes: tuple[str, ...] = ()
-    """Directories, below the one that readers see."""
+    """The directories to remove, relative to the data directory."""
     files: tuple[File, ...] = ()
 
     @property
@@ -67,27 +67,27 @@ class Version(BaseModel):
 
     @property
     def directory(self) -> str:
-        """Where its files are seen."""
+        """The name under which its files are published."""
         return f"{LEVELS[0]}={self.number}"
 
 
 class Unreadable(Exception):
-    """A record is there that is none."""
+    """A log record is corrupt."""
 
 
 class Unlinked(Exception):
-    """The file system gives no file a second name."""
+    """The file system does not support hard links."""
 
 
 class FileLog:
-    """The records, each a file of its own, which is made whole or not at all and never changed."""
+    """Stores each record as an immutable file that is created atomically."""
 
     def __init__(self, root: Path):
         self._records = root / HIDDEN / "log"
         self.incoming = root / HIDDEN / "incoming"
 
     def newest(self) -> Version | None:
-        """The last record; None where there is none. Raises Unreadable, and OSError."""
+        """Return the latest record, if any. Raises CorruptRecord or OSError."""
         for shard in sorted(_numbered(self._records), reverse=True):
             numbers = _numbered(self._records / _name(shard))
             if numbers:
@@ -95,9 +95,9 @@ class FileLog:
         return None
 
     def add(self, version: Version) -> bool:
-        """Make the record of a version; False where there is one of its number. Raises OSError.
+        """Create a version's record, or return False if its number is taken. May raise OSError.
 
-        The record is written elsewhere and then given its name, by a link, which no file system makes twice.
+        The record is written to a temporary file and then hard-linked, which fails if the name exists.
         """
         self.incoming.mkdir(parents=True, exist_ok=True)
         place = self._place(version.number)
@@ -110,7 +110,7 @@ class FileLog:
         try:
             os.link(written, place)
         except FileExistsError:
-            # A network file system asks again where an answer was lost, and then finds its own link.
+            # A network file system retries after a lost response, and then finds its own link.
             if written.stat().st_nlink == 1:
                 return False
         except OSError as error:
@@ -124,7 +124,7 @@ class FileLog:
         return True
 
     def read(self, number: int) -> Version:
-        """The record of a version. Raises Unreadable, and OSError."""
+        """Return a version's record. Raises CorruptRecord or OSError."""
         place = self._place(number)
         try:
             version = Version.model_validate_json(place.read_bytes())
@@ -139,7 +139,7 @@ class FileLog:
 
 
 def sync(directory: Path) -> None:
-    """See that the names in a directory outlive a crash of the machine."""
+    """Make a directory's entries survive a machine crash."""
     opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(opened)
@@ -152,7 +152,7 @@ def _name(number: int) -> str:
 
 
 def _numbered(directory: Path) -> list[int]:
-    """The numbers among the names in a directory; none where it is not there."""
+    """List the numeric names in a directory, treating a missing one as empty."""
     try:
         names = os.listdir(directory)
     except FileNotFoundError:

@@ -1,6 +1,6 @@
-"""Rows as files have them, a batch for each directory: as Arrow for Parquet, as lines of text for CSV and JSON."""
+"""Splits rows by partition directory, as Arrow columns for Parquet and as text lines for CSV and JSON."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -24,25 +24,23 @@ from ratchet.sinks.types import SENT, TXID
 from ratchet.spec.columns import Column
 
 LINE, _UNFIT = "_ratchet_line", "_ratchet_unfit"
-"""The one column of rows that are text."""
+"""Internal columns: the encoded row, and the name of a column that cannot be encoded."""
 
 
 def kept(fields: Sequence[Column], by: Sequence[str]) -> tuple[Column, ...]:
-    """The columns that files have, in their order: all but those that are names of directories."""
+    """Return the columns stored in files, in order: all except the partition columns."""
     return tuple(column for column in (*fields, *SENT) if column.name not in by)
 
 
 def header_of(fields: Sequence[Column], by: Sequence[str]) -> bytes:
-    """The first line of a file of CSV: the names of its columns."""
+    """Return the CSV header line."""
     written = io.StringIO()
     csv.writer(written, lineterminator="\n").writerow([column.name for column in kept(fields, by)])
     return written.getvalue().encode()
 
 
 def rows_of(content: Content, declared: Files, where: str) -> Generator[tuple[str, pa.RecordBatch]]:
-    """The directory of some rows, below that of their version, and the rows; DestinationRefused for what is not kept
-    as it is.
-    """
+    """Yield (directory within the version, rows). Raises DestinationRefused if a value cannot be stored exactly."""
     form, by = declared.format, declared.partition_by
     columns = kept(content.fields, by)
     with closing(_arrow(content, by, where) if form == "parquet" else _lines(content, declared, where)) as batches:
@@ -63,7 +61,7 @@ def _lines(content: Content, declared: Files, where: str) -> Generator[pa.Record
     columns = kept(content.fields, by)
     line = rendered.json_of(columns) if form == "json" else rendered.csv_of(columns, declared.spreadsheet_safe)
     keys = [rendered.key_of(column) for column in divided]
-    # A number first: of a text at the beginning the reader would take a byte-order mark away.
+    # A number goes first, because the CSV reader would strip a byte-order mark from a leading string.
     names, types = [*(column.name for column in divided), _UNFIT, LINE], [pa.int64(), *[pa.string()] * (len(by) + 2)]
     with closing(content.as_csv([*keys, rendered.unfit_of(content.fields), line])) as chunks:
         for chunk in chunks:
@@ -85,7 +83,7 @@ def _divided(batch: pa.RecordBatch, by: Sequence[str], where: str) -> Iterator[t
     if len(of.dictionary) == 1:
         yield of.dictionary[0].as_py(), batch
         return
-    # The order within a directory stays: the sort is stable.
+    # The sort is stable, so it preserves the order within a directory.
     batch, begins = batch.take(pc.sort_indices(of.indices)), 0
     counts = {count["values"]: count["counts"] for count in pc.value_counts(of.indices).to_pylist()}
     for number, place in enumerate(of.dictionary.to_pylist()):
@@ -94,7 +92,7 @@ def _divided(batch: pa.RecordBatch, by: Sequence[str], where: str) -> Iterator[t
 
 
 def _named(level: str, values: pa.Array, where: str) -> pa.Array:
-    """For each value the name of its directory, as Hive has it."""
+    """Return the Hive-style directory name of each value."""
     of = values.dictionary_encode(null_encoding="encode")
     texts = [_text(level, value, where) for value in of.dictionary.cast(pa.string()).to_pylist()]
     return pa.array(texts, pa.string()).take(of.indices)

@@ -1,4 +1,4 @@
-"""Files that are being written, of one version: few are open at a time, and little is held in memory."""
+"""Writes the files of one version, with bounded memory and a bounded number of open files."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ from ratchet.destinations.files import FileFormat
 from ratchet.destinations.files.log import File, sync
 
 _HELD = 64 << 20
-"""So many bytes of rows wait at most, so that what is written at once is long."""
+"""Rows are buffered up to this size, to make writes large."""
 _OPEN = 64
 
 
 class Writers:
-    """The files below a directory, which is made for them; raises OSError."""
+    """Creates a directory and writes files below it. Methods may raise OSError."""
 
     def __init__(self, root: Path, form: FileFormat, header: bytes):
         self._root, self._form, self._header = root, form, header
@@ -30,14 +30,14 @@ class Writers:
         self._done: list[File] = []
 
     def write(self, place: str, rows: pa.RecordBatch) -> None:
-        """Take rows for the directory of this name below the root."""
+        """Buffer rows for a directory relative to the root."""
         self._waiting.setdefault(place, []).append(rows)
         self._held += rows.nbytes
         if self._held > _HELD:
             self._flush()
 
     def finish(self) -> tuple[File, ...]:
-        """See that all is on the disk; what was written."""
+        """Sync everything to disk and return the written files."""
         self._flush()
         while self._open:
             self._end(next(iter(self._open)))
@@ -46,7 +46,7 @@ class Writers:
         return tuple(self._done)
 
     def abandon(self) -> None:
-        """Let go of what is open."""
+        """Close the open files without finishing them."""
         for writer in self._open.values():
             writer.file.close()
         self._open.clear()
@@ -57,7 +57,7 @@ class Writers:
         self._waiting, self._held = {}, 0
 
     def _of(self, place: str, schema: pa.Schema) -> _Writer:
-        # That which was written last is closed last.
+        # Reinsert it, so that the least recently used file is closed first.
         writer = self._open.pop(place, None) or self._opened(place, schema)
         self._open[place] = writer
         return writer

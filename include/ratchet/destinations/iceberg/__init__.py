@@ -1,4 +1,4 @@
-"""Iceberg: a table in an Apache Iceberg catalog, which Spark, Trino, DuckDB and others read."""
+"""The Apache Iceberg destination."""
 
 from __future__ import annotations
 
@@ -19,12 +19,12 @@ from ratchet.spec.destination import ReachedBy
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Integer, String, Timestamp, Type, Uuid
 
 PARTITION = "_source_partition"
-"""What `_partition` is called there: Iceberg's own readers keep that name for themselves."""
+"""The name of `_partition` in the table, because Iceberg's readers reserve that name."""
 RESERVED = frozenset(
     {"_partition", "_file", "_pos", "_deleted", "_spec_id", "_row_id", "_last_updated_sequence_number"}
     | {"_change_type", "_change_ordinal", "_commit_snapshot_id", PARTITION}
 )
-"""Names that readers of Iceberg have given to columns of their own, in small letters."""
+"""Reserved column names, in lower case."""
 _TRANSFORM = re.compile(r"(?:(\w+)\(\s*(?:(\d+)\s*,\s*)?(\w+)\s*\)|(\w+))")
 _KINDS: dict[str, tuple[type, ...]] = {
     "identity": (Boolean, Date, Decimal, Integer, String, Timestamp, Uuid),
@@ -40,7 +40,7 @@ _SIZED = ("bucket", "truncate")
 
 @dataclass(frozen=True)
 class Part:
-    """One of the values by which a table is divided: a column, or a transform of one, by Iceberg's names."""
+    """A partition field: a column and an Iceberg transform."""
 
     transform: str
     column: str
@@ -48,7 +48,7 @@ class Part:
 
     @property
     def name(self) -> str:
-        """What the value is called there, as Spark would call it."""
+        """The field's name, following Spark's convention."""
         ending = {"identity": "", "truncate": "_trunc"}.get(self.transform, f"_{self.transform}")
         return self.column + ending
 
@@ -57,7 +57,7 @@ class Part:
 
 
 def part_of(said: str) -> Part:
-    """What `day(at)`, `bucket(16, customer_id)` or `customer_id` means; ValueError for what is none of these."""
+    """Parse `day(at)`, `bucket(16, customer_id)` or `customer_id`. Raises ValueError for other forms."""
     found = _TRANSFORM.fullmatch(said.strip())
     if found is not None:
         transform, size, column, bare = found.groups()
@@ -73,15 +73,15 @@ def part_of(said: str) -> Part:
 
 
 class Iceberg(Destination, frozen=True):
-    """An Apache Iceberg table, which gets every row of its sink; each commit is one snapshot of it."""
+    """An Apache Iceberg table that receives every row of its sink, with one snapshot per commit."""
 
     can_revise: ClassVar[bool] = True
     kind: Literal["iceberg"] = "iceberg"
     catalog: str
-    """The id of the Airflow connection to the catalog, of type `iceberg`."""
+    """The ID of the `iceberg` connection to the catalog."""
     partition_by: tuple[str, ...] = ()
-    """By what the files of a table that is made are divided, by Iceberg's transforms: `day(at)`, `bucket(16,
-    customer_id)`, or a column as it is."""
+    """The partitioning of a new table: columns, or Iceberg transforms such as `day(at)` and `bucket(16, customer_id)`.
+    """
 
     @field_validator("name")
     @classmethod
@@ -123,11 +123,10 @@ class Iceberg(Destination, frozen=True):
 
     @property
     def parts(self) -> tuple[Part, ...]:
-        """By what a table that is made is divided."""
         return tuple(map(part_of, self.partition_by))
 
     def dataset(self, by: str) -> Dataset:
-        """Where its files are, which the catalog knows: so whatever reads them calls it."""
+        """Ask the catalog for the table's location, by which readers identify it."""
         require("iceberg", f"Destination {self.address}")
         from ratchet.destinations.iceberg.catalog import opened
 

@@ -1,4 +1,4 @@
-"""Iceberg's catalogs: how a connection says which one, and how long its server may be silent."""
+"""Connection properties and timeouts for Iceberg catalogs."""
 
 from __future__ import annotations
 
@@ -29,16 +29,17 @@ except ModuleNotFoundError:
     raise
 
 TYPES = ("rest", "sql")
-"""Those of which it is tried that of two changes that are made at once one is refused."""
+"""The catalog types that are tested to reject one of two concurrent commits."""
 _OBJECTS = ("auth", "ssl")
-"""Properties of a REST catalog that are objects; all others are texts."""
+"""The REST catalog properties that are objects. All others are strings."""
 _SECONDS = 10, 120
-"""So long a REST catalog may take for a connection, and be silent."""
+"""The connect and read timeouts of a REST catalog."""
 
 
 def properties_of(where: str, uri: str, login: str | None, password: str | None, extra: Mapping[str, Any]) -> str:
-    """What a connection says, as JSON of pyiceberg's properties of a catalog: what Airflow's own Iceberg provider makes
-    of it. `where` names the connection in SettingsError, which shows no value.
+    """Convert a connection to pyiceberg's catalog properties as JSON, as Airflow's Iceberg provider does.
+
+    Raises SettingsError, which begins with `where` and contains no values.
     """
     said: dict[str, Any] = {name: extra[name] for name in _OBJECTS if isinstance(extra.get(name), dict)}
     for name, value in extra.items():
@@ -69,12 +70,12 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
 
 @contextmanager
 def opened(name: str, by: str, where: str) -> Generator[Catalog]:
-    """The catalog of these properties; SettingsError where they cannot be meant so."""
+    """Open a catalog from its JSON properties. Raises SettingsError if they are invalid."""
     properties: dict[str, Any] = json.loads(by)
     try:
         catalog = _sql(name, properties) if properties["type"].lower() == "sql" else _Rest(name, **properties)
     except (ArgumentError, NoSuchPropertyException):
-        # Not shown: it may hold a password.
+        # The message omits the URL, which may contain a password.
         raise SettingsError(
             f"{where}: the catalog's uri cannot be read; write it as SQLAlchemy does, as "
             "postgresql+psycopg://USER@HOST/DATABASE"
@@ -86,17 +87,17 @@ def opened(name: str, by: str, where: str) -> Generator[Catalog]:
 
 
 def has_tables(catalog: Catalog) -> bool:
-    """Whether a catalog in a database has tables of its own there; any other one has what it needs."""
+    """Whether a SQL catalog's metadata tables exist. Always true for other catalogs."""
     return not isinstance(catalog, SqlCatalog) or inspect(catalog.engine).has_table(IcebergTables.__tablename__)
 
 
 def make_tables(catalog: Catalog) -> None:
-    """Make these, unless they are there."""
+    """Create a SQL catalog's metadata tables if they are missing."""
     if not has_tables(catalog):
         try:
             cast(SqlCatalog, catalog).create_tables()
         except (IntegrityError, ProgrammingError):
-            # Of two that make them at once one comes second.
+            # Another process may have created them concurrently.
             if not has_tables(catalog):
                 raise
 
@@ -107,11 +108,11 @@ def _sql(name: str, properties: dict[str, Any]) -> SqlCatalog:
     if is_postgresql:
         patience = {setting: str(value) for setting, value in PATIENCE.items() if setting not in url.query}
         url = url.set(drivername="postgresql+psycopg").update_query_dict(patience)
-    # Who only looks makes no tables.
+    # Read-only callers must not create tables.
     said = {**properties, "uri": url.render_as_string(hide_password=False), "init_catalog_tables": "false"}
     catalog = SqlCatalog(name, **said)
     if is_postgresql:
-        # The session in which the catalog has looked for its tables is none of those.
+        # Discard the constructor's session, which lacks the settings below.
         catalog.engine.dispose()
         catalog.engine.update_execution_options(isolation_level=ISOLATION)
         event.listen(catalog.engine, "do_connect", _by_a_pooler)
@@ -124,12 +125,12 @@ def _by_a_pooler(_dialect: object, _record: object, _given: object, named: dict[
 
 
 def _bound(conn: Connection) -> None:
-    """A process that is stopped must not keep the table's row from others for ever."""
+    """Prevent a suspended process from locking the table's catalog row indefinitely."""
     bound(conn, IDLE_SECONDS, "local")
 
 
 class _Rest(RestCatalog):
-    """A REST catalog whose server may not be silent for ever."""
+    """A REST catalog with timeouts."""
 
     def _config_headers(self, session: Session) -> None:
         # The only hook before the login. A timeout on the session also covers the adapter that SigV4 mounts.

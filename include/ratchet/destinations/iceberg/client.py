@@ -1,9 +1,8 @@
-"""An Iceberg table as a destination: rows and mark in one snapshot of it.
+"""Writes rows and the commit marker to an Iceberg table in one snapshot.
 
-The mark is in the table's properties, which outlive the snapshots, and is changed by the commit that adds the snapshot.
-Each change of the mark adds one, and each commit asserts that the table's branch is still at the snapshot at which the
-mark was read: that is the comparison. The library would put a commit that is refused behind what others have done, and
-try it again; here the mark is looked at before that.
+The commit also stores the marker in the table's properties, which outlive snapshots. Every marker change adds a
+snapshot and asserts that the branch has not moved since the marker was read, which provides the compare-and-set.
+pyiceberg's own retry is bypassed, because the marker must be compared again first.
 """
 
 from __future__ import annotations
@@ -54,13 +53,13 @@ from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
-"""Properties of the table, which say whose it is; snapshots have them too, with the txid."""
+"""The table properties that identify its owner. Snapshot summaries have them too, with the txid."""
 _TRIES = 5
-"""So often others may change the table while a step is about to be committed."""
+"""The maximum number of attempts when other writers change the table during a commit."""
 
 
 class IcebergTable(Outside):
-    """The table, in its catalog."""
+    """A table in an Iceberg catalog."""
 
     GONE = (
         "there is no such table in the catalog, or it has no mark any more, since somebody has replaced its rows "
@@ -73,7 +72,7 @@ class IcebergTable(Outside):
     @classmethod
     @contextmanager
     def connected(cls, declared: Iceberg, owner: Owner, by: str) -> Generator[IcebergTable]:
-        """The table, by the properties of its catalog as JSON."""
+        """Open the table, given the catalog's properties as JSON."""
         where = f"{owner}: {declared.address}"
         with ExitStack() as stack:
             with _told(where, owner):
@@ -109,11 +108,11 @@ class IcebergTable(Outside):
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._told():
             self._make()
-            # What is a person's own has no txid.
+            # Rows that users inserted have no txid, and are kept.
             return self._write(at, to, content, None if content is None else OfTransaction(None))
 
     def _table(self) -> Table | None:
-        """The table as it is now; DestinationRefused where it is another pipeline's, or of a form that is not tried."""
+        """Load the current table. Raises DestinationRefused for another owner or an unsupported format version."""
         if not has_tables(self._catalog):
             return None
         try:
@@ -134,7 +133,7 @@ class IcebergTable(Outside):
         return table
 
     def _make(self) -> None:
-        """Make the table where there is none; one that is there is this sink's, or has no rows."""
+        """Create the table if it is missing. An existing one must be empty or belong to this sink."""
         table = self._table() or self._created()
         if table is None or read_mark(table) is not None or PIPELINE in table.properties:
             return
@@ -145,7 +144,7 @@ class IcebergTable(Outside):
             )
 
     def _created(self) -> Table | None:
-        """The table, made; None where somebody else was first."""
+        """Create the table, or return None if another process has just done so."""
         make_tables(self._catalog)
         schema = schema_of(self._owner.columns)
         spec = PartitionSpec(
@@ -167,7 +166,7 @@ class IcebergTable(Outside):
             return None
 
     def _write(self, at: Mark | None, to: Mark, content: Content | None, gone: Gone | None) -> bool:
-        """Take the rows, those that are `gone` away, and move the mark; False where it is not `at`."""
+        """Add the rows, apply the deletion and move the marker. Returns False if the marker is not `at`."""
         files: DataFiles | None = None
         for _ in range(_TRIES):
             table = self._table()
@@ -186,7 +185,7 @@ class IcebergTable(Outside):
             try:
                 step.once()
             except CommitFailedException:
-                # Of its own accord the library would repeat it behind whatever has changed the table.
+                # Compare the marker again, which the library's own retry would not do.
                 continue
             return True
         raise DestinationUnreachable(
@@ -195,7 +194,7 @@ class IcebergTable(Outside):
 
     def _fill(self, files: DataFiles, content: Content, schema: Schema, gone: Gone | None) -> None:
         columns, into = content.columns, parquet_schema(schema)
-        # Else what is kept of an error keeps the cursor in the midst of its rows.
+        # Close explicitly, or a retained traceback would keep the cursor open.
         with closing(arrow_rows(content, columns, self._where)) as rows:
             batches = (as_written(batch, columns, into, self._where) for batch in rows)
             files.write(gone.living(batches) if isinstance(gone, OfKeys) else batches, schema)
@@ -218,7 +217,7 @@ class IcebergTable(Outside):
             dropped = rewritten.without_rows(gone)
             added = [*added, *rewritten.done]
         step.set_properties(said | rollback_evidence(step._table, added, dropped))
-        # One of appended files alone is one that readers of a stream take.
+        # Streaming readers accept only append snapshots.
         snapshot = new_snapshot(step, summary, overwrites=bool(dropped))
         if gone is not None and dropped:
             snapshot.delete_by_predicate(gone.filter)
@@ -229,7 +228,7 @@ class IcebergTable(Outside):
         snapshot.commit()
 
     def _fit(self, step: _Once, columns: Sequence[Column]) -> Schema:
-        """What is written of the table; see that each column has the very type, and add those that are not there."""
+        """Check the types of existing columns, add missing ones, and return the schema to write."""
         held, renamed = step.table_metadata.schema(), dict(self._owner.renamed)
         spelt = {field.name.casefold(): field for field in held.fields}
         written, new = {}, []
@@ -272,10 +271,10 @@ class IcebergTable(Outside):
 
 
 class _Once(Transaction):
-    """Changes of a table that are committed as they are, or not at all."""
+    """A transaction that is never rebased onto concurrent commits."""
 
     def once(self) -> None:
-        """Commit them; CommitFailedException where the table is not what it was."""
+        """Commit, or raise CommitFailedException if the table has changed."""
         self._table._do_commit(
             self._updates, (*self._requirements, AssertTableUUID(uuid=self._table.metadata.table_uuid))
         )
@@ -288,13 +287,13 @@ def _told(where: str, owner: Owner) -> Iterator[None]:
     except RatchetError:
         raise
     except Exception as error:
-        # Also what the library raises without a class of its own: no other destination waits for this one.
+        # The library also raises plain exceptions, which must not hold up other destinations.
         refused = isinstance(error, BadRequestError | ForbiddenError | OAuthError | UnauthorizedError)
         passes = (
             isinstance(error, OSError | RESTError | OperationalError | InterfaceError | NoSuchTableError)
             and not refused
         )
-        # Its words may quote a value.
+        # The original message may quote a value.
         said = type(error).__name__ if owner.private else " ".join(str(error).split())
         if passes:
             raise no_answer(where, said) from error
@@ -302,7 +301,7 @@ def _told(where: str, owner: Owner) -> Iterator[None]:
 
 
 def _layout(metadata: TableMetadata) -> tuple[object, ...]:
-    """What files that are written already rest on."""
+    """Return the metadata that already written files depend on."""
     return metadata.table_uuid, metadata.schema(), metadata.spec()
 
 

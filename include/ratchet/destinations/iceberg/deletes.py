@@ -1,6 +1,6 @@
-"""Which rows of an Iceberg table give way: those of a transaction, all, or those of some keys."""
+"""Selects the rows to delete from an Iceberg table: by transaction, by key, or all."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -30,21 +30,21 @@ _ROW = "_ratchet_row"
 
 
 class Gone(ABC):
-    """Rows that give way."""
+    """A set of rows to delete."""
 
     names: tuple[str, ...]
-    """The columns by which they are told, as the table calls them."""
+    """The table columns that identify the rows."""
     is_told: bool
-    """Whether all rows for which the filter is true give way."""
+    """Whether every row that matches the filter is deleted."""
 
     @property
     @abstractmethod
     def filter(self) -> BooleanExpression:
-        """True for all of them; by it files are left out in which there are none."""
+        """An expression that matches at least these rows, used to skip files."""
 
     @abstractmethod
     def matching(self, columns: Sequence[pa.Array]) -> pa.Array:
-        """Which of some rows give way, by these columns of theirs."""
+        """Return a mask of the rows to delete, given the columns in `names`."""
 
 
 class OfTransaction(Gone):
@@ -58,7 +58,7 @@ class OfTransaction(Gone):
 
     @property
     def filter(self) -> BooleanExpression:
-        # Its constructors have another signature than its models.
+        # pyiceberg's constructors have other signatures than their models declare.
         if self._txid is None:
             return NotNull(TXID.name)  # pyright: ignore[reportCallIssue]
         return EqualTo(TXID.name, self._txid)  # pyright: ignore[reportCallIssue]
@@ -69,7 +69,7 @@ class OfTransaction(Gone):
 
 
 class OfKeys(Gone):
-    """The rows of keys, which are told while rows are written: the keys alone are in memory, as Arrow has them."""
+    """The rows of changed keys. The keys are collected in memory, as Arrow batches, while rows are written."""
 
     is_told = False
 
@@ -78,7 +78,7 @@ class OfKeys(Gone):
         self._batches: list[pa.RecordBatch] = []
 
     def living(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """The rows that stand under the keys now, of batches with a row of each key."""
+        """Record the key of every row, and yield the rows that are not deletions."""
         for batch in batches:
             self._batches.append(batch.select(list(self.names)))
             yield batch.filter(pc.is_valid(batch.column(TXID.name)))
@@ -103,7 +103,7 @@ class OfKeys(Gone):
         return And(least, LessThanOrEqual(name, ends["max"]))  # pyright: ignore[reportCallIssue]
 
     def matching(self, columns: Sequence[pa.Array]) -> pa.Array:
-        # Files of before a column was widened have it as it was.
+        # Files written before a column was widened have the narrower type.
         types = [self.keys.schema.field(name).type for name in self.names]
         cells = [cell.cast(kind) for cell, kind in zip(columns, types, strict=True)]
         rows = pa.array(np.arange(len(cells[0])))

@@ -1,10 +1,10 @@
-"""Parquet files of an Iceberg table: rows in files of a bounded size each, and files without the rows that give way.
+"""Writes an Iceberg table's Parquet files with a bounded size, and rewrites files to delete rows.
 
-pyiceberg's own way from Arrow to Parquet makes an array of structs that is null an empty one, and takes a whole table
-at a time where the table is divided; what it knows of metrics and options is used.
+pyiceberg's own writer turns a null array of structs into an empty one, and needs all rows in memory for a partitioned
+table. Only its metrics and options are used.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -43,13 +43,12 @@ from ratchet.destinations.iceberg.deletes import Gone
 from ratchet.errors import DestinationRefused
 
 BYTES = 128 << 20
-"""So much of a step is in memory, and becomes one file; what comes of it in the file is a part of that."""
+"""The most data to buffer and write to one file, measured before compression."""
 BYTES_DIVIDED = 16 << 20
-"""So much is divided at a time: of less there would be a few rows for each partition."""
+"""The amount to partition at a time. Less would leave only a few rows per partition."""
 _ROWS = 1 << 16
-"""So many of a file are read at a time."""
 _ROWS_TOLD = 1 << 20
-"""And so many of the columns alone by which rows are told."""
+"""The batch size when only the identifying columns are read."""
 _MICROS_OF_DAY, _MICROS_OF_HOUR = 86_400_000_000, 3_600_000_000
 _STATISTICS_BYTES = 4096
 _Key = tuple[Any, ...]
@@ -57,7 +56,7 @@ _Key = tuple[Any, ...]
 
 @dataclass
 class DataFiles:
-    """Data files of a table as it is; nothing refers to them until they are part of a snapshot."""
+    """New data files for a table. Nothing refers to them until a snapshot does."""
 
     io: FileIO
     metadata: TableMetadata
@@ -67,7 +66,7 @@ class DataFiles:
     _write: uuid.UUID = field(default_factory=uuid.uuid4)
 
     def write(self, batches: Iterator[pa.RecordBatch], schema: Schema) -> None:
-        """Write rows, those of each partition in files of their own; `schema` is what the batches have."""
+        """Write batches that have `schema`, in separate files for each partition."""
         held: dict[_Key, list[pa.RecordBatch]] = {}
         sizes: dict[_Key, int] = {}
         for table in _grouped(batches, BYTES_DIVIDED):
@@ -83,7 +82,7 @@ class DataFiles:
             self._one(iter(rows), schema, key, self.metadata.default_spec_id)
 
     def without_rows(self, gone: Gone) -> list[DataFile]:
-        """The files that have rows which give way; `done` has the other rows of these then."""
+        """Return the files that contain deleted rows, and add files with their remaining rows to `done`."""
         found = DataScan(table_metadata=self.metadata, io=self.io, row_filter=gone.filter).plan_files()
         all_match = _StrictMetricsEvaluator(self.metadata.schema(), gone.filter).eval
         return [
@@ -93,7 +92,7 @@ class DataFiles:
         ]
 
     def _has_left(self, task: FileScanTask, gone: Gone) -> bool:
-        """Write the rows of a file that do not give way; whether others do."""
+        """Return whether a file contains deleted rows, and if so rewrite its remaining ones."""
         of = task.file
         if task.delete_files or of.file_format != FileFormat.PARQUET:
             raise DestinationRefused(
@@ -147,7 +146,7 @@ class DataFiles:
         )
 
     def _divided(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
-        """The rows of each partition, and its values as Iceberg keeps them."""
+        """Yield each partition's values, in Iceberg's representation, and its rows."""
         parts = self.metadata.spec().fields
         if not parts:
             yield (), batch
@@ -162,7 +161,7 @@ class DataFiles:
     def _value(self, part: PartitionField, batch: pa.RecordBatch, schema: Schema) -> pa.Array:
         kind = self.metadata.schema().find_field(part.source_id).field_type
         if part.source_id not in schema.field_ids or isinstance(part.transform, VoidTransform):
-            # A column of somebody else's has no values of ours.
+            # ratchet writes no values to a column that a user added.
             return pa.nulls(len(batch), pa.int32())
         if isinstance(kind, FloatType | DoubleType):
             raise DestinationRefused(
@@ -199,20 +198,20 @@ def _correct_bounds(statistics: DataFileStatistics, unbounded: set[int]) -> None
 
 
 def _physical(values: pa.Array) -> pa.Array:
-    """Days and moments as numbers."""
+    """View dates and timestamps as integers."""
     if pa.types.is_timestamp(values.type):
         return values.view(pa.int64())
     return values.view(pa.int32()) if pa.types.is_date(values.type) else values
 
 
 def _in_time(transform: object, values: pa.Array, is_date: bool) -> pa.Array:
-    """Whole years, months, days or hours since 1970. pyiceberg's core has a wrong day for some moments before that."""
+    """Return whole years, months, days or hours since 1970. pyiceberg-core gets some earlier days wrong."""
     numbers = _physical(values)
     if not is_date and isinstance(transform, DayTransform | HourTransform):
         return _floored(numbers, _MICROS_OF_DAY if isinstance(transform, DayTransform) else _MICROS_OF_HOUR)
     if isinstance(transform, DayTransform):
         return numbers
-    # Without its zone, which is UTC, no database of zones is asked.
+    # Dropping the zone, which is UTC, avoids the time zone database.
     local = values if is_date else numbers.view(pa.timestamp("us"))
     years = pc.subtract(pc.year(local), 1970)
     if isinstance(transform, YearTransform):
@@ -227,7 +226,7 @@ def _floored(numbers: pa.Array, unit: int) -> pa.Array:
 
 
 def _left(file: pq.ParquetFile, gone: pa.BooleanArray) -> Iterator[pa.RecordBatch]:
-    """The rows of a file that do not give way."""
+    """Yield the rows of a file that are not masked."""
     done = 0
     for batch in file.iter_batches(_ROWS):
         yield batch.filter(pc.invert(gone.slice(done, len(batch))))
@@ -235,7 +234,7 @@ def _left(file: pq.ParquetFile, gone: pa.BooleanArray) -> Iterator[pa.RecordBatc
 
 
 def _grouped(batches: Iterator[pa.RecordBatch], size: int) -> Iterator[pa.Table]:
-    """The same rows in tables of this size."""
+    """Group batches into tables of about `size` bytes."""
     held, found = list[pa.RecordBatch](), 0
     for batch in batches:
         held.append(batch)

@@ -1,6 +1,6 @@
-"""Columns as an Iceberg table has them, and as they are written into its Parquet files."""
+"""Maps declared columns to Iceberg and Parquet types."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -41,20 +41,20 @@ _PARQUET_ID = b"PARQUET:field_id"
 
 
 def name_of(column: Column) -> str:
-    """What a column is called in the table."""
+    """Return the column's name in the table."""
     return PARTITION if column.name == "_partition" else column.name
 
 
 def schema_of(columns: Sequence[Column]) -> Schema:
-    """The schema of a table that is made for them. Each column may be null, so that none has to be changed later."""
+    """Return the schema of a new table. All columns are optional, so that none needs altering later."""
     kinds = [(name_of(column), iceberg_type(column.type)) for column in columns]
     return Schema(*(NestedField(number, name, kind, required=False) for number, (name, kind) in enumerate(kinds, 1)))
 
 
 def iceberg_type(kind: Type) -> IcebergType:
-    """The type of a declared one, with numbers of fields that are still to be assigned.
+    """Return the Iceberg type, with field ids still unassigned.
 
-    A time of day is text, since a table that has Iceberg's own type of it cannot be read by Spark; so is a UUID.
+    Times are strings, because Spark cannot read a table with Iceberg's time type. UUIDs are strings too.
     """
     match kind:
         case String() | Json() | Uuid() | Time():
@@ -83,7 +83,7 @@ def iceberg_type(kind: Type) -> IcebergType:
 
 
 def is_alike(held: IcebergType, written: IcebergType) -> bool:
-    """Whether a type in the table is the one that is written, whatever its numbers of fields."""
+    """Whether a type in the table equals the written one, ignoring field ids."""
     match held, written:
         case iceberg.ListType(), iceberg.ListType():
             return not held.element_required and is_alike(held.element_type, written.element_type)
@@ -101,22 +101,22 @@ def is_alike(held: IcebergType, written: IcebergType) -> bool:
 
 
 def written_schema(table: Schema, columns: Sequence[Column]) -> Schema:
-    """Those columns of the table that are written, by the names that Parquet files have for them."""
+    """Return the written columns of the table, under their Parquet names."""
     return sanitize_column_names(Schema(*(table.find_field(name_of(column)) for column in columns)))
 
 
 def parquet_schema(schema: Schema) -> pa.Schema:
-    """What the files have: by the numbers of their fields readers find columns, also after they were renamed."""
+    """Return the file schema with field ids, by which readers find columns even after a rename."""
     return pa.schema([_field(field) for field in schema.fields])
 
 
 def as_written(batch: pa.RecordBatch, columns: Sequence[Column], into: pa.Schema, where: str) -> pa.RecordBatch:
-    """Rows as files have them; DestinationRefused for moments that readers in Python do not know."""
+    """Convert rows to the file schema. Raises DestinationRefused for timestamps outside Python's range."""
     cells = []
     for cell, column, field in zip(batch.columns, columns, into, strict=True):
         if isinstance(column.type, Timestamp):
             _check(cell, column, where)
-        # Iceberg has no small integers; all else is the same, but for names within.
+        # Iceberg has no 16-bit integers. Other types differ only in the names of nested fields.
         cells.append(cell.cast(_widened(column.type)).view(field.type))
     return pa.RecordBatch.from_arrays(cells, schema=into)
 

@@ -1,4 +1,4 @@
-"""KafkaTopic: a topic in Kafka, which gets rows as JSON or Avro, a transaction of the pipeline in one of Kafka's."""
+"""The Kafka destination, which delivers each commit in one Kafka transaction."""
 
 from __future__ import annotations
 
@@ -31,32 +31,33 @@ _KEYED_HEADER = '{"pipeline":"","step":999999999,"txid":999999999}'
 
 
 class KafkaTopic(Destination, frozen=True):
-    """A topic in Kafka, which gets every row of its sink as a record: a JSON object whose members are the columns, or
-    a record of Avro whose fields are.
+    """A Kafka topic that receives every row of its sink as a JSON object or an Avro record.
 
-    The topic must exist, and is yours: pipelines may share it, and other producers may write there. Rows of one key are
-    in the order of this pipeline's line; among those of several pipelines there is none, as in any topic.
+    The topic must exist, and other pipelines and producers may also write to it. Records of one key are in commit order
+    within a pipeline, and unordered across pipelines.
 
-    Of a sink with keys it gets the row of each key that a commit has touched, and a tombstone where it has none any
-    more: what compaction leaves is the sink's table. The sink's key is that of the records.
+    A keyed sink sends the current row of each changed key, or a tombstone, so the compacted topic equals the sink's
+    table. The sink's key is then the record key.
     """
 
     can_revise: ClassVar[bool] = False
     kind: Literal["kafka_topic"] = "kafka_topic"
     key: str | None = None
-    """The column that is the records' key, as UTF-8 text, which a topic's `key="id bigint"` reads; without one records
-    have no key, and no order. Of a sink with keys nothing is said here: a key of one column is such a text, one of
-    several a JSON object."""
+    """The column to use as the record key, encoded as UTF-8 text that a source reads with, for example, `key="id
+    bigint"`. Without it, records have no key and no order. Omit it for a keyed sink, whose key is such text for one
+    column and a JSON object for several.
+    """
     kafka: str | None = None
-    """The id of the Airflow connection to Kafka; without it the pipeline's own."""
+    """The ID of the Kafka connection. Defaults to the pipeline's own."""
     format: TopicFormat = "json"
-    """`"json"`; or `"avro"`, in the framing of a registry, by a schema that is made of the columns. Keys are texts in
-    both."""
+    """The value format. Avro uses schema registry framing and a schema derived from the columns. Keys are text in both.
+    """
     registry: str | None = None
-    """The id of the Airflow connection to the registry that gets the schema, as subject `NAME-value`; with Avro."""
+    """For Avro: the ID of the schema registry connection. The schema is registered under the subject `NAME-value`."""
     record: str | None = None
-    """The full name of Avro's record, `"shop.Order"`, where others have written to the subject already; without it
-    that of the topic."""
+    """For Avro: the record's full name, such as `"shop.Order"`, to match an existing subject. Defaults to the topic
+    name.
+    """
 
     @field_validator("name")
     @classmethod
@@ -130,7 +131,7 @@ class KafkaTopic(Destination, frozen=True):
         return f"{self.address}: key {self.key!r}: {unfit}" if unfit else None
 
     def keyed(self, fields: Sequence[Column]) -> Column | None:
-        """The column that is the records' key."""
+        """Return the record key column, if any."""
         return next((column for column in fields if column.name == self.key), None)
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
@@ -160,7 +161,7 @@ class KafkaTopic(Destination, frozen=True):
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        # Specs are read without Kafka's clients.
+        # Loading a spec must not import the Kafka clients.
         from ratchet.destinations.kafka.client import TopicOutside
         from ratchet.destinations.kafka.marks import Marks
         from ratchet.formats.registry.client import Registry

@@ -1,4 +1,4 @@
-"""Records whose values are Avro in the framing of a registry: a byte 0, the 4 bytes of the schema's id, the datum."""
+"""Avro record values in schema registry framing: a zero byte, the 4-byte schema id, and the datum."""
 
 from __future__ import annotations
 
@@ -23,23 +23,22 @@ from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
 
 _AT_ONCE = 1_000
-"""So many rows' nested values are read at once."""
 _UNKEPT = "a value that no record holds (a day outside of the years 1 to 9999, or within an array NaN or an infinity)"
 
 
 class AvroValues(RecordValues):
-    """Records whose fields are the columns."""
+    """Serializes rows as Avro records."""
 
     def __init__(self, fields: Sequence[Column], schema: str, number: int):
-        """`schema` is that of these columns, and `number` the id by which the registry has it."""
+        """`schema` describes `fields`, and is registered under `schema_id`."""
         self._schema = parse_schema(json.loads(schema))
         self._front = b"\x00" + number.to_bytes(4, "big")
         plain = [column for column in fields if not _is_nested(column.type)]
         nested = [column for column in fields if _is_nested(column.type)]
         self._plain, self._nested = [column.name for column in plain], [column.name for column in nested]
-        # As with all columns, null is no reason to stop here.
+        # Nulls are allowed here, as in all other columns.
         self._read = JsonDecoder(tuple(map(as_rendered, nested)))
-        # Readers know no later years, whatever unit a moment came in.
+        # Readers support only the years 1 to 9999, whatever the declared unit.
         moments = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
         self.asked = [
             rendered.unfit_of([*nested, *moments, *(column for column in plain if isinstance(column.type, Date))]),
@@ -67,13 +66,13 @@ class AvroValues(RecordValues):
         try:
             schemaless_writer(into, self._schema, row)
         except Exception as error:
-            # Its words quote the value.
+            # The original message may quote a value.
             why = f"it cannot be written by the schema of its columns ({type(error).__name__})"
             raise refused(said, why) from None
         return into.getvalue()
 
     def _within(self, rows: list[Row], refused: Refused) -> Iterator[dict[str, Any]]:
-        """The nested columns of each row, as fastavro takes them; they are read as readers of a JSON topic do."""
+        """Decode each row's nested columns from JSON into values for fastavro."""
         if not self._nested:
             return repeat({})
         decoded = self._read.decode(pa.array([row[2].encode() for row in rows], pa.binary()))
@@ -109,10 +108,10 @@ def _is_nested(kind: Type) -> bool:
 
 
 def _asked(kind: Type, value: sql.Composable) -> sql.Composable:
-    """What is asked for a cell, so that it comes as fastavro takes it."""
+    """Return the SQL expression that yields a value as fastavro expects it."""
     match kind:
         case Date() | Timestamp():
-            # What is infinite is refused, and not subtracted from.
+            # Infinite values are refused later, and would make the subtraction fail.
             return sql.SQL("case when isfinite({}) then {} end").format(value, rendered.number_of(kind, value))
         case Time():
             return rendered.number_of(kind, value)
@@ -126,7 +125,7 @@ def _asked(kind: Type, value: sql.Composable) -> sql.Composable:
 
 
 def _made(kind: Type, cell: Any) -> Any:
-    """A cell of Arrow as fastavro takes it."""
+    """Convert a value from Arrow for fastavro."""
     if cell is None:
         return None
     match kind:

@@ -1,7 +1,7 @@
-"""The schema of Avro by which a topic gets rows, made of their columns.
+"""Derives a topic's Avro schema from the sink's columns.
 
-Every field may be null, and is where nothing is said, whatever the columns declare: so columns may come and go by each
-rule that a registry knows, in either order, and rows that are older than a `not null` can be sent.
+Every field is nullable and defaults to null, regardless of its declaration. Columns can therefore be added and removed
+under any compatibility mode, and rows that predate a `not null` can still be sent.
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ _Node = dict[str, Any] | str
 
 
 def schema_of(record: str, fields: Sequence[Column]) -> str:
-    """The schema of rows of these columns, as JSON; `record` is the full name of theirs."""
+    """Return the schema as JSON. `record` is the record's full name."""
     members = [_field(column.name, column.type, record) for column in fields]
     return json.dumps({"type": "record", "name": record, "fields": members}, separators=(",", ":"))
 
 
 def record_of(topic: str) -> str:
-    """What the record of a topic is called where nobody says it: as the topic, in letters that Avro has."""
+    """Return the default record name: the topic name, restricted to Avro's characters."""
     name = re.sub(r"[^A-Za-z0-9_]", "_", topic)
     return name if is_record(name) else f"_{name}"
 
@@ -55,7 +55,7 @@ def is_record(name: str) -> bool:
 
 
 def unfit_for_avro(fields: Sequence[Column]) -> str | None:
-    """Why no schema has these columns, in a line; None where one has."""
+    """Return a one-line reason why Avro cannot represent the columns, or None."""
     records: dict[str, str] = {}
     for column in fields:
         for name in _members(column.type):
@@ -95,7 +95,7 @@ def _records(kind: Type, name: str) -> Iterator[str]:
 
 
 def _field(name: str, kind: Type, record: str) -> dict[str, Any]:
-    # A record within another is no part of its namespace: Java has no package that is called as a class.
+    # A nested record cannot use its parent as a namespace: Java forbids a package named like a class.
     return {"name": name, "type": ["null", _node(kind, f"{record}_{name}")], "default": None}
 
 

@@ -1,4 +1,4 @@
-"""A Kafka topic that is open for one pipeline: its mark, and rows and mark in one of Kafka's transactions."""
+"""Writes rows and the commit marker to Kafka in one transaction."""
 
 from __future__ import annotations
 
@@ -34,39 +34,39 @@ from ratchet.spec.columns import Column
 from ratchet.spec.subscription import MARKS
 
 _SILENT_SECONDS = 120
-"""So long whoever sends may ask nothing of the ledger: longer than Kafka is waited for."""
+"""The idle timeout of the sender's ledger session. It exceeds the Kafka timeouts."""
 _AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
-"""Settings of a session decide how many digits a float has."""
+"""The precision of floats depends on session settings."""
 _LOOK_EVERY = 5_000
-"""After so many rows it is heard what has failed."""
+"""The number of rows between checks for failed deliveries."""
 
 
 class TopicOutside(Outside):
-    """The topic, at its brokers.
+    """A topic, open for one pipeline.
 
-    A mark is sent in the same Kafka transaction as its rows, as the last of it. Whoever wants to send first makes a
-    producer of the one transactional id, which decides what others have left and lets them send nothing more; only then
-    the mark that it reads is the last one.
+    The marker is the last record of each Kafka transaction. A sender first creates a producer with the shared
+    transactional id, which resolves open transactions and fences earlier producers. Only then is the marker it reads
+    known to be the latest.
     """
 
     def __init__(
         self, declared: KafkaTopic, owner: Owner, properties: dict[str, str], marks: Marks, registry: Registry | None
     ):
-        """`registry` is that of a topic which has Avro."""
+        """`registry` is None unless the format is Avro."""
         self._declared, self._owner, self._properties, self._marks = declared, owner, properties, marks
         self._registry = registry
         self._key = key_of(owner.pipeline, declared.name)
         self._where = marks.where
         self._producer: TransactionalProducer | None = None
         self._kept: Kept | None = None
-        """What the producer has found, or sent last; nobody else can send while it is not fenced."""
+        """The marker last read or sent by this producer. It stays current until the producer is fenced."""
 
     def mark(self) -> Mark | None:
         with self._told():
             try:
                 kept = self._mine(self._marks.read(self._key))
             except Undecided:
-                # Of a follower that is gone, unless it is another pipeline's.
+                # A dead sender left the transaction open, unless it belongs to another pipeline.
                 self._become_the_one()
                 kept = self._kept
         return None if kept is None else kept.mark
@@ -86,7 +86,7 @@ class TopicOutside(Outside):
                 return
             topic_id, partitions = self._topic()
             self._check_key()
-            # What the registry does not take shows here, and not only when there are rows.
+            # Report a schema that the registry rejects now, before there are rows.
             self._values(self._owner.fields)
             producer = self._become_the_one()
             if self._kept is not None:
@@ -106,7 +106,7 @@ class TopicOutside(Outside):
         has_waited = self._take_turn(change)
         with self._told():
             if has_waited and not self._may_be_at(at):
-                # Somebody has gone on, and may be about to send the next step: that must not be ended for nothing.
+                # Another sender has advanced and may be sending the next step. Do not fence it needlessly.
                 return False
             producer = self._producer
             if producer is None or self._kept is None or self._kept.mark != at:
@@ -118,7 +118,7 @@ class TopicOutside(Outside):
                 self._see_that_none_are_there(change, kept, to)
             values = None
             if isinstance(change, Puts) or change.rows:
-                # Before there is a transaction for which readers would wait.
+                # Register the schema before opening a transaction that blocks readers.
                 values = self._values(change.fields, keyed=isinstance(change, Puts))
             try:
                 producer.begin(_heartbeat(change))
@@ -126,7 +126,7 @@ class TopicOutside(Outside):
                     self._send(producer, values, change, to)
                 producer.flush()
                 change.end_trial()
-                # Before the brokers are asked for a commit: what somebody has made since is not written to.
+                # Do not commit to a topic that has been recreated in the meantime.
                 self._see_that_it_is(kept)
                 self._kept = replace(kept, step=to.step, token=to.token, txid=change.until)
                 producer.put(MARKS, self._kept.written(), self._key)
@@ -139,14 +139,14 @@ class TopicOutside(Outside):
                 self.let_go()
                 raise
             except BaseException:
-                # Else whoever reads the topic would wait until it is too old.
+                # An open transaction would block readers until it times out.
                 producer.abort()
                 self.let_go()
                 raise
         return True
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
-        """From here: with the topic as it is now, whatever it was. Anew only by keys, and where it has no record."""
+        """Adopt the topic as it is now. A full reload requires a keyed sink and an empty topic."""
         if content is not None and not content.key:
             raise DestinationRefused(
                 f"{self._where}: what a topic has cannot be taken back, so it is not made anew; attach it --from-here, "
@@ -169,7 +169,7 @@ class TopicOutside(Outside):
                 of = topic_id, partitions, self._declared.format
                 first = Kept(to.step, to.token, until, to.step, sink, address, *of)
                 if content is not None and kept == first:
-                    # Its answer was lost.
+                    # An earlier attempt committed, but its response was lost.
                     return True
                 if content is not None and self._marks.has_records(self._declared.name):
                     raise DestinationRefused(
@@ -197,16 +197,16 @@ class TopicOutside(Outside):
         return True
 
     def let_go(self) -> None:
-        """Have no producer any more."""
+        """Close the producer and forget the cached marker."""
         producer, self._producer, self._kept = self._producer, None, None
         if producer is not None:
             producer.close()
 
     def _values(self, fields: Sequence[Column], *, keyed: bool = False) -> RecordValues:
-        """What makes the values of rows of these columns; a registry has their schema from now on."""
+        """Return the serializer for these columns, registering the schema for Avro."""
         if self._registry is None:
             return JsonValues(fields, keyed=keyed)
-        # Most topics have no Avro.
+        # Imported lazily, since most topics do not use Avro.
         from ratchet.destinations.kafka.avro import AvroValues
 
         unfit = unfit_for_avro(fields)
@@ -225,7 +225,7 @@ class TopicOutside(Outside):
         return AvroValues(fields, schema, number)
 
     def _send(self, producer: TransactionalProducer, values: RecordValues, content: Content, to: Mark) -> None:
-        """Send each row; of a sink with keys a tombstone where a key has none."""
+        """Send each row, or a tombstone for a deleted key."""
         if isinstance(content, Change):
             asked = of_rows(self._keyed(content), self._owner.pipeline, content.txid)
         else:
@@ -270,10 +270,10 @@ class TopicOutside(Outside):
         return keyed
 
     def _take_turn(self, content: Content) -> bool:
-        """Wait until nobody else sends, and say whether there was somebody: two that each end what the other one has
-        begun would never come to an end.
+        """Wait until no other process is sending, and return whether there was a wait.
 
-        Only that depends on it. Whoever is stopped loses its turn, and is fenced.
+        Two senders could otherwise fence each other forever. Only progress depends on this lock, not correctness. A
+        suspended process loses it and is fenced.
         """
         named = [f"ratchet destination {self._owner.pipeline} {self._declared.address}"]
         limited = sql.SQL("set local idle_in_transaction_session_timeout = {}").format(f"{_SILENT_SECONDS}s")
@@ -295,7 +295,7 @@ class TopicOutside(Outside):
         return kept is not None and kept.mark == at
 
     def _become_the_one(self) -> TransactionalProducer:
-        """A producer that ends what all earlier ones have begun; then what the mark is."""
+        """Fence all earlier producers, then read the marker."""
         self._topic()
         producer = self._producer_of_its_own()
         try:
@@ -330,7 +330,7 @@ class TopicOutside(Outside):
         return kept
 
     def _mine(self, kept: Kept | None) -> Kept | None:
-        """The mark; DestinationRefused where it is another destination's: its steps say nothing of these rows."""
+        """Return the marker. Raises DestinationRefused if it belongs to another destination, whose steps do not apply."""
         if kept is not None and (kept.sink, kept.destination) != (self._owner.sink, self._declared.address):
             raise DestinationRefused(
                 f"{self._where}: the topic gets rows of {kept.sink} already, by {kept.destination}; a pipeline sends "
@@ -339,7 +339,7 @@ class TopicOutside(Outside):
         return kept
 
     def _see_that_it_is(self, kept: Kept) -> None:
-        """DestinationRefused unless the topic is the one that it was at the start."""
+        """Raise DestinationRefused if the topic's format, id or partition count has changed since the start."""
         topic_id, partitions = self._topic()
         if kept.format != self._declared.format:
             raise DestinationRefused(
@@ -376,10 +376,7 @@ class TopicOutside(Outside):
         return topic_id, len(partitions)
 
     def _see_that_none_are_there(self, change: Change, kept: Kept, to: Mark) -> None:
-        """DestinationRefused where rows have been sent that the change would take the place of.
-
-        One that was void until now replaces none.
-        """
+        """Raise DestinationRefused if the change would replace delivered rows. A previously void transaction has none."""
         sent = sql.SQL(
             "select exists (select from ratchet.steps where pipeline = {} and txid = {} and step > {} and step < {})"
         ).format(self._owner.pipeline, change.txid, kept.since, to.step)

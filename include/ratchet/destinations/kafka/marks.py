@@ -1,4 +1,4 @@
-"""Marks of Kafka topics: in partition 0 of a compacted topic beside them, what each pipeline has sent to each."""
+"""Commit markers of Kafka destinations, stored in partition 0 of a compacted topic in the same cluster."""
 
 # The annotations that pyright brings for kafka-python are of another version.
 # pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
@@ -22,23 +22,23 @@ from ratchet.spec.subscription import MARKS
 
 CONFIGS = {
     "cleanup.policy": "compact",
-    # The newest segment is never compacted, and each look reads the whole of it.
+    # The active segment is never compacted, and every read scans all of it.
     "segment.ms": "3600000",
     "segment.bytes": str(16 << 20),
     "min.cleanable.dirty.ratio": "0.1",
 }
-"""What the topic of the marks is made with."""
+"""The settings with which the marker topic is created."""
 _ATTEMPTS = tuple(CONFIGS), ("cleanup.policy", "segment.ms"), ("cleanup.policy",)
 """Hosted services restrict topic settings. Only compaction is required; the others keep reads short."""
 _SETTINGS_REFUSED = client_errors.PolicyViolationError, client_errors.InvalidConfigurationError
 _OF_MARKS = Topics.one(MARKS)
 DECIDED_SECONDS = 5.0
-"""So long a look waits for a transaction that is about to be decided."""
+"""How long a read waits for an open transaction to finish."""
 
 
 @dataclass(frozen=True)
 class Kept:
-    """What stands of a pipeline and a topic: the mark, whose it is, and the topic as it was found at its start."""
+    """A stored marker, with its owner and the topic's properties when delivery started."""
 
     step: int
     token: int
@@ -60,14 +60,14 @@ class Kept:
 
 
 def key_of(pipeline: str, topic: str) -> bytes:
-    """The key under which a mark stands."""
+    """Return the record key of a marker."""
     return json.dumps({"pipeline": pipeline, "topic": topic}).encode()
 
 
 class Marks(Kafka):
-    """The marks, read from the brokers; use it as a context manager. Errors are those of `Kafka`.
+    """A context manager that reads markers from the brokers, and raises the same errors as `Kafka`.
 
-    `where` begins errors that say what somebody must mend.
+    `where` is the prefix of errors that need an operator's attention.
     """
 
     def __init__(self, properties: dict[str, str], where: str):
@@ -75,10 +75,10 @@ class Marks(Kafka):
         self.where = where
 
     def read(self, key: bytes) -> Kept | None:
-        """What stands under the key as of now; None if nothing does.
+        """Return the current marker under the key, or None.
 
-        Raises Undecided where a transaction is undecided for too long: the last mark may be within it, or be behind
-        it. Raises DestinationRefused where what stands there is nothing that ratchet writes.
+        Raises Undecided if a transaction stays open too long, since the latest marker may be in it or after it. Raises
+        DestinationRefused if the record is not a marker.
         """
         try:
             self.topic_id(MARKS)
@@ -100,10 +100,7 @@ class Marks(Kafka):
             ) from None
 
     def make(self) -> None:
-        """Make the topic of the marks, where it is not there.
-
-        Raises DestinationRefused where the user may not, or the brokers refuse it.
-        """
+        """Create the marker topic if it is missing. Raises DestinationRefused if an ACL or a policy forbids that."""
         try:
             self.topic_id(MARKS)
             return
@@ -136,7 +133,7 @@ class Marks(Kafka):
         )
 
     def has_records(self, topic: str) -> bool:
-        """Whether a reader of what is committed finds a record in a topic."""
+        """Whether the topic contains a committed record."""
         partitions = self.topic_id(topic)[1]
         begins = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.EARLIEST)
         ends = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.LATEST)
@@ -144,7 +141,7 @@ class Marks(Kafka):
         return self._reaching(lambda: any(map(any, map(self._committed, every))), f"READ on topic {topic!r}")
 
     def longest_record(self, topic: str) -> int:
-        """How many bytes the topic takes at once."""
+        """Return the topic's batch size limit in bytes."""
         return int(self._config(topic, "max.message.bytes"))
 
     def is_compacted(self, topic: str) -> bool:
@@ -152,7 +149,7 @@ class Marks(Kafka):
         return "compact" in self._config(topic, "cleanup.policy")
 
     def _whole(self) -> OffsetRange:
-        """All of the marks up to the end as of now, which are all decided."""
+        """Return the marker topic's current offset range, once all transactions in it have finished."""
         (begin,) = self._list_offsets(_OF_MARKS, [0], OffsetSpec.EARLIEST).values()
         everything = self._listed(_OF_MARKS, [0], OffsetSpec.LATEST, IsolationLevel.READ_UNCOMMITTED)
         end = everything[0].offset
@@ -174,7 +171,7 @@ class Marks(Kafka):
     def _config(self, topic: str, name: str) -> str:
         def ask() -> str:
             admin = self._open()
-            # The client's own call gives a topic whose settings are refused as one without settings.
+            # The client's public method reports denied access as an empty configuration.
             request = admin._describe_configs_request([ConfigResource(ConfigResourceType.TOPIC, topic, {name: None})])
             (said,) = admin._manager.run(admin._manager.send, request).results
             error = client_errors.for_code(said.error_code)

@@ -1,7 +1,7 @@
-"""A transactional producer, by librdkafka: one transaction after another, each whole or not at all.
+"""A transactional producer based on librdkafka.
 
-kafka-python has one too. A producer of its that is fenced asks for a new epoch and then says that it is in a wrong
-state, by which nobody can tell that it was fenced; and it sends a tenth as fast.
+kafka-python's producer is ten times slower. When fenced, it also requests a new epoch and then reports an invalid
+state, so fencing cannot be detected.
 """
 
 from __future__ import annotations
@@ -19,20 +19,20 @@ from ratchet.errors import DestinationRefused, SettingsError
 from ratchet.source.properties import librdkafka_settings
 
 TRANSACTION_SECONDS = 900
-"""A transaction may take so long, then the brokers abort it: the most that they allow by their own default."""
+"""The transaction timeout, which is the maximum that brokers allow by default."""
 ANSWER_SECONDS = 30
-"""How long to wait for the brokers: as long as it takes until another one has taken over."""
+"""How long to wait for the brokers, which is enough for a failover."""
 _QUEUE_BYTES = 16 << 20
 """The size of the client's queue, in addition to room for one record of the largest size."""
 _REQUEST_SECONDS = 300
 """librdkafka's longest request timeout. Under a quota, a request waits for all earlier ones on its connection."""
 _AT_ONCE = 1_000_000
-"""A request holds so many bytes of records of a partition at most, unless one record is longer."""
+"""The batch size per partition. A single record may exceed it."""
 _SMALLEST, _LARGEST = 1_000, PRODUCER_MAX_BYTES
-"""What librdkafka takes as the length of a record."""
+"""The range that librdkafka accepts for message.max.bytes."""
 
 HEADER = "ratchet"
-"""The one header of a record: each more would cost a sixth of what sending takes."""
+"""The only record header. Each additional one would add a sixth to the sending time."""
 
 _FENCED = (
     KafkaError._FENCED,
@@ -54,23 +54,21 @@ _GONE = (KafkaError.UNKNOWN_TOPIC_OR_PART, KafkaError._UNKNOWN_TOPIC, KafkaError
 
 
 class ProducerFenced(Exception):
-    """Somebody newer has the transactional id, or the brokers have ended the transaction: nothing was changed, unless
-    that was its commit.
+    """A newer producer has the transactional id, or the brokers ended the transaction.
+
+    Nothing was changed, unless this interrupted the commit.
     """
 
 
 class TransactionalProducer:
-    """Whoever makes a later one of the same id ends the transactions of all earlier ones.
+    """A producer that fences all earlier ones with the same transactional id.
 
-    Every method raises ProducerFenced once that has happened; DestinationUnreachable where the brokers do not answer,
-    DestinationRefused where they do not take what is sent; then the producer is of no more use. `where` begins errors.
+    Methods raise ProducerFenced once it has been fenced itself, DestinationUnreachable if the brokers do not respond,
+    and DestinationRefused if they reject a record. The producer is then unusable. `where` is the prefix of errors.
     """
 
     def __init__(self, properties: dict[str, str], transactional_id: str, where: str, topic: str, longest: int):
-        """`longest` is what the topic takes at once, in bytes.
-
-        When it is made, what earlier producers had left undecided is decided.
-        """
+        """Connect and resolve earlier producers' open transactions. `longest` is the topic's size limit in bytes."""
         self._where, self._id = where, transactional_id
         self._began = monotonic()
         self._failed: KafkaException | None = None
@@ -87,7 +85,7 @@ class TransactionalProducer:
                     "transaction.timeout.ms": TRANSACTION_SECONDS * 1000,
                     # This includes time in the queue, so outages are detected by lack of progress instead.
                     "message.timeout.ms": TRANSACTION_SECONDS * 1000,
-                    # As Java's producers have it, so that keys are where they would be by any of them.
+                    # The Java client's partitioner, so that keys land in the same partitions.
                     "partitioner": "murmur2_random",
                     "compression.type": "lz4",
                     "linger.ms": 20,
@@ -99,15 +97,15 @@ class TransactionalProducer:
                     "on_delivery": self._note,
                     "error_cb": self._hear,
                     "throttle_cb": self._note_throttle,
-                    # What matters is raised.
+                    # Relevant errors are raised instead.
                     "log_level": 0,
                 }
             )
         except KafkaException as error:
             raise SettingsError(f"{where}: {error.args[0].str()}") from None
         with self._told():
-            # While no broker is connected the client looks for the coordinator each half second only; behind two
-            # answers one is.
+            # Until a broker is connected, the client looks for the coordinator only every half second. Two responses
+            # ensure a connection.
             for _ in range(2):
                 self._producer.list_topics(topic, ANSWER_SECONDS)
             self._producer.init_transactions(ANSWER_SECONDS)
@@ -119,7 +117,7 @@ class TransactionalProducer:
             self._producer.begin_transaction()
 
     def send(self, topic: str, value: str | bytes | None, key: str | bytes | None, said: str) -> None:
-        """Send a record, and in its header what is `said` of it; an error may show only later."""
+        """Queue a record. A later call may report its failure."""
         produce, full_since = self._producer.produce, None
         while True:
             try:
@@ -137,19 +135,19 @@ class TransactionalProducer:
                     self._check()
 
     def look(self) -> None:
-        """Hear what has failed."""
+        """Raise if a delivery has failed."""
         with self._told():
             self._producer.poll(0)
             self._check()
 
     def put(self, topic: str, value: bytes, key: bytes) -> None:
-        """Send one record to partition 0 of a topic, and wait until the brokers have all that was sent."""
+        """Send one record to partition 0, and flush."""
         with self._told():
             self._producer.produce(topic, value, key, partition=0)
         self.flush()
 
     def flush(self) -> None:
-        """Wait until the brokers have all that was sent."""
+        """Wait until the brokers have acknowledged all records."""
         with self._told():
             fewest, progress_at = inf, monotonic()
             while queued := self._producer.flush(1):
@@ -159,14 +157,12 @@ class TransactionalProducer:
             self._check()
 
     def commit(self) -> None:
-        """Commit. After DestinationUnreachable nobody knows whether that has been done, until a later producer of the
-        same id is made.
-        """
+        """Commit. After DestinationUnreachable, the outcome is unknown until a new producer with this id starts."""
         with self._told():
             self._producer.commit_transaction(ANSWER_SECONDS)
 
     def abort(self) -> None:
-        """Let nothing of the transaction be seen; where that fails, a later producer or the brokers do so."""
+        """Abort the transaction. If that fails, a later producer or the brokers will abort it."""
         try:
             self._producer.purge()
             self._producer.abort_transaction(ANSWER_SECONDS)
@@ -174,9 +170,9 @@ class TransactionalProducer:
             pass
 
     def close(self) -> None:
-        """Let go of the connections. An open transaction stays open."""
+        """Close the connections. An open transaction stays open."""
         self._producer.purge()
-        # It holds what it calls back: only so it is gone now.
+        # Break the reference cycle through the callbacks, so that the client is freed now.
         del self._producer
 
     def _keep_waiting(self, progress_at: float) -> None:
@@ -193,7 +189,7 @@ class TransactionalProducer:
     def _note(self, error: KafkaError, message: Message) -> None:
         if self._failed is None:
             self._failed = KafkaException(error)
-            # Neither headers nor what belongs to this record alone come back: that would cost every record.
+            # Reports carry no headers, and a per-record callback would slow down every record.
             self._failed_at = f"a row of {len(message.value() or b''):,} bytes, or one that was sent together with it,"
 
     def _hear(self, error: KafkaError) -> None:
@@ -210,17 +206,17 @@ class TransactionalProducer:
         except KafkaException as error:
             raise self._said(error.args[0]) from error
         except SystemError as error:
-            # So the client raises an error that ends it, where it hears of that within another call: the cause is that
-            # error, unless a report of a record came between.
+            # The client raises SystemError for a fatal error during another call. That error is the cause, unless a
+            # delivery report intervened.
             cause = error.__cause__.args[0] if isinstance(error.__cause__, KafkaException) else self._ended_by()
             if cause is None:
                 raise
             raise self._said(cause) from error
 
     def _ended_by(self) -> KafkaError | None:
-        """What has ended the client, which it says whatever it is asked: to abort, which lets nobody see anything.
+        """Return the client's fatal error, or None if there is none or nothing to abort.
 
-        None where nothing has, or the client is asked at a time at which it has nothing to abort.
+        Any call reports that error. An abort is used because it cannot publish anything.
         """
         try:
             self._producer.abort_transaction(ANSWER_SECONDS)
@@ -231,7 +227,7 @@ class TransactionalProducer:
     def _said(self, error: KafkaError) -> Exception:
         code, said = error.code(), " ".join(error.str().split())
         if code in (KafkaError._STATE, KafkaError._FATAL, KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
-            # A transaction that has failed cannot be committed, and asked to it says why it has.
+            # A failed transaction cannot commit, and the attempt reports the original cause.
             try:
                 self._producer.commit_transaction(ANSWER_SECONDS)
             except KafkaException as cause:

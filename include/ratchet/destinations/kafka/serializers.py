@@ -1,4 +1,4 @@
-"""The values of a topic's records, by the formats that a topic can be sent."""
+"""Serializers for Kafka record values."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from ratchet.spec.columns import Column
 
 Row = tuple[Any, ...]
 Record = tuple[str | bytes | None, str | bytes | None, str]
-"""Value, which is None for a key without a row; key; what its header says."""
+"""(value, key, header). The value is None for a tombstone."""
 Refused = Callable[[str, str], Exception]
-"""The error for a row of which no record can be made, by its header, and why."""
+"""Builds the error for a row that cannot be serialized, from its header and the reason."""
 _UNKEPT = "a value that JSON does not hold (NaN, an infinity, JSON's null, a day outside of the years 1 to 9999)"
 
 
 class RecordValues(ABC):
-    """Makes records of rows of certain columns."""
+    """Converts rows to records."""
 
     asked: list[Expression]
-    """What is asked of each row, before its key and its header."""
+    """The expressions to select for each row, before its key and header."""
 
     @abstractmethod
     def records(self, rows: Iterable[Row], refused: Refused) -> Iterator[Record]:
-        """The record of each row, in their order."""
+        """Yield one record per row, in order."""
 
 
 class JsonValues(RecordValues):
-    """Objects whose members are the columns."""
+    """Serializes rows as JSON objects."""
 
     def __init__(self, fields: Sequence[Column], *, keyed: bool):
         value = rendered.json_of(fields)

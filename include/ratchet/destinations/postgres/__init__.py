@@ -1,4 +1,4 @@
-"""Table: a table in another PostgreSQL database."""
+"""The PostgreSQL destination."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ratchet.spec.destination import ReachedBy
 
 
 class Table(Destination, frozen=True):
-    """A table in another PostgreSQL database, which gets every row of its sink, with the columns of the sink's view."""
+    """A table in another PostgreSQL database that receives every row of its sink, with the columns of the sink's view."""
 
     can_revise: ClassVar[bool] = True
     kind: Literal["table"] = "table"

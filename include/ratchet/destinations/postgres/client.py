@@ -1,4 +1,4 @@
-"""A table in another PostgreSQL database, and its mark, which change together."""
+"""Writes rows and the commit marker to another PostgreSQL database in one transaction."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ _COUNT = "select count(*) from {puts} where _txid is not null"
 
 
 class Elsewhere(Outside):
-    """The table, in its database."""
+    """A destination table and its row in the marker table."""
 
     EXACT_TRIALS = True
 
@@ -79,7 +79,7 @@ class Elsewhere(Outside):
     @classmethod
     @contextmanager
     def connected(cls, address: str, place: Relation, owner: Owner, url: str) -> Generator[Elsewhere]:
-        """The table, by the database's libpq URL."""
+        """Open the table, given the database's libpq URL."""
         try:
             engine = create_engine(
                 make_url(url).set(drivername="postgresql+psycopg"),
@@ -88,7 +88,7 @@ class Elsewhere(Outside):
                 connect_args={"application_name": "ratchet destination", **BY_A_POOLER, **PATIENCE},
             )
         except (ArgumentError, ValueError):
-            # Not shown: it may hold a password.
+            # The message omits the URL, which may contain a password.
             raise SettingsError(f"{owner}: the URL of {address} cannot be read") from None
         try:
             yield cls(address, place, owner, engine)
@@ -119,7 +119,7 @@ class Elsewhere(Outside):
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         with self._begin() as conn:
-            # Whoever else does the same waits here, and finds another mark.
+            # A concurrent sender waits here, and then finds that the marker has moved.
             if self._held(conn, lock=True) != at:
                 return False
             self._fit(conn, change.columns)
@@ -153,14 +153,14 @@ class Elsewhere(Outside):
                 if catalog.kind_of(conn, *self._relation) is None:
                     self._make_table(conn)
                 self._fit(conn, content.columns)
-                # What is a person's own has no txid.
+                # Rows that users inserted have no txid, and are kept.
                 driver_of(conn).execute(sql.SQL("delete from {} where _txid is not null").format(self._place))
                 self._copy(conn, content, self._place)
             self._own(conn, to)
         return True
 
     def _held(self, conn: Connection, *, lock: bool = False) -> Mark | None:
-        """The mark; DestinationRefused where it is another destination's: its steps say nothing of these rows."""
+        """Return the marker. Raises DestinationRefused if it belongs to another destination, whose steps do not apply."""
         query = select(marks.c.step, marks.c.token, marks.c.pipeline, marks.c.sink, marks.c.destination)
         query = query.where(*self._mine)
         found = conn.execute(query.with_for_update() if lock else query).one_or_none()
@@ -180,14 +180,14 @@ class Elsewhere(Outside):
         return sql.Identifier(*self._relation)
 
     def _make_marks(self, conn: Connection) -> None:
-        # Two that make the same schema at once would meet in the catalog, and of two that start one comes first.
+        # Serialize concurrent starts, which would otherwise conflict in the catalog.
         conn.execute(text("select pg_advisory_xact_lock(hashtext('ratchet marks'))"))
         if catalog.kind_of(conn, SCHEMA, marks.name) is None:
             _make_schema(conn, SCHEMA)
             marks.create(conn)
 
     def _own(self, conn: Connection, mark: Mark) -> None:
-        """Make the mark the pipeline's own, whosever it was."""
+        """Store the marker for this pipeline, regardless of its previous owner."""
         schema, name = self._relation
         now = {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "destination": self._address}
         now |= {"step": mark.step, "token": mark.token, "txid": None, "at": func.clock_timestamp()}
@@ -195,7 +195,7 @@ class Elsewhere(Outside):
         conn.execute(mine.on_conflict_do_update(index_elements=["schema", "name"], set_=now))
 
     def _add(self, conn: Connection, change: Change) -> None:
-        """Add rows, in place of those of their transaction where they replace these."""
+        """Append rows, first deleting those of the same transaction if the change replaces them."""
         if change.replaces:
             gone = sql.SQL("delete from {} where _txid = {}").format(self._place, change.txid)
             driver_of(conn).execute(gone)
@@ -207,7 +207,7 @@ class Elsewhere(Outside):
             )
 
     def _put(self, conn: Connection, puts: Puts) -> None:
-        """Put the rows of keys in place of what stands under these. A person's own row, without a txid, is left."""
+        """Upsert or delete the row of each key. Rows without a txid belong to users and are kept."""
         self._check_unique(conn)
         columns, keys = _names(puts.columns), _names(puts.key)
         parts = {
@@ -223,7 +223,7 @@ class Elsewhere(Outside):
         statements = [sql.SQL(each).format(**parts) for each in (_MAKE_PUTS, _DELETE, _INSERT, _COUNT)]
         make, remove, insert_all, number = statements
         driver = driver_of(conn)
-        # Of a key that has no row any more the columns are null.
+        # The non-key columns of a deleted key are null.
         driver.execute(make)
         self._copy(conn, puts, parts["puts"])
         driver.execute(remove)
@@ -237,7 +237,7 @@ class Elsewhere(Outside):
             )
 
     def _check_unique(self, conn: Connection) -> None:
-        """DestinationRefused unless the keys are unique in the table, and compared as in the ledger."""
+        """Raise DestinationRefused unless the key is unique in the table and compares as in the ledger."""
         names = [column.name for column in self._owner.key]
         if not catalog.are_unique(conn, self._relation, names):
             raise DestinationRefused(
@@ -252,7 +252,7 @@ class Elsewhere(Outside):
             )
 
     def _copy(self, conn: Connection, content: Content, into: sql.Composable) -> int:
-        """Send the rows as PostgreSQL itself has written them: no value is read on the way. How many were kept."""
+        """Pipe binary COPY data without parsing it, and return the number of rows stored."""
         columns = _names(content.columns)
         writing = sql.SQL("copy {} ({}) from stdin (format binary)").format(into, sql.SQL(", ").join(columns))
         with driver_of(conn).cursor() as cursor:
@@ -263,7 +263,7 @@ class Elsewhere(Outside):
             return cursor.rowcount
 
     def _make_table(self, conn: Connection) -> None:
-        """Make the table; or look whether one that is there has no rows of anybody's."""
+        """Create the table, or check that the existing one is empty."""
         schema, name = self._relation
         kind = catalog.kind_of(conn, schema, name)
         if kind is None:
@@ -279,7 +279,7 @@ class Elsewhere(Outside):
             )
 
     def _fit(self, conn: Connection, columns: Sequence[Column]) -> None:
-        """See that the table has the columns that are sent, each of the very type; one that is new is added."""
+        """Check that existing columns have exactly the written types, and add missing ones."""
         held = catalog.columns(conn, self._relation)
         if not held:
             raise DestinationRefused(f"{self._where} does not exist; its mark does, so somebody has dropped it")
@@ -292,7 +292,7 @@ class Elsewhere(Outside):
                 )
             if name not in held:
                 added = sql.SQL("alter table {} add column {} {}")
-                # A type of our own, and no text of anybody's.
+                # The type name is generated, and contains no user input.
                 kind_said = sql.SQL(catalog.type_of(conn, kind))  # pyright: ignore[reportArgumentType]
                 driver_of(conn).execute(added.format(self._place, sql.Identifier(name), kind_said))
             elif not catalog.is_type(conn, held[name], kind):
@@ -307,11 +307,11 @@ class Elsewhere(Outside):
 
     @contextmanager
     def _begin(self) -> Iterator[Connection]:
-        """One database transaction there."""
+        """Open a transaction in the destination's database."""
         try:
             with self._engine.begin() as conn:
-                # A process that is stopped must not keep others from the mark for ever, and no limit of the role is
-                # for a step.
+                # A suspended process must not lock the marker indefinitely, and the role's timeouts must not apply to a
+                # delivery.
                 bound(conn, IDLE_SECONDS, "local")
                 conn.exec_driver_sql(UTF8)
                 yield conn
@@ -321,7 +321,7 @@ class Elsewhere(Outside):
     def _told(self, error: BaseException) -> DestinationUnreachable | DestinationRefused:
         said = " ".join(postgres_said(error, private=self._owner.private).split())
         passes = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | psycopg.InternalError)
-        # A key too long for its index and the like, which psycopg counts among what passes.
+        # Class 54, such as a key too long for its index, is permanent although psycopg calls it operational.
         passes = passes and not str(getattr(error, "sqlstate", None) or "").startswith("54")
         if passes:
             return no_answer(self._where, said)
@@ -344,7 +344,7 @@ def _names(columns: Sequence[Column]) -> list[sql.Identifier]:
 
 
 def _make_schema(conn: Connection, name: str) -> None:
-    """Make a schema, unless it is there: the right to make one is asked for before that is looked at."""
+    """Create a schema if it is missing. IF NOT EXISTS would require the privilege even for an existing one."""
     asked = text("select exists (select from pg_namespace where nspname = :name)")
     if not conn.execute(asked, {"name": name}).scalar_one():
         conn.execute(CreateSchema(name))

@@ -1,4 +1,4 @@
-"""What destinations that are directories are called, and the columns by which their files are divided."""
+"""Validation of directory names and partition columns."""
 
 from __future__ import annotations
 
@@ -11,25 +11,26 @@ from ratchet.spec.types import Boolean, Date, Integer, String, Type
 
 
 def directory_of(name: str) -> str:
-    """The one spelling of an absolute path; ValueError for what is none."""
+    """Normalize an absolute path. Raises ValueError if it is invalid."""
     if re.search(r"[%\\\x00-\x1f]", name):
         raise ValueError(f"{name!r}: a directory of a lake has no '%', no backslash and no control character")
     path = PurePosixPath("/" + name.lstrip("/") if name.startswith("/") else name)
     if not path.is_absolute() or ".." in path.parts or len(path.parts) == 1:
         raise ValueError(f"{name!r} is no absolute path of a directory, such as /lake/orders")
-    # One table has one address.
+    # Normalized, so that each table has exactly one address.
     return str(path)
 
 
 def is_for_directories(kind: Type) -> bool:
-    """Whether the name of a directory tells each value from all others. Delta Lake's text of a negative decimal is one
-    that cannot be read, and that of bytes means others.
+    """Whether all values of the type round-trip through a directory name.
+
+    Delta Lake writes unreadable names for negative decimals, and names that read back differently for bytes.
     """
     return isinstance(kind, Boolean | Date | Integer | String)
 
 
 def undivided(by: Sequence[str], fields: Sequence[Column]) -> str | None:
-    """Why files with these columns cannot be divided so, in a line; None where they can."""
+    """Return a one-line reason why the columns cannot be partitioned this way, or None."""
     known = {column.name: column for column in fields}
     for name in by:
         if name not in known:

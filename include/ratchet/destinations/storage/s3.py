@@ -1,6 +1,6 @@
-"""An object store with the interface of Amazon S3: a place in it, and the access that an Airflow connection gives.
+"""Locations and connection options for S3-compatible object stores.
 
-Options have the names of the Rust library object_store, which delta-rs and obstore are built on.
+Option names are those of the Rust library object_store, on which delta-rs and obstore are built.
 """
 
 from __future__ import annotations
@@ -23,28 +23,28 @@ if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
 EXAMPLE = '{"url": "https://HOST:9000", "login": "ACCESS_KEY_ID", "password": "…", "extra": {"region_name": "…"}}'
-"""A store among the endpoints that a command is given, where no Airflow is asked."""
+"""An example entry of RATCHET_CONNECTIONS."""
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outposts|accesspoint)\.")
 """The host of an access point, which leads to one bucket without naming it."""
 _KEY = re.compile(r"[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*")
-"""Characters that every client and tool writes in one way."""
+"""The characters that all clients encode identically."""
 _KEY_BYTES = 700
-"""S3 allows 1,024 for a whole key; the rest is for what lies below."""
+"""S3 allows 1,024 bytes per key. The rest is reserved for paths within the table."""
 _TAKEN = "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
 _TOKENS = ("aws_session_token", "aws_token", "session_token", "token")
-"""What delta-rs takes for a session's token, in whichever case, from the environment too."""
+"""The names, in any case, under which delta-rs looks for a session token, including in the environment."""
 _REGION = "us-east-1"
-"""What stores of others than Amazon go by where nothing is said."""
+"""The default region for a custom endpoint."""
 SECONDS, CONNECT_SECONDS = 30, 5
-"""That one request, and a connection, may take."""
+"""The request and connect timeouts."""
 RETRIES, RETRY_SECONDS = 10, 30
-"""So often, and for so long, a request is tried again: a store that is away is told within a minute or so."""
+"""The retry limits, which report an outage within about a minute."""
 
 
 @dataclass(frozen=True)
 class ObjectStore:
-    """A place in a bucket, and how it is reached. Its repr shows no option: some are secrets."""
+    """A location in a bucket and its options. The repr omits the options, which include secrets."""
 
     bucket: str
     prefix: str
@@ -52,8 +52,9 @@ class ObjectStore:
 
     @classmethod
     def at(cls, name: str, by: str) -> ObjectStore:
-        """The place that a destination names, by `options_of` as JSON; SettingsError where the environment has what
-        the libraries would mix with them.
+        """Build a store from a destination's name and the result of `options_of` as JSON.
+
+        Raises SettingsError if the libraries would mix the credentials with a token from the environment.
         """
         bucket, prefix = place_of(name)
         options = json.loads(by)
@@ -69,7 +70,7 @@ class ObjectStore:
         return cls(bucket, prefix, options | _virtual_addressing(bucket, options))
 
     def connected(self) -> S3Store:
-        """The place by obstore."""
+        """Return an obstore client for the location."""
         from obstore.store import S3Store
 
         # The keys are checked when they are used.
@@ -83,10 +84,9 @@ class ObjectStore:
         )
 
     def compares(self) -> bool:
-        """Whether the store refuses to put an object over one that is there, as a request can ask; obstore's errors.
+        """Test whether the store honors conditional puts, by creating and deleting an empty object.
 
-        Puts an empty object below the place, and deletes it. That several puts at once are told apart too no answer
-        shows.
+        This cannot show whether concurrent puts are handled correctly. obstore's errors propagate.
         """
         import obstore
         from obstore.exceptions import AlreadyExistsError, BaseError
@@ -98,24 +98,23 @@ class ObjectStore:
             compares = False
         except AlreadyExistsError:
             compares = True
-        # It is empty, and not everybody may delete.
+        # The object is empty, and the user may lack permission to delete it.
         with suppress(BaseError):
             obstore.delete(store, key)
         return compares
 
     @property
     def url(self) -> str:
-        """As delta-rs and others name the place."""
         return f"s3://{self.bucket}/{self.prefix}"
 
 
 def is_in_store(name: str) -> bool:
-    """Whether the name of a destination is that of a place in an object store, of whichever kind."""
+    """Whether a destination's name is a URL of any scheme, as opposed to a path."""
     return "://" in name
 
 
 def check_connection(name: str, store: str | None) -> None:
-    """ValueError unless a place in an object store has the id of a connection, and a directory none."""
+    """Raise ValueError if an object store location lacks a connection ID, or a directory has one."""
     if is_in_store(name) and not store:
         raise ValueError(f"store: name the Airflow connection, of type aws, by which {name} is reached")
     if not is_in_store(name) and store is not None:
@@ -123,18 +122,18 @@ def check_connection(name: str, store: str | None) -> None:
 
 
 def spelt(name: str) -> str:
-    """The one spelling of `s3://bucket/prefix`; ValueError for what is no such place."""
+    """Normalize `s3://bucket/prefix`. Raises ValueError if it is invalid."""
     return "s3://" + "/".join(place_of(name))
 
 
 def place_of(name: str) -> tuple[str, str]:
-    """(bucket, prefix) of `s3://bucket/prefix`, without slashes at the end; ValueError for what is no such place."""
+    """Split `s3://bucket/prefix` into bucket and prefix, without trailing slashes. Raises ValueError if invalid."""
     scheme, _, rest = name.partition("://")
     if scheme != "s3":
         way = f"write s3://{rest}" if scheme.lower() in ("s3", "s3a", "s3n") else "other stores are not tried yet"
         raise ValueError(f"{name!r}: an object store is named as s3://bucket/orders; {way}")
     if "@" in name:
-        # Not shown: it may hold a password.
+        # The message omits the URL, which may contain a password.
         raise ValueError("the name of a place in an object store has no login in it; the connection has that")
     bucket, _, prefix = rest.partition("/")
     prefix = prefix.rstrip("/")
@@ -157,11 +156,11 @@ def place_of(name: str) -> tuple[str, str]:
 def options_of(
     where: str, endpoint: str | None, login: str | None, password: str | None, extra: Mapping[str, Any]
 ) -> dict[str, str]:
-    """Options by what a connection of type `aws` has, as Airflow's Amazon provider names it.
+    """Convert an `aws` connection, with the field names of Airflow's Amazon provider, to store options.
 
-    Without a login who sends uses what its environment has: a role, or keys. Without an endpoint it is Amazon's store.
-    Raises SettingsError, which shows no value but the endpoint's, for what is not supported: a role that was left out
-    in silence would be another one's rights.
+    Without a login, the environment's role or keys apply. Without an endpoint, the store is Amazon S3. Unsupported
+    settings raise SettingsError, because ignoring a role would use the wrong privileges. Errors show no value except
+    the endpoint.
     """
     unknown = sorted(extra.keys() - set(_TAKEN.split(", ")))
     if unknown:
@@ -192,11 +191,11 @@ def options_of(
         "aws_session_token": token,
         "aws_region": region or (_REGION if endpoint else None),
         "aws_endpoint": endpoint,
-        # Else one in the environment would be preferred.
+        # Otherwise the environment's value would take precedence.
         "aws_endpoint_url_s3": endpoint,
         "aws_allow_http": "true" if endpoint and endpoint.startswith("http://") else None,
         "aws_virtual_hosted_style_request": _is_virtual(where, extra),
-        # Nor is any of these to come from the environment: one of two writers wins by conditional requests alone.
+        # The environment must not override these: only conditional requests decide between concurrent writers.
         "aws_conditional_put": "etag",
         "aws_skip_signature": "false",
     }
@@ -235,12 +234,12 @@ def _object(where: str, extra: Mapping[str, Any], name: str) -> dict[str, Any]:
 
 
 def _of_service(where: str, extra: Mapping[str, Any]) -> str | None:
-    """The endpoint that the provider has for S3 alone."""
+    """Return the S3-specific endpoint from `service_config`."""
     return _text(where, _object(where, _object(where, extra, "service_config"), "s3"), "endpoint_url")
 
 
 def _is_virtual(where: str, extra: Mapping[str, Any]) -> str | None:
-    """Whether the bucket is part of the host, where `config_kwargs` says so, as botocore names it."""
+    """Return whether botocore's `config_kwargs` selects virtual-hosted addressing, or None if it is unset."""
     said = dict(_object(where, extra, "config_kwargs"))
     of_s3 = said.pop("s3", {})
     style = of_s3.get("addressing_style") if isinstance(of_s3, dict) else None
@@ -257,7 +256,7 @@ def _endpoint(where: str, given: str | None) -> str | None:
         return None
     url = urlsplit(given)
     if "@" in url.netloc:
-        # Not shown: it may hold a password.
+        # The message omits the URL, which may contain a password.
         raise SettingsError(f"{where}: its endpoint has a login in it; put that into the connection's own fields")
     try:
         is_fit = url.scheme in ("http", "https") and bool(url.hostname) and (url.port or 1) > 0

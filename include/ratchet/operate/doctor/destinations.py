@@ -1,4 +1,4 @@
-"""Checks of destinations: each is looked at where it stands, and its mark is held against the ledger."""
+"""Checks that each destination responds and that its commit marker agrees with the ledger."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from ratchet.spec.pipeline import Pipeline
 
 CODE = "destination"
 PATIENCE = timedelta(minutes=5)
-"""The maintenance comes every minute; what is still lacking after so long does not come by itself."""
+"""Maintenance runs every minute, so a delivery that is this late will not recover by itself."""
 
 
 class _Unnamed(Exception):
-    """Here is no connection to it, or none that can be used."""
+    """The destination's connection is missing or invalid in this environment."""
 
 
 def checks(ledger: Ledger, specs: Iterable[Pipeline], opener: Callable[[Pipeline], Open]) -> Iterator[Check]:
-    """One for each destination of each pipeline, and one for those that only the ledger knows."""
+    """Yield a check for each declared destination, and one per pipeline for those that only the ledger knows."""
     needs = frozenset({"ledger", "ledger-schema"})
     for spec in specs:
         declared = [each.address for sink in spec.sinks for each in sink.destinations]
@@ -39,10 +39,10 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
     seen = status(ledger, spec.name)
     of = next((each for each in seen.destinations if each.destination == address), None)
     if of is None:
-        # What the ledger does not know is made known as tables are, and their check says so.
+        # Destinations are registered together with tables, so the table check reports this.
         return
     if of.detached_at is not None:
-        # Whether its server is there is nothing that the line waits for.
+        # The pipeline does not depend on a detached destination's server.
         yield warning(CODE, destination_of(spec.name, of), "Attach it when it may get rows again.")
         return
     late = _late(spec, of, seen.at)
@@ -64,7 +64,7 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
 
 
 def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | None:
-    """Its mark, which is looked at once more where somebody has moved it in the ledger meanwhile."""
+    """Read the marker, and retry if a delivery has updated the ledger in the meantime."""
 
     def opened(destination: Destination, owner: Owner) -> Reach:
         try:
@@ -86,7 +86,7 @@ def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | N
 
 
 def _late(spec: Pipeline, of: Reached, now: datetime) -> list[Finding]:
-    """What is said where a step is lacking for too long, as far as the ledger knows: by that no commit is decided."""
+    """Report an overdue delivery, judging by the ledger's record. No commit depends on this result."""
     if of.waits_since is None or now - of.waits_since < PATIENCE:
         return []
     remedy = (
