@@ -13,17 +13,18 @@ AREAS = {
     "2": "Ledger",
     "3": "Kafka",
     "4": "Transactions",
-    "5": "Work",
+    "5": "Processing",
     "6": "Destinations",
     "9": "Embedded servers",
 }
 
 
 @dataclass(frozen=True)
-class Explained:
-    """An error class for people: when it is raised, what is changed then, and the steps of its remedy, in order."""
+class Explanation:
+    """An error's summary, cause, effect on stored data, and recovery steps in order."""
 
     error: type[errors.RatchetError]
+    summary: str
     when: str
     changed: str
     steps: tuple[str, ...]
@@ -34,374 +35,425 @@ class Explained:
 
     @property
     def retried(self) -> bool:
-        """Whether Airflow tries the task again by itself."""
+        """Whether Airflow retries the task automatically."""
         return issubclass(self.error, errors.WORTH_ANOTHER_TRY)
 
     def lines(self) -> Iterator[str]:
-        """What a person reads of it."""
-        yield f"{self.code} {self.error.__name__}: {self.error.__doc__}"
+        """Yield the output of `ratchet explain`."""
+        yield f"{self.code} {self.error.__name__}: {self.summary}"
         yield f"when: {self.when}"
         yield f"changed: {self.changed}"
-        again = "by Airflow, twice more, or as the spec's `airflow` says"
-        yield f"retried: {again if self.retried else 'no; the next try would end in the same way'}"
+        policy = "by Airflow, twice unless the spec's `airflow` settings override it"
+        yield f"retried: {policy if self.retried else 'no; a retry would fail in the same way'}"
         yield from (f"{number}. {step}" for number, step in enumerate(self.steps, 1))
 
 
 _NOTHING = "nothing"
-_SLICE = "nothing is voted; rows that the try has written are removed before the head passes the transaction"
+_BLOCKED = "nothing; the pipeline is blocked"
+_NO_VOTE = "the slice does not vote; the attempt's rows are removed before they can become visible"
+_AWAIT_RECOVERY = "Wait for Airflow to retry the task; maintenance starts a run for any unfinished work."
+_AWAIT_OUTAGE = "Wait for Airflow to retry the task; the outage does not count towards `max_failures`."
 EXPLAINED = (
-    Explained(
+    Explanation(
         errors.SpecError,
-        "A pipeline's spec is read, by Airflow, a task or a command, and a field is not valid; or a line cannot begin "
-        "where `Topic.begin` says.",
-        "nothing; other pipelines go on",
+        "A pipeline's spec is invalid.",
+        "Airflow, a task or a command loads a spec with an invalid field, or a pipeline cannot start at the "
+        "position in `Topic.begin`.",
+        "nothing; other pipelines continue",
         (
-            "Correct the field that the message names.",
-            "Run `ratchet validate`, which checks every spec without a server; `ratchet plan NAME` says where a line "
-            "would begin.",
+            "Correct the field named in the message.",
+            "Run `ratchet validate` to check every spec without a server, or `ratchet plan NAME` to see where the "
+            "pipeline would start.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.SettingsError,
-        "A variable, a connection of Airflow, an option or an argument is missing, or cannot be honoured.",
+        "A setting or connection is missing or invalid.",
+        "An environment variable, Airflow connection, option or argument is missing or has an unsupported value.",
         _NOTHING,
         (
-            "Set what the message names.",
+            "Correct the setting named in the message.",
             "For a Kafka connection, docs/reference/connections.md lists the supported properties.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.NotGranted,
-        "PostgreSQL or Kafka refuses a right to the user of the connection.",
+        "The connection's user lacks a privilege.",
+        "PostgreSQL or Kafka denies an operation.",
         _NOTHING,
         (
             "For PostgreSQL, run `ratchet migrate --pipeline-role ROLE` as the ledger's owner.",
-            "For Kafka, grant the operation that the message names, on that topic or group.",
+            "For Kafka, grant the operation named in the message on that topic or group.",
             "Clear the failed task.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.LedgerUnreachable,
-        "PostgreSQL does not answer, or the connection was lost before a COMMIT was sent.",
-        "nothing of the step that failed",
+        "The ledger database is unreachable.",
+        "PostgreSQL does not respond, or the connection is lost before COMMIT is sent.",
+        "nothing in the step that failed",
         (
-            "See that PostgreSQL runs and that the connection's address and password are right.",
-            "Wait: tasks are tried again, and maintenance starts a run for what is left.",
+            "Check that PostgreSQL is running and that the connection's address and password are correct.",
+            _AWAIT_RECOVERY,
         ),
     ),
-    Explained(
+    Explanation(
         errors.ConnectionsTaken,
-        "PostgreSQL, a role, a database or a pooler gives no further connection, and none became free in time.",
+        "The ledger database has no free connections.",
+        "The connection limit of the server, role, database or pooler is reached, and no connection becomes free "
+        "in time.",
         _NOTHING,
         (
-            "Raise the limit that the message names, such as `max_connections`.",
-            "Or let fewer tasks work at once: `spark.executor.cores`, `max_in_flight`, Airflow's pools.",
+            "Raise the limit named in the message, such as `max_connections`.",
+            "Alternatively, reduce concurrency with `spark.executor.cores`, `max_in_flight` or Airflow pools.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.OutcomeUnknown,
-        "The connection was lost after a COMMIT was sent and before PostgreSQL has answered.",
-        "everything of that step, or nothing; the ledger knows which",
+        "The outcome of a database commit is unknown.",
+        "The connection is lost after COMMIT is sent and before PostgreSQL responds.",
+        "the whole step or none of it; the ledger records which",
         (
-            "Do the same again: the same call finds what was done, and does nothing twice.",
-            "Or ask `ratchet history NAME TXID` what has happened.",
+            "Repeat the operation, which is idempotent.",
+            "Alternatively, run `ratchet history NAME TXID` to see whether it took effect.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.NotMigrated,
-        "The ledger's schema, or a table of a sink, is missing or does not match this version or the spec.",
+        "The ledger or a sink needs a migration.",
+        "The ledger schema or a sink's table is missing, or does not match this version of ratchet or the spec.",
         _NOTHING,
         (
-            "Run `ratchet migrate NAME --dry-run` to see what would be done, then without `--dry-run`.",
-            "If it refuses, follow its message; docs/guides/schema-changes.md lists the supported changes.",
+            "Run `ratchet migrate NAME --dry-run` to review the changes, then run it without `--dry-run`.",
+            "If the migration is rejected, follow its message; docs/guides/schema-changes.md lists the supported "
+            "changes.",
             "If the ledger is newer than this version, upgrade ratchet as docs/operations/upgrade.md describes.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.Locked,
-        "Another session holds a lock that a migration, a drop or a pass of maintenance needs.",
+        "A database lock could not be acquired in time.",
+        "Another session holds a lock needed by maintenance or by a command such as `migrate` or `drop`.",
         _NOTHING,
         (
-            "End the session that the message names, or wait for its end.",
-            "Do the same again.",
+            "Wait for the session named in the message to finish, or terminate it.",
+            "Repeat the operation.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.BrokerUnreachable,
-        "No broker of the Kafka connection answers, or none that has the topic's data.",
+        "Kafka is unreachable.",
+        "No broker responds, or none of those that hold the topic's data.",
         _NOTHING,
         (
-            "See that Kafka runs, and that `bootstrap.servers` and the security properties are right.",
-            "Wait: tasks are tried again, and maintenance starts a run for what is left.",
+            "Check that Kafka is running and that `bootstrap.servers` and the security properties are correct.",
+            _AWAIT_RECOVERY,
         ),
     ),
-    Explained(
+    Explanation(
         errors.UnknownTopic,
-        "Kafka has no topic of the spec's name, or hides it from this user.",
+        "The topic was not found.",
+        "A topic in the spec does not exist, or ACLs hide it from this user.",
         _NOTHING,
         (
-            "Create the topic, correct the name in the spec, or grant DESCRIBE on it.",
-            "One of several that is gone for good is left by `ratchet accept-loss NAME --reason …`; a replay of its "
-            "records is given up at once, and the old result stays.",
+            "Create the topic, correct its name in the spec, or grant DESCRIBE on it.",
+            "If one of several topics was deleted permanently, run `ratchet accept-loss NAME --reason …` to continue "
+            "without it. A replay of its records is not retried, and the previous result remains.",
             "Clear the failed run.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.CompactedTopic,
-        "The topic's `cleanup.policy` has `compact` and the spec does not say `compacted=True`, or the reverse.",
+        "The topic's cleanup policy does not match the spec.",
+        "`cleanup.policy` includes `compact` but the spec does not set `compacted=True`, or the reverse.",
         _NOTHING,
         (
-            "Read a topic with `cleanup.policy=delete`, whose missing offsets are losses.",
-            "Or set `compacted=True` to read the last value of each key; docs/guides/pipelines.md has the guarantees.",
+            "To read every record and detect losses, use a topic with `cleanup.policy=delete` and omit `compacted`.",
+            "To read the latest value of each key from a compacted topic, set `compacted=True`; "
+            "docs/guides/pipelines.md describes the guarantees.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.TopicChanged,
-        "The topic has another id, or a partition's log was cut below what the ledger has planned.",
-        "nothing; the line stands still",
+        "The topic was recreated or truncated, so its offsets no longer match the ledger.",
+        "The topic's id has changed, or a partition was truncated below the offsets already planned.",
+        _BLOCKED,
         (
-            "Find out whether the topic was deleted and made again, or a broker has lost records.",
-            "Run `ratchet accept-loss NAME --dry-run --reason …`, which names the offsets on both sides.",
-            "Run it without `--dry-run`: the line goes on with every new record, in a source of its own.",
-            "Of a replay nothing: its records are gone, so it is given up at once, and the old result stays.",
+            "Find out whether the topic was recreated or a broker lost records.",
+            "Run `ratchet accept-loss NAME --dry-run --reason …` to compare the ledger's offsets with Kafka's.",
+            "Run it without `--dry-run` to continue with all new records, in a new source generation.",
+            "A failed replay needs no action: its records are gone, so it is not retried and the previous result "
+            "remains.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.Repartitioned,
-        "The topic has more partitions, and a sink keeps the last record of a key by its place in its partition.",
-        "nothing; the line stands still before the new partitions",
+        "Partitions were added, so keys may have moved between partitions.",
+        "The topic has new partitions, and a sink relies on offset order to find the latest record of each key.",
+        "nothing; the pipeline stops before reading the new partitions",
         (
-            "Find out since when producers know the new partitions.",
-            "Run `ratchet repartitioned NAME --at TIME --reason …`, or without `--at` for now.",
+            "Find out when producers started to use the new partitions.",
+            "Run `ratchet repartitioned NAME --at TIME --reason …`; omit `--at` to use the current time.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.RecordsLost,
-        "Kafka's retention has deleted records that no transaction has taken yet.",
-        "nothing; the line stands still",
+        "Kafka no longer has records that the pipeline needs.",
+        "Retention deletes records before they are processed.",
+        _BLOCKED,
         (
-            "Bring the records back, if a copy is there, into another topic with a pipeline of its own.",
-            "Run `ratchet accept-loss NAME --dry-run --reason …`, which names the offsets.",
-            "Run it without `--dry-run`: the line goes on behind them.",
-            "Raise the topic's retention, or run the pipeline more often.",
+            "If you have a copy of the records, restore it to another topic and load it with a separate pipeline.",
+            "Run `ratchet accept-loss NAME --dry-run --reason …` to list the lost offsets.",
+            "Run it without `--dry-run` to continue after them.",
+            "Increase the topic's retention, or run the pipeline more often.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.BrokenBatch,
-        "A record batch fails its checksum, or says something else of itself than it holds.",
-        _SLICE,
+        "A Kafka record batch is corrupt.",
+        "A batch fails its checksum, or its header does not match its contents.",
+        _NO_VOTE,
         (
-            "Restore the partition's data from another replica: a new leader has another copy.",
-            "Where no copy is whole, have the offsets deleted in Kafka, then `ratchet accept-loss NAME --reason …`.",
+            "Restore the partition from another replica, for example by making that replica the leader.",
+            "If no replica is intact, delete those offsets in Kafka and run `ratchet accept-loss NAME --reason …`.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.GroupHasMembers,
-        "The consumer group in which offsets are mirrored for monitoring has members that consume.",
-        "nothing; only the mirrored offsets stay behind",
-        ("Stop these consumers, or give them another group id.",),
+        "The monitoring consumer group is in use.",
+        "The group to which ratchet mirrors its offsets has active consumers.",
+        "nothing; only the mirrored offsets are out of date",
+        ("Stop those consumers, or give them another group id.",),
     ),
-    Explained(
+    Explanation(
         errors.RegistryUnreachable,
-        "A format's registry of schemas does not answer, or answers for long that it cannot at present.",
-        _SLICE,
+        "The schema registry is unreachable.",
+        "The registry does not respond, or keeps returning temporary errors.",
+        _NO_VOTE,
         (
-            "See that the registry runs, and that the workers of Spark reach the host of the connection that the "
-            "message names.",
-            "Wait: tasks are tried again, and such an outage counts as no failure.",
+            "Check that the registry is running and that Spark's workers can reach the host of the connection named "
+            "in the message.",
+            _AWAIT_OUTAGE,
         ),
     ),
-    Explained(
+    Explanation(
         errors.TombstonesLost,
-        "A compacted topic was not read to its end within its `delete.retention.ms`, so that deletions may be gone.",
-        "nothing; the line stands still, or the slice has no vote",
+        "Kafka may have removed tombstones before they were read.",
+        "A compacted topic was not read to its end within `delete.retention.ms`.",
+        "nothing; the pipeline is blocked, or the slice does not vote",
         (
-            "Rows of keys whose deletions are gone would stay for ever: find out whether keys are deleted at all.",
-            "If that is accepted, run `ratchet accept-loss NAME --reason …`: the line goes on, and the time "
-            "counts anew.",
-            "Else let a new pipeline with new tables read the topic from the beginning.",
-            "Run the pipeline more often, or raise the topic's `delete.retention.ms`.",
+            "Find out whether producers delete keys at all. A missed tombstone leaves its key's row in the sink "
+            "indefinitely.",
+            "If that is acceptable, run `ratchet accept-loss NAME --reason …` to continue and reset the deadline.",
+            "Otherwise, load the topic from the beginning with a new pipeline and new tables.",
+            "Run the pipeline more often, or increase the topic's `delete.retention.ms`.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.Fenced,
-        "A task goes on with a claim, an epoch or a try that a newer one has replaced, or a transaction is not there.",
+        "A newer run or attempt has taken over the work.",
+        "A task uses a superseded claim, epoch or attempt, or the transaction does not exist.",
         _NOTHING,
         (
-            "Of a task, nothing has to be done: the newer claim has the work.",
-            "Of a command, correct the txid.",
-            "To see who has it, run `ratchet history NAME TXID`.",
+            "If a task raised the error, no action is needed.",
+            "If a command raised it, correct the txid.",
+            "Run `ratchet history NAME TXID` to see which run holds the claim.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.OtherCode,
-        "A process has other code, or another spec, than the epoch on which it was to work, as amid a deploy.",
+        "The code or spec changed during a transaction.",
+        "A process has different code or a different spec from the one that started the epoch, typically during a "
+        "deployment.",
         _NOTHING,
         (
-            "Nothing has to be done if the deploy comes to its end: the next run begins a new epoch with its code.",
-            "If it stays so, see that all workers have the same checkout.",
+            "Let the deployment finish; the next run starts a new epoch with the new code.",
+            "If the error persists, check that all workers have the same code.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.IllegalMove,
-        "A move does not fit the state of the transaction, such as `void` of one that is committed.",
+        "The action is not allowed in the transaction's current state.",
+        "An invalid state transition is requested, such as voiding a committed transaction.",
         _NOTHING,
         (
-            "Run `ratchet status NAME`, which says the state.",
-            "Choose a move that fits: docs/protocol.md has the states and the moves between them.",
+            "Run `ratchet status NAME` to see the state.",
+            "Choose a valid action; docs/protocol.md lists the states and transitions.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.Refused,
-        "A gate, or the check of a vote, says no to what was written.",
-        "the epoch is aborted; the next run begins a new one, until `max_failures` halts the line",
+        "The transaction's rows failed a check before commit.",
+        "A gate, or the validation of a vote, rejects the written rows.",
+        "the epoch is aborted; each later run starts a new one until `max_failures` halts the pipeline",
         (
-            "Read the reason in `ratchet history NAME TXID`.",
-            "Correct the transform or the gate, deploy, and run `ratchet retry NAME`.",
-            "Or give the transaction up: `ratchet void NAME TXID --reason …`.",
+            "Run `ratchet history NAME TXID` to see the reason.",
+            "Correct the transform or the gate, deploy the change, and run `ratchet retry NAME`.",
+            "Alternatively, skip the transaction's records with `ratchet void NAME TXID --reason …`.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.Halted,
-        "A transaction has failed `max_failures` times, and none behind it may commit before it.",
+        "The pipeline is halted and needs an operator.",
+        "A transaction has failed `max_failures` times, and later transactions cannot commit before it.",
         _NOTHING,
         (
-            "Read why in `ratchet status NAME`.",
-            "Correct the cause, then `ratchet retry NAME`.",
-            "Or give the transaction up: `ratchet void NAME TXID --reason …`; it can be replayed later.",
+            "Run `ratchet status NAME` to see the cause.",
+            "Correct the cause, and run `ratchet retry NAME`.",
+            "Alternatively, skip the transaction's records with `ratchet void NAME TXID --reason …`; you can replay "
+            "it later.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.NotRevisable,
-        "A clear or a replay would revise a transaction whose rows are merged, expired, erased or pruned.",
-        "nothing; the old result stays",
-        ("Keep deltas for longer (`keep_deltas`, `keep`) if such replays are needed; this one cannot be had.",),
+        "The transaction cannot be reprocessed.",
+        "A replay, release or cleared run targets a transaction that is compacted, expired, erased or pruned, or "
+        "is ineligible for another reason given in the message.",
+        "nothing; the previous result remains",
+        (
+            "Read the reason in the message. Compaction, expiry, erasure and pruning cannot be undone.",
+            "To keep future transactions replayable for longer, increase `keep_deltas` or `keep`.",
+        ),
     ),
-    Explained(
+    Explanation(
         errors.TransformError,
-        "The transform raises, or returns a sink or a column that the spec does not declare.",
-        _SLICE,
+        "The transform failed or returned invalid output.",
+        "The transform raises an exception, or returns a sink or column that the spec does not declare.",
+        _NO_VOTE,
         (
-            "Read the message: it names the file and the line of your own code, or the statement; the task's log has "
-            "the lines that led there.",
-            "Correct the transform or the spec, deploy, and run `ratchet retry NAME` if the line is halted.",
+            "Find the file and line, or the SQL statement, in the message; the task log has the traceback.",
+            "Correct the transform or the spec, deploy the change, and run `ratchet retry NAME` if the pipeline is "
+            "halted.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.EngineLost,
-        "Spark, a worker or the connection to it ends amid a slice.",
-        _SLICE,
+        "Spark failed while processing a slice.",
+        "Spark or one of its workers exits, or the connection to it is lost.",
+        _NO_VOTE,
         (
-            "See Spark's log for its end: most often memory, or a node that was taken away.",
-            "Wait: the slice is tried again.",
+            "Check Spark's log; the usual causes are insufficient memory and a removed node.",
+            "Wait for Airflow to retry the slice.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.EngineUnreachable,
-        "Spark does not answer before a slice has begun.",
+        "Spark is unreachable.",
+        "Spark does not respond before a slice starts.",
         _NOTHING,
         (
-            "See that Spark runs, and that the address and token of the connection are right.",
-            "Wait: tasks are tried again, and such an outage counts as no failure.",
+            "Check that Spark is running and that the connection's address and token are correct.",
+            _AWAIT_OUTAGE,
         ),
     ),
-    Explained(
+    Explanation(
         errors.WritingFailed,
-        "PostgreSQL refuses the rows that a Spark task writes, as where the disk is full.",
-        _SLICE,
+        "A slice's rows could not be written.",
+        "PostgreSQL rejects a Spark task's write, for example because the disk is full.",
+        _NO_VOTE,
         (
-            "Correct what PostgreSQL names.",
-            "Run `ratchet retry NAME` if the line is halted by then.",
+            "Correct the problem that PostgreSQL reports.",
+            "Run `ratchet retry NAME` if the pipeline is halted.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.CommitFailed,
-        "PostgreSQL refuses a statement of a commit: a limit of the role, a constraint of a table of your own.",
-        "nothing; the transaction stays prepared",
+        "A prepared transaction could not be committed.",
+        "PostgreSQL rejects a statement during the commit, for example because of a role's limit or a constraint "
+        "on your own table.",
+        "nothing; the transaction remains prepared",
         (
-            "Correct what PostgreSQL names.",
-            "Start a run, or wait for one: it commits what is prepared.",
+            "Correct the problem that PostgreSQL reports.",
+            "Trigger a run or wait for the next one, which commits the prepared transaction.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.IncompleteRead,
-        "A Spark job ends before it has read its ranges to their end.",
-        _SLICE,
+        "A slice was not read completely.",
+        "A Spark job finishes before reaching the end of its offset ranges.",
+        _NO_VOTE,
         (
-            "Wait: the slice is tried again.",
-            "If it comes again, see whether a broker is slow or lacks a replica.",
+            "Wait for Airflow to retry the slice.",
+            "If the error recurs, check for a slow broker or a missing replica.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.StageMismatch,
-        "The rows in the tables are not those that the votes name, by number or checksum.",
+        "The staged rows do not match the votes.",
+        "The row count or checksum in the tables differs from the one that the slices reported.",
         "the epoch is aborted; nothing is applied",
         (
-            "Find out who else has written to the delta tables or stages: only ratchet may.",
-            "Start a run: it begins a new epoch, which writes all rows anew.",
+            "Find out what else wrote to the delta or staging tables; only ratchet may write to them.",
+            "Trigger a run, which starts a new epoch and rewrites all rows.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.BadRow,
-        "A sink or destination cannot hold a row of the record that the message names, and `on_bad_row` is `halt`.",
+        "A sink or destination cannot hold a row.",
+        "The record named in the message produces a row that violates a limit or constraint, and `on_bad_row` is "
+        "`halt`.",
         "the slice votes no and nothing is committed; the pipeline halts after `max_failures` runs",
         (
             'Set `on_bad_row="dead_letter"` in the spec, or raise the limit, or correct the value in the transform.',
             "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.DestinationUnreachable,
-        "A destination of a sink does not answer when a commit, or the maintenance, sends it what is committed.",
-        "what is committed stays so; the line commits nothing more until the destination has it",
+        "A destination is unreachable.",
+        "A destination does not respond when a commit task or maintenance delivers committed rows.",
+        "existing commits remain; further commits wait until the destination catches up",
         (
-            "See that the server runs, and that the host of the connection that the message names is reached.",
-            "Wait: tasks are tried again, and the maintenance sends what is missing; nothing has to be cleared.",
-            "Where it is gone for long, `ratchet detach NAME DESTINATION --reason …` lets the line go on without it.",
+            "Check that the server is running and that the host of the connection named in the message is reachable.",
+            "Wait for Airflow's retries or for maintenance to deliver the missing commits; no task needs clearing.",
+            "During a long outage, run `ratchet detach NAME DESTINATION --reason …` to continue without it.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.DestinationRefused,
-        "A destination does not take the rows: a constraint, a type, a right, a size, or a table that is not there.",
-        "what is committed stays so; the destination has nothing of the step; the line commits nothing more",
+        "A destination rejected committed rows.",
+        "Delivery fails because of a constraint, a type mismatch, a size limit, or a missing privilege or table.",
+        "existing commits remain; the destination receives no part of this commit, and further commits wait",
         (
-            "Correct there what the message names; the next run, or the maintenance, sends the rows.",
+            "Correct the problem at the destination; the next run or maintenance delivers the rows.",
             "If one row is the cause, `ratchet status NAME` names it and the `ratchet skip-row` command that omits it.",
-            "Else `ratchet detach NAME DESTINATION --reason …` lets the line go on without it.",
+            "Otherwise, run `ratchet detach NAME DESTINATION --reason …` to continue without the destination.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.MarkMoved,
-        "A destination's mark is no step of this ledger, or one before what it had: somebody else has written there, "
-        "or the ledger or the destination was restored from a backup.",
-        "what is committed stays so; the destination has got nothing; the line commits nothing more",
+        "A destination's commit marker does not match the ledger.",
+        "The marker is unknown to this ledger or has moved backwards, because another writer changed the "
+        "destination, or the ledger or destination was restored from a backup.",
+        "existing commits remain; nothing is delivered, and further commits wait",
         (
-            "Find out who has written there: the destination's mark names the pipeline.",
-            "`ratchet detach NAME DESTINATION --reason …` lets the line go on meanwhile.",
-            "`ratchet attach NAME DESTINATION --anew --reason …` replaces its rows with the sink's; "
-            "`--from-here` leaves what is there, and sends what is committed from then on.",
+            "Find out what wrote to the destination; its commit marker names the pipeline.",
+            "To continue in the meantime, run `ratchet detach NAME DESTINATION --reason …`.",
+            "Run `ratchet attach NAME DESTINATION --anew --reason …` to rebuild it from the sink, or use "
+            "`--from-here` to keep its rows and send only future commits.",
         ),
     ),
-    Explained(
+    Explanation(
         errors.StackError,
-        "A server of this checkout does not start, or a program that it needs is missing.",
+        "An embedded server could not be started.",
+        "A server fails during startup, or a program that it needs is missing.",
         _NOTHING,
-        ("Do what the message says; the servers' logs are below `.state`.",),
+        ("Follow the message; the server logs are under `.state`.",),
     ),
 )
 
 
-def explained(code: str) -> Explained:
-    """The explanation of a code, also in lower case or as its number alone; SettingsError where there is none."""
-    wanted = code.strip().upper().removeprefix("RAT-")
-    for one in EXPLAINED:
-        if one.code == f"RAT-{wanted}":
-            return one
-    raise SettingsError(f"there is no error code {code}; there are {', '.join(one.code for one in EXPLAINED)}")
+def explained(code: str) -> Explanation:
+    """Look up a code, ignoring case and an omitted `RAT-` prefix. Raises SettingsError if it is unknown."""
+    digits = code.strip().upper().removeprefix("RAT-")
+    for entry in EXPLAINED:
+        if entry.code == f"RAT-{digits}":
+            return entry
+    raise SettingsError(f"there is no error code {code}; there are {', '.join(entry.code for entry in EXPLAINED)}")
 
 
 def document() -> str:
-    """The page docs/reference/errors.md."""
+    """Render docs/reference/errors.md."""
     lines = [
         "# Error codes",
         "",
@@ -411,12 +463,12 @@ def document() -> str:
         "The [runbook](../operations/runbook.md) has the full recovery procedures.",
     ]
     area = ""
-    for one in EXPLAINED:
-        if one.code[4] != area:
-            area = one.code[4]
+    for entry in EXPLAINED:
+        if entry.code[4] != area:
+            area = entry.code[4]
             lines += ["", f"## {AREAS[area]}"]
-        lines += ["", f"### {one.code} {one.error.__name__}", "", f"{one.error.__doc__}", ""]
-        lines += [f"- When: {one.when}", f"- Changed: {one.changed}."]
-        lines += [f"- Retried by Airflow: {'yes' if one.retried else 'no'}.", ""]
-        lines += [f"{number}. {step}" for number, step in enumerate(one.steps, 1)]
+        lines += ["", f"### {entry.code} {entry.error.__name__}", "", entry.summary, ""]
+        lines += [f"- When: {entry.when}", f"- Changed: {entry.changed}."]
+        lines += [f"- Retried by Airflow: {'yes' if entry.retried else 'no'}.", ""]
+        lines += [f"{number}. {step}" for number, step in enumerate(entry.steps, 1)]
     return "\n".join(lines) + "\n"
