@@ -18,6 +18,7 @@ import typer
 from rich.text import Text
 
 from ratchet.commands.archive import archive
+from ratchet.commands.attach import attach
 from ratchet.commands.columns import columns
 from ratchet.commands.context import (
     DRY_RUN,
@@ -40,20 +41,28 @@ from ratchet.commands.context import (
     spark_url,
     who,
 )
-from ratchet.commands.delete import drop, erase, prune
 from ratchet.commands.demo import demo
-from ratchet.commands.destinations import attach, detach
+from ratchet.commands.detach import detach
+from ratchet.commands.dlq import dlq
 from ratchet.commands.doctor import doctor
+from ratchet.commands.drop import drop
+from ratchet.commands.erase import erase
 from ratchet.commands.exporter import exporter
 from ratchet.commands.init import init
-from ratchet.commands.inspect import dlq, lag, origin, show, where
+from ratchet.commands.lag import lag
+from ratchet.commands.origin import origin
 from ratchet.commands.output import print_lines
-from ratchet.commands.pause import pause_at, resume
-from ratchet.commands.plan import plan, preview
+from ratchet.commands.pause_at import pause_at
+from ratchet.commands.plan import plan
+from ratchet.commands.preview import preview
 from ratchet.commands.progress import progress
+from ratchet.commands.prune import prune
 from ratchet.commands.release import release
+from ratchet.commands.resume import resume
+from ratchet.commands.show import show
 from ratchet.commands.skip_row import skip_row
 from ratchet.commands.verify import verify
+from ratchet.commands.where import where
 from ratchet.dev.stack.cli import stack_app
 from ratchet.errors import RatchetError, SpecError
 from ratchet.ledger.work import name_of, utc

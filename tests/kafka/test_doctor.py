@@ -27,7 +27,7 @@ from ratchet.operate.doctor import database, topics
 from ratchet.operate.doctor import environment as surroundings
 from ratchet.operate.doctor import pipelines as lines
 from ratchet.operate.doctor.database import judged_clock, judged_settings, judged_version
-from ratchet.operate.doctor.environment import Api, judged_health
+from ratchet.operate.doctor.environment import Api, health_findings
 from ratchet.operate.doctor.finding import CODES, Check, Finding, Severity, examine, ok
 from ratchet.operate.doctor.topics import judged_versions
 from ratchet.operate.migrate import migrate
@@ -242,7 +242,7 @@ def test_a_clock_is_wrong_only_by_more_than_the_answer_took(there, severity):
 
 def test_packages_of_another_version_or_none_are_named():
     wanted = ["kafka-python==1.0", "no-such-package", "pytest", "colorama==9; sys_platform == 'win32'"]
-    said = surroundings.misfits(map(Requirement, wanted))
+    said = surroundings.unmet_requirements(map(Requirement, wanted))
     assert said[0].endswith("wanted is ==1.0") and said[1:] == ["no-such-package is not installed"]
     assert seen(surroundings.checks(["a.b: cannot be imported"]))["spec"][0].severity is Severity.FAULT
 
@@ -355,7 +355,9 @@ def test_a_part_of_airflow_that_is_dead_is_named_and_so_is_a_triggerer_that_is_n
         health = {"metadatabase": "healthy", "scheduler": "healthy", "triggerer": "healthy", "dag_processor": None}
         return [
             (found.severity, found.what)
-            for found in judged_health("http://a", {name: {"status": said} for name, said in (health | parts).items()})
+            for found in health_findings(
+                "http://a", {name: {"status": said} for name, said in (health | parts).items()}
+            )
         ]
 
     assert judged() == [(Severity.OK, "Airflow at http://a is healthy")]

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
-from ratchet.operate.scaffold import suggested
+from ratchet.operate.scaffold import infer_columns
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [
@@ -62,10 +62,10 @@ def topic(make_topic, kafka_properties):
 
 
 def test_columns_are_suggested_by_the_first_records():
-    assert suggested(VALUES) == COLUMNS
-    assert suggested([b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}', None]) == "a string, b bigint"
+    assert infer_columns(VALUES) == COLUMNS
+    assert infer_columns([b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}', None]) == "a string, b bigint"
     with pytest.raises(SpecError, match="name them by --columns"):
-        suggested([b"[1]", b"x", None, b'{"\\u00e4": 1}'])
+        infer_columns([b"[1]", b"x", None, b'{"\\u00e4": 1}'])
 
 
 @pytest.mark.parametrize(

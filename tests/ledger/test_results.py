@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from ratchet.commands.inspect import _whole
+from ratchet.commands.show import _format_transaction
 from ratchet.operate.replay import ask
 from ratchet.operate.snapshot.letters import counts
 from ratchet.operate.snapshot.status import status
@@ -19,7 +19,9 @@ def dead_of(line: Line, txid: int) -> int:
 
 
 def said_of(line: Line, txid: int) -> str:
-    return "\n".join(said for said in _whole(transaction(line.ledger, line.spec.name, txid)) if isinstance(said, str))
+    return "\n".join(
+        said for said in _format_transaction(transaction(line.ledger, line.spec.name, txid)) if isinstance(said, str)
+    )
 
 
 def test_a_transaction_has_what_it_was_made_of_and_what_a_release_has_added(rich_ledger, log):

@@ -8,7 +8,7 @@ import pytest
 
 from ratchet import DeltaLake, Files, KafkaTopic, Table
 from ratchet.commands.context import variables
-from ratchet.commands.exporter import Names
+from ratchet.commands.exporter import DatasetResolver
 from ratchet.destinations.dataset import Dataset
 from ratchet.spec.loading import load_pipelines
 from ratchet.values.endpoint import CONNECTIONS
@@ -59,12 +59,12 @@ def test_the_exporter_names_what_the_connections_here_lead_to_and_the_rest_when_
     monkeypatch.delenv(CONNECTIONS, raising=False)
     variables.cache_clear()
     topic, lake, table = "kafka:arriving-out", f"delta:{load_lake()}", "ratchet_ledger:elsewhere.arriving"
-    names = Names()
-    found = names.of("arriving")
+    names = DatasetResolver()
+    found = names.resolve("arriving")
     assert found.keys() == {topic, lake} and found[topic] == Dataset("kafka://k:9092", "arriving-out")
     monkeypatch.setenv(CONNECTIONS, '{"ratchet_ledger": {"url": "postgresql://u:secret@db/ledger"}}')
-    assert names.of("arriving")[table] == Dataset("postgres://db:5432", "ledger.elsewhere.arriving")
-    assert names.of("nowhere") == {}
+    assert names.resolve("arriving")[table] == Dataset("postgres://db:5432", "ledger.elsewhere.arriving")
+    assert names.resolve("nowhere") == {}
     said = capsys.readouterr()
     assert (said.out + said.err).count("is not named: SettingsError") == 1 and "secret" not in said.out + said.err
 

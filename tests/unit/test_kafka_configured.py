@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from ratchet.errors import SettingsError
-from ratchet.source.config import IDLE, TUNING, configured
+from ratchet.source.config import IGNORED, TUNING, configured
 from ratchet.source.properties import KNOWN, client_settings
 
 AT = {"bootstrap.servers": "a:9092"}
@@ -93,7 +93,7 @@ def test_what_is_not_understood_is_refused_by_name_before_anything_is_begun(prop
     assert "s3cret" not in str(refused.value)
 
 
-@given(st.dictionaries(st.sampled_from(sorted(IDLE | TUNING | KNOWN)) | st.text(max_size=8), st.text(max_size=8)))
+@given(st.dictionaries(st.sampled_from(sorted(IGNORED | TUNING | KNOWN)) | st.text(max_size=8), st.text(max_size=8)))
 def test_every_property_is_kept_or_ignored_by_name_or_refused(properties):
     try:
         found = configured(properties)

@@ -1,4 +1,4 @@
-"""The command that holds a spec's columns against the schemas of a registry."""
+"""`ratchet columns`: compare a spec with the schema registry."""
 
 from __future__ import annotations
 
@@ -17,21 +17,21 @@ if TYPE_CHECKING:
 def columns(
     name: Annotated[str, NAME],
     subject: Annotated[
-        str | None, typer.Option(help="The subject of the values' schemas.", show_default="TOPIC-value")
+        str | None, typer.Option(help="The registry subject of the value schema.", show_default="TOPIC-value")
     ] = None,
     key_subject: Annotated[
-        str | None, typer.Option(help="The subject of the keys' schemas.", show_default="TOPIC-key")
+        str | None, typer.Option(help="The registry subject of the key schema.", show_default="TOPIC-key")
     ] = None,
     since: Annotated[
-        int | None, typer.Option(help="New is what this version of the values' subject did not have.", min=1)
+        int | None, typer.Option(help="Report fields as new only if added after this value schema version.", min=1)
     ] = None,
-    key_since: Annotated[int | None, typer.Option(help="The same of the keys' subject.", min=1)] = None,
+    key_since: Annotated[int | None, typer.Option(help="Like --since, for the key schema.", min=1)] = None,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Say how a spec's columns differ from the newest schema of its registry; exit 3 where they do.
+    """Compare a spec's columns with the latest schema in the registry.
 
-    New are fields that no column takes, gone are those that a column takes, changed are those that a column's type
-    does not hold. Nothing is changed: whether the spec follows is decided by whoever reads it.
+    Lists new fields that no column reads, removed fields that a column still reads, and changed fields that do not fit
+    their column's type. Changes nothing, and exits with status 3 if there is a difference.
     """
     from ratchet.operate.columns import compared, lines_of
     from ratchet.spec.loading import load_pipeline
@@ -39,15 +39,15 @@ def columns(
     spec = load_pipeline(name)
     subjects: dict[Part, str | None] = {"value": subject, "key": key_subject}
     versions: dict[Part, int | None] = {"value": since, "key": key_since}
-    found = compared(
+    comparisons = compared(
         spec,
         endpoints(spec),
-        {part: said for part, said in subjects.items() if said is not None},
+        {part: text for part, text in subjects.items() if text is not None},
         {part: number for part, number in versions.items() if number is not None},
     )
     if as_json:
-        print_json([{**asdict(each), "said": lines_of(each)} for each in found])
+        print_json([{**asdict(comparison), "said": lines_of(comparison)} for comparison in comparisons])
     else:
-        print_lines(line for each in found for line in lines_of(each))
-    if any(each.drifts for each in found):
+        print_lines(line for comparison in comparisons for line in lines_of(comparison))
+    if any(comparison.drifts for comparison in comparisons):
         raise typer.Exit(FAULTS)

@@ -6,7 +6,10 @@ import typer
 
 
 def demo() -> None:
-    """Load 336,776 flights on embedded servers and check the result; stay until Ctrl-C, or exit if CI=true."""
+    """Load 336,776 flights on embedded servers and verify the result.
+
+    The servers keep running until Ctrl-C, unless CI=true.
+    """
     from ratchet.extras import require
 
     require("demo", "`ratchet demo`")

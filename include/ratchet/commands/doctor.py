@@ -1,4 +1,4 @@
-"""The command that examines everything a pipeline needs: `ratchet doctor`."""
+"""`ratchet doctor`: check the installation, servers and pipelines."""
 
 from __future__ import annotations
 
@@ -26,69 +26,70 @@ if TYPE_CHECKING:
     from ratchet.operate.doctor.finding import Check, Finding
     from ratchet.spec.pipeline import Pipeline
 
-MARKS = {"ok": "ok   ", "warning": "WARN ", "fault": "FAULT"}
+SEVERITY_LABELS = {"ok": "ok   ", "warning": "WARN ", "fault": "FAULT"}
 
 
 def doctor(
     name: Annotated[str | None, NAME] = None,
-    seconds: Annotated[float, typer.Option(help="So long one check may take.", min=0.1)] = 30.0,
+    seconds: Annotated[float, typer.Option(help="The timeout for each check, in seconds.", min=0.1)] = 30.0,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Examine servers, versions, rights, clocks, topics, lines, destinations, and say what to do; exit 3 at a fault."""
+    """Check servers, versions, privileges, clocks, topics, pipelines and destinations.
+
+    Suggests a fix for each problem, and exits with status 3 if a check finds a fault.
+    """
     from ratchet.operate.doctor.finding import Severity, examine
 
-    found: list[Finding] = []
+    findings: list[Finding] = []
     with ExitStack() as stack:
-        for each in examine(_checks(name, stack), seconds):
-            found.append(each)
+        for finding in examine(_checks(name, stack), seconds):
+            findings.append(finding)
             if not as_json:
-                typer.echo("\n".join(_lines(each)))
+                typer.echo("\n".join(_format_finding(finding)))
     if as_json:
-        print_json([asdict(each) for each in found])
-    if any(each.severity is Severity.FAULT for each in found):
+        print_json([asdict(finding) for finding in findings])
+    if any(finding.severity is Severity.FAULT for finding in findings):
         raise typer.Exit(FAULTS)
 
 
 def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
-    """Every check, of one pipeline or of all; what is not named in the environment is said to be left out."""
+    """Yield the checks for one pipeline or all. A server that is not configured produces a warning."""
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.doctor import database, destinations, topics
-    from ratchet.operate.doctor import environment as surroundings
-    from ratchet.operate.doctor import pipelines as lines
+    from ratchet.operate.doctor import database, destinations, environment, pipelines, topics
     from ratchet.spec.loading import load_pipeline, read_specs
 
-    specs, unread = ([load_pipeline(name)], []) if name else _read(read_specs())
-    yield from surroundings.checks(unread, specs)
+    specs, spec_errors = ([load_pipeline(name)], []) if name else _specs_and_errors(read_specs())
+    yield from environment.checks(spec_errors, specs)
     ledger = None
     try:
         ledger = stack.enter_context(Ledger(ledger_url(), name="ratchet doctor", waits=False, lock_seconds=5))
     except SettingsError as error:
-        yield _unnamed("ledger", error)
+        yield _not_configured("ledger", error)
     if ledger:
         yield from database.checks(ledger.unchecked())
-        yield from lines.checks(ledger, specs)
+        yield from pipelines.checks(ledger, specs)
         yield from destinations.checks(ledger, specs, opener)
     try:
         yield from topics.checks(kafka_properties(), ledger, specs)
     except SettingsError as error:
-        yield _unnamed("kafka", error)
+        yield _not_configured("kafka", error)
     try:
         yield _spark(spark_url())
     except SettingsError as error:
-        yield _unnamed("spark", error)
+        yield _not_configured("spark", error)
     url = variables().get("RATCHET_AIRFLOW_URL")
     if url:
-        api = surroundings.Api(url, variables().get("RATCHET_AIRFLOW_TOKEN"))
-        yield from surroundings.airflow_checks(api, specs)
+        api = environment.Api(url, variables().get("RATCHET_AIRFLOW_TOKEN"))
+        yield from environment.airflow_checks(api, specs)
     else:
-        yield _unnamed("airflow", SettingsError("no Airflow is named; set RATCHET_AIRFLOW_URL=http://HOST:PORT"))
+        yield _not_configured("airflow", SettingsError("no Airflow is named; set RATCHET_AIRFLOW_URL=http://HOST:PORT"))
 
 
-def _read(found: tuple[dict[str, Pipeline], list[str]]) -> tuple[list[Pipeline], list[str]]:
-    return list(found[0].values()), found[1]
+def _specs_and_errors(loaded: tuple[dict[str, Pipeline], list[str]]) -> tuple[list[Pipeline], list[str]]:
+    return list(loaded[0].values()), loaded[1]
 
 
-def _unnamed(code: str, error: SettingsError) -> Check:
+def _not_configured(code: str, error: SettingsError) -> Check:
     from ratchet.operate.doctor.finding import Check, warning
 
     return Check(code, lambda: [warning(code, f"not checked: {error}", "Set it, and examine again.")])
@@ -98,30 +99,30 @@ def _spark(url: str) -> Check:
     from ratchet.operate.doctor.finding import Check, Severity, ok, warning
     from ratchet.operate.doctor.versions import check_version, release
 
-    def look() -> Iterator[Finding]:
+    def check() -> Iterator[Finding]:
         import pyspark
 
         from ratchet.spark.engine import shared_session
 
         with shared_session(url, "doctor", "") as session:
-            held, answer = session.version, session.range(3).count()
-        where = url.partition(";")[0]
-        if answer != 3:
-            yield warning("spark", f"Spark at {where} counts {answer} rows of 3", "Start it anew.")
-        elif (supported := check_version("spark", "Spark", held)).severity is not Severity.OK:
+            server_version, count = session.version, session.range(3).count()
+        address = url.partition(";")[0]
+        if count != 3:
+            yield warning("spark", f"Spark at {address} counts {count} rows of 3", "Start it anew.")
+        elif (supported := check_version("spark", "Spark", server_version)).severity is not Severity.OK:
             yield supported
-        elif release(held)[:2] != release(pyspark.__version__)[:2]:
-            said = f"Spark at {where} is {held}, the client here is {pyspark.__version__}"
-            yield warning("spark", said, "Install pyspark-client, and pyspark if present, in the server's version.")
+        elif release(server_version)[:2] != release(pyspark.__version__)[:2]:
+            message = f"Spark at {address} is {server_version}, the client here is {pyspark.__version__}"
+            yield warning("spark", message, "Install pyspark-client, and pyspark if present, in the server's version.")
         else:
-            yield ok("spark", f"Spark {held} at {where} answers")
+            yield ok("spark", f"Spark {server_version} at {address} answers")
 
-    return Check("spark", look)
+    return Check("spark", check)
 
 
-def _lines(found: Finding) -> Iterator[str]:
-    about = f"{found.pipeline}: " if found.pipeline else ""
-    error = f" ({found.error})" if found.error else ""
-    yield f"{MARKS[found.severity]} {found.code}{error}: {about}{found.what.removeprefix(about)}"
-    if found.remedy and found.severity != "ok":
-        yield f"      → {found.remedy}"
+def _format_finding(finding: Finding) -> Iterator[str]:
+    prefix = f"{finding.pipeline}: " if finding.pipeline else ""
+    error = f" ({finding.error})" if finding.error else ""
+    yield f"{SEVERITY_LABELS[finding.severity]} {finding.code}{error}: {prefix}{finding.what.removeprefix(prefix)}"
+    if finding.remedy and finding.severity != "ok":
+        yield f"      → {finding.remedy}"

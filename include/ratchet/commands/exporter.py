@@ -1,4 +1,4 @@
-"""The command that serves measures and sends traces until it is stopped."""
+"""`ratchet exporter`: publish metrics, traces and lineage."""
 
 from __future__ import annotations
 
@@ -15,40 +15,40 @@ if TYPE_CHECKING:
     from ratchet.destinations.dataset import Dataset
 
 PORT = 9469
-"""No other exporter of Prometheus' list has it."""
+"""Not used by another exporter in Prometheus' list of default ports."""
 
 
 def exporter(
     listen: Annotated[
-        str, typer.Option(help="Where Prometheus finds it; 0 as port for a free one.", metavar="HOST:PORT")
+        str, typer.Option(help="The address to listen on; port 0 picks a free port.", metavar="HOST:PORT")
     ] = f"127.0.0.1:{PORT}",
-    every: Annotated[float, typer.Option(help="Seconds between two looks at ledger and Kafka.", min=1)] = 15.0,
+    every: Annotated[float, typer.Option(help="Seconds between polls of the ledger and Kafka.", min=1)] = 15.0,
 ) -> None:
-    """Serve metrics to Prometheus; send them, traces and lineage where the environment says; until it is stopped.
+    """Serve Prometheus metrics until stopped.
 
-    OTLP is used where OTEL_EXPORTER_OTLP_ENDPOINT names a collector, OpenLineage where OPENLINEAGE_URL does; without
-    RATCHET_KAFKA there is no lag and no lineage.
+    Also sends metrics and traces over OTLP if OTEL_EXPORTER_OTLP_ENDPOINT is set, and lineage events if OPENLINEAGE_URL
+    is set. Lag and lineage need a Kafka connection, such as RATCHET_KAFKA.
     """
     from ratchet.telemetry.exporter import Exporter, Eye
 
     host, port = _address(listen)
     kafka = kafka_properties() if variables().get("RATCHET_KAFKA") or uses_airflow() else None
-    with Eye(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, Names().of) as running:
+    with Eye(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, DatasetResolver().resolve) as running:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: running.stop())
         typer.echo(f"metrics at http://{host}:{running.port}/metrics", err=True)
         running.run()
 
 
-class Names:
-    """What lineage calls the destinations of pipelines, by the specs that are here when they are asked for first."""
+class DatasetResolver:
+    """Resolves destinations to OpenLineage datasets, and caches each on first use."""
 
     def __init__(self) -> None:
         self._known: dict[str, dict[str, Dataset]] = {}
-        self._said: set[str] = set()
+        self._warned: set[str] = set()
 
-    def of(self, pipeline: str) -> dict[str, Dataset]:
-        """{address: its name}; who cannot be named now is asked again, and that is said once."""
+    def resolve(self, pipeline: str) -> dict[str, Dataset]:
+        """Return the datasets by destination address. A failed lookup is logged once and retried on the next call."""
         from ratchet.destinations.port import Destination
         from ratchet.spec.loading import load_pipeline
 
@@ -56,24 +56,29 @@ class Names:
         try:
             spec = load_pipeline(pipeline)
         except (ImportError, RatchetError) as error:
-            self._tell(pipeline, error)
+            self._warn_once(pipeline, error)
             return known
-        places = (to for sink in spec.sinks for to in sink.destinations if isinstance(to, Destination))
-        for to in (to for to in places if to.address not in known):
+        destinations = (
+            destination
+            for sink in spec.sinks
+            for destination in sink.destinations
+            if isinstance(destination, Destination)
+        )
+        for destination in (destination for destination in destinations if destination.address not in known):
             try:
-                named = to.dataset(connection_of(spec, to))
+                dataset = destination.dataset(connection_of(spec, destination))
             except Exception as error:
-                # A catalog's library has errors of its own.
-                self._tell(f"{pipeline}: {to.address}", error)
+                # Catalog clients raise their own exception types.
+                self._warn_once(f"{pipeline}: {destination.address}", error)
                 continue
-            if named is not None:
-                known[to.address] = named
+            if dataset is not None:
+                known[destination.address] = dataset
         return known
 
-    def _tell(self, what: str, error: Exception) -> None:
-        if what not in self._said:
-            self._said.add(what)
-            get_logger().warning(f"OpenLineage: {what} is not named: {type(error).__name__}")
+    def _warn_once(self, subject: str, error: Exception) -> None:
+        if subject not in self._warned:
+            self._warned.add(subject)
+            get_logger().warning(f"OpenLineage: {subject} is not named: {type(error).__name__}")
 
 
 def _address(listen: str) -> tuple[str, int]:

@@ -1,4 +1,4 @@
-"""The command that begins a pipeline: it writes a spec, and a transform where one is wanted."""
+"""`ratchet init`: generate a spec and, optionally, a transform."""
 
 from __future__ import annotations
 
@@ -19,33 +19,46 @@ if TYPE_CHECKING:
 
 
 def init(
-    name: Annotated[str | None, typer.Argument(help="The new pipeline.", show_default=False)] = None,
-    topic: Annotated[str | None, typer.Option(help="The topic that it reads.", show_default="its name")] = None,
+    name: Annotated[str | None, typer.Argument(help="The name of the new pipeline.", show_default=False)] = None,
+    topic: Annotated[str | None, typer.Option(help="The topic to read.", show_default="the pipeline name")] = None,
     columns: Annotated[
-        str | None, typer.Option(help="As 'id bigint, at timestamp'.", show_default="those of the first records")
+        str | None,
+        typer.Option(
+            help="The columns, such as 'id bigint, at timestamp'.", show_default="inferred from the first records"
+        ),
     ] = None,
-    sink: Annotated[str | None, typer.Option(help="append, upsert or accumulate.", show_default="append")] = None,
-    key: Annotated[str | None, typer.Option(help="Of an upsert or accumulate, as 'id bigint'.")] = None,
+    sink: Annotated[
+        str | None, typer.Option(help="The sink type: append, upsert or accumulate.", show_default="append")
+    ] = None,
+    key: Annotated[
+        str | None, typer.Option(help="The key of an upsert or accumulate sink, such as 'id bigint'.")
+    ] = None,
     order: Annotated[
-        str | None, typer.Option(help="Of an upsert: the column by which a key's last row is told.")
+        str | None, typer.Option(help="The column that determines a key's latest row in an upsert sink.")
     ] = None,
-    total: Annotated[str | None, typer.Option("--sum", help="Of an accumulate, as 'amount decimal(12,2)'.")] = None,
-    transform: Annotated[bool, typer.Option("--transform", help="Write a transform too.")] = False,
+    total: Annotated[
+        str | None,
+        typer.Option("--sum", help="The columns that an accumulate sink sums, such as 'amount decimal(12,2)'."),
+    ] = None,
+    transform: Annotated[bool, typer.Option("--transform", help="Also generate a transform.")] = False,
     registry: Annotated[
-        str | None, typer.Option(help="The connection of a registry of schemas, whose newest schema has the columns.")
+        str | None, typer.Option(help="A schema registry connection; infer the columns from its latest schema.")
     ] = None,
     subject: Annotated[
-        str | None, typer.Option(help="The subject of the values' schemas.", show_default="TOPIC-value")
+        str | None, typer.Option(help="The registry subject of the value schema.", show_default="TOPIC-value")
     ] = None,
     message: Annotated[
-        str | None, typer.Option(help="The message type, as orders.v1.Order.", show_default="the first of the schema")
+        str | None,
+        typer.Option(
+            help="The Protobuf message type, such as orders.v1.Order.", show_default="the first in the schema"
+        ),
     ] = None,
-    yes: Annotated[bool, typer.Option("--yes", help="Ask nothing; take what is suggested.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Accept the suggested values without prompting.")] = False,
 ) -> None:
-    """Write the spec of a new pipeline, and check it; ask what is not given. Nothing is overwritten.
+    """Generate and validate the spec for a new pipeline.
 
-    The spec goes into the current project's spec package. A project without one gets `dags/ratchet_pipelines`, and the
-    DAG file `dags/ratchet_dags.py`.
+    Prompts for missing values and never overwrites a file. The spec goes into the current project's spec package. A
+    project without one gets `dags/ratchet_pipelines`, and the DAG file `dags/ratchet_dags.py`.
     """
     from ratchet.operate.layout import Layout
     from ratchet.operate.sampling import suggest
@@ -64,22 +77,22 @@ def init(
         raise SettingsError("--subject and --message are of a registry; name its connection by --registry")
     summary, keys, values = _sample(topic)
     if registry is None:
-        offered = suggest(keys, values, columns, sink)
-        for note in offered.notes:
+        inferred = suggest(keys, values, columns, sink)
+        for note in inferred.notes:
             typer.echo(note, err=True)
-        if offered.columns is None:
+        if inferred.columns is None:
             reason = "none of the first values is a JSON object with fields" if values else summary
             typer.echo(f"no columns are suggested: {reason}; name them by --columns", err=True)
     else:
-        offered = _registered(registry, subject or f"{topic}-value", message, columns)
-    columns = ask("Columns", columns, offered.columns)
-    changes = offered.format == "Debezium"
-    sink = "upsert" if changes else ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
+        inferred = _suggest_from_registry(registry, subject or f"{topic}-value", message, columns)
+    columns = ask("Columns", columns, inferred.columns)
+    is_cdc = inferred.format == "Debezium"
+    sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
     if sink not in SINKS:
         raise SettingsError(f"--sink {sink} is none of {', '.join(SINKS)}")
     if sink != "append":
-        key = ask("Key, as 'id bigint'", key, offered.key)
-    if sink == "upsert" and not changes:
+        key = ask("Key, as 'id bigint'", key, inferred.key)
+    if sink == "upsert" and not is_cdc:
         order = ask("Column that tells the last row of a key", order, None)
     draft = Draft(
         name,
@@ -90,9 +103,9 @@ def init(
         total,
         order,
         transform,
-        offered.format,
-        offered.arguments,
-        offered.notes,
+        inferred.format,
+        inferred.arguments,
+        inferred.notes,
         layout.transforms.name,
     )
     spec = draft.check()
@@ -102,12 +115,14 @@ def init(
     write(files)
     for path in files:
         typer.echo(f"wrote {path}")
-    after = "; ".join(f"{_called()} {each}" for each in ("validate", f"migrate {name}", f"preview {name}"))
-    print_lines([summary, *_tables(spec), f"next: {after}"])
+    next_steps = "; ".join(
+        f"{_program_name()} {command}" for command in ("validate", f"migrate {name}", f"preview {name}")
+    )
+    print_lines([summary, *_describe_migration(spec), f"next: {next_steps}"])
 
 
-def _registered(connection: str, subject: str, message: str | None, columns: str | None) -> Suggestion:
-    """What the newest schema of a subject offers, where no columns are given; its format in any case."""
+def _suggest_from_registry(connection: str, subject: str, message: str | None, columns: str | None) -> Suggestion:
+    """Infer the format from a subject's latest schema, and the columns too unless they are given."""
     from ratchet.formats.registry.client import Registry
     from ratchet.operate.columns import format_of, messages_of, offer_of
     from ratchet.operate.sampling import Suggestion
@@ -117,23 +132,23 @@ def _registered(connection: str, subject: str, message: str | None, columns: str
     if message is not None and message not in messages:
         raise SettingsError(f"--message {message}: {newest} has {', '.join(messages) or 'no message types'}")
     chosen = message or (messages[0] if len(messages) > 1 else None)
-    given = {"registry": connection, **({"message": chosen} if chosen else {})}
+    arguments = {"registry": connection, **({"message": chosen} if chosen else {})}
     kind = format_of(newest)
     if columns:
-        return Suggestion(columns, kind, given)
+        return Suggestion(columns, kind, arguments)
     offer = offer_of(newest, message)
     columns = ", ".join(map(str, offer.columns))
     if not columns:
         raise SpecError(f"{newest} offers no columns; {'; '.join(map(str, offer.remarks)) or 'it has no fields'}")
     for remark in offer.remarks:
         typer.echo(str(remark), err=True)
-    return Suggestion(columns, kind, given, (f"columns: {newest}", *map(str, offer.remarks)))
+    return Suggestion(columns, kind, arguments, (f"columns: {newest}", *map(str, offer.remarks)))
 
 
 def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
     """Return a line about the topic, and the keys and values of its first records if it can be read."""
     from ratchet.ledger.work import OffsetRange
-    from ratchet.operate.scaffold import LOOK
+    from ratchet.operate.scaffold import SAMPLE_SIZE
     from ratchet.source.columnar import ColumnarSource
     from ratchet.source.kafka import Kafka
 
@@ -145,7 +160,8 @@ def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
         return f"topic {topic} is not as it should be: {error}", [], []
     summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
     ranges = [
-        OffsetRange(topic, p, at, min(at + LOOK, offsets.stable[p])) for p, at in sorted(offsets.beginning.items())
+        OffsetRange(topic, p, at, min(at + SAMPLE_SIZE, offsets.stable[p]))
+        for p, at in sorted(offsets.beginning.items())
     ]
     keys: list[bytes] = []
     values: list[bytes] = []
@@ -159,19 +175,19 @@ def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
     return summary, keys, values
 
 
-def _tables(spec: Pipeline) -> list[str]:
-    """What a migration would do, a line for each sink."""
+def _describe_migration(spec: Pipeline) -> list[str]:
+    """Describe the migration that the spec needs, one line per sink."""
     from ratchet.operate.migrate import migrate
 
     try:
-        done = migrate(ledger_url(), [spec], dry_run=True, tries=3, no_upgrade="Run `ratchet migrate`.")
+        result = migrate(ledger_url(), [spec], dry_run=True, tries=3, no_upgrade="Run `ratchet migrate`.")
     except RatchetError as error:
         return [f"its tables are not as they should be: {error}"]
-    told = [str(each).removeprefix(f"{spec.name}: ") for each in done.sinks]
-    return [f"ratchet migrate {spec.name} would do this:", *(f"  sink {each}" for each in told)]
+    changes = [str(change).removeprefix(f"{spec.name}: ") for change in result.sinks]
+    return [f"ratchet migrate {spec.name} would do this:", *(f"  sink {change}" for change in changes)]
 
 
-def _called() -> str:
-    """The command as it was called, `.venv/bin/ratchet`, if not by its name alone."""
+def _program_name() -> str:
+    """Return the relative path that the command was run by, such as `.venv/bin/ratchet`, or else `ratchet`."""
     called = Path(sys.argv[0])
     return str(called) if called.name == "ratchet" and not called.is_absolute() else "ratchet"

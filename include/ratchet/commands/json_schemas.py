@@ -1,4 +1,4 @@
-"""What each command prints with --json, as JSON Schema: made from the types of the answers, kept in docs/schemas."""
+"""Exit statuses, and the JSON Schemas of --json output, which are generated from the result types into docs/schemas."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from ratchet.commands.context import FAULTS
 
 EXITS = {
     0: "Success, including a `doctor` run with only warnings",
-    1: "The command failed or was rejected, and printed an [error code](errors.md) and the reason to standard error; "
-    "nothing changed unless the output says otherwise",
+    1: "The command failed and printed an [error code](errors.md) and the reason to standard error, or a dry run "
+    "of `replay` or `release` predicts a failure; nothing changed unless the output says otherwise",
     2: "Invalid usage",
     FAULTS: "`verify` or `doctor` found a fault, or `columns` found a difference",
 }
-"""{exit status: its meaning}."""
+"""The meaning of each exit status."""
 
 
-_TOLD = (
+_WITH_TEXT_OUTPUT = (
     "Asked",
     "Compared",
     "Dropped",
@@ -33,12 +33,12 @@ _TOLD = (
     "Status",
     "Upcoming",
 )
-"""The answers that have the lines for people beside their fields."""
+"""Result types whose JSON also includes the text output, under `said`."""
 _TEXT = {"type": "string"}
 
 
 def answers() -> dict[str, Any]:
-    """{command: the type of its answer}, of every command that takes --json."""
+    """Return the result type of each command that accepts --json."""
     from ratchet.ledger.history import Event
     from ratchet.operate.columns import Compared
     from ratchet.operate.destinations import Moved
@@ -61,13 +61,13 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.verify import Check
     from ratchet.spark.preview import Preview
 
-    moves = dict.fromkeys(("retry", "abort", "void", "accept-loss", "repartitioned", "pause-at", "resume"), Outcome)
-    sent = dict.fromkeys(("detach", "attach"), Moved)
-    done = {"migrate": Migrated, "plan": Upcoming, "erase": Erased, "prune": Pruned, "drop": Dropped}
+    actions = dict.fromkeys(("retry", "abort", "void", "accept-loss", "repartitioned", "pause-at", "resume"), Outcome)
+    delivery = dict.fromkeys(("detach", "attach"), Moved)
+    administration = {"migrate": Migrated, "plan": Upcoming, "erase": Erased, "prune": Pruned, "drop": Dropped}
     return {
-        **moves,
-        **done,
-        **sent,
+        **actions,
+        **administration,
+        **delivery,
         "replay": Asked | list[Difference],
         "release": Released | list[Trial],
         "skip-row": SkippedRows,
@@ -86,23 +86,27 @@ def answers() -> dict[str, Any]:
 
 
 def schema(command: str) -> dict[str, Any]:
-    """The JSON Schema of a command's answer: each field is always there, and no other."""
-    made = TypeAdapter(answers()[command]).json_schema(mode="serialization")
-    kinds = {made.get("title", ""): made, **made.get("$defs", {})}
-    for name, kind in kinds.items():
-        fields = kind.get("properties")
+    """Return the JSON Schema of a command's output. Every field is required, and no others are allowed."""
+    root = TypeAdapter(answers()[command]).json_schema(mode="serialization")
+    definitions = {root.get("title", ""): root, **root.get("$defs", {})}
+    for name, definition in definitions.items():
+        fields = definition.get("properties")
         if fields is None:
             continue
-        if name in _TOLD:
-            fields["said"] = {"description": "The lines that a person reads.", "type": "array", "items": _TEXT}
+        if name in _WITH_TEXT_OUTPUT:
+            fields["said"] = {
+                "description": "The command's text output, one item per line.",
+                "type": "array",
+                "items": _TEXT,
+            }
         for field in fields.values():
             field.pop("title", None)
             field.pop("default", None)
-        kind |= {"required": [*fields], "additionalProperties": False}
-    made |= {"title": f"ratchet {command} --json"}
-    return {"$schema": "https://json-schema.org/draft/2020-12/schema", **made}
+        definition |= {"required": [*fields], "additionalProperties": False}
+    root |= {"title": f"ratchet {command} --json"}
+    return {"$schema": "https://json-schema.org/draft/2020-12/schema", **root}
 
 
 def document(command: str) -> str:
-    """The file docs/schemas/COMMAND.json."""
+    """Render docs/schemas/COMMAND.json."""
     return json.dumps(schema(command), indent=2, ensure_ascii=False) + "\n"

@@ -1,12 +1,14 @@
-"""How the command prints what people read: lines, and tables, which become records where the terminal is too narrow."""
+"""Text and table output. A table that is too wide for the terminal is printed one field per line."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime
 
 from rich.cells import cell_len
 from rich.console import Console, Group, RenderableType
+from rich.markup import escape
 from rich.measure import Measurement
 from rich.segment import Segments
 from rich.table import Table
@@ -16,7 +18,7 @@ _COMMANDS_AND_WORDS = re.compile(r"(?:`ratchet [^`\n]*`|\S)+")
 
 
 def print_lines(lines: Iterable[str | Text], *, err: bool = False) -> None:
-    """Print lines, wrapped at words where a terminal shows them."""
+    """Print lines, with word wrapping on a terminal."""
     _print(Console(stderr=err, highlight=False), lines)
 
 
@@ -25,20 +27,45 @@ def print_parts(parts: Iterable[str | Text | Table]) -> None:
     _print(Console(highlight=False), parts)
 
 
+def plain_table(*columns: str, numbers: tuple[str, ...] = (), title: str | None = None) -> Table:
+    """Create a borderless table, with the columns in `numbers` aligned right."""
+    table = Table(box=None, pad_edge=False, title=title, title_justify="left", title_style="bold")
+    for column in columns:
+        table.add_column(column, justify="right" if column in numbers else "left", overflow="fold")
+    return table
+
+
+def format_cells(*values: object) -> list[str]:
+    """Format values as table cells, escaped so that Rich does not interpret record data as markup."""
+    texts = (f"{value:,}" if isinstance(value, int) else _format_value(value) for value in values)
+    return [escape(escape_controls(cell)) for cell in texts]
+
+
+def escape_controls(text: str) -> str:
+    """Escape text that contains control characters, which a terminal would interpret."""
+    return text if text.isprintable() else text.encode("unicode_escape").decode()
+
+
+def _format_value(value: object) -> str:
+    if isinstance(value, datetime):
+        return f"{value.astimezone(UTC):%m-%d %H:%M:%S}"
+    return "" if value is None else str(value)
+
+
 def _print(console: Console, parts: Iterable[str | Text | Table]) -> None:
-    # Whoever searches what a pipe gives wants whole lines, also where FORCE_COLOR has colours in it.
+    # Never wrap piped output, even with FORCE_COLOR, so that grep sees whole lines.
     width = console.width if console.file.isatty() else None
     for part in parts:
         if isinstance(part, Table):
-            console.print(part if _fits(console, part) else _records(part))
+            console.print(part if _fits(console, part) else _expand_rows(part))
             continue
-        # Rich breaks within words and commands, and has spaces for tabs.
-        for line in _wrapped(Text(part) if isinstance(part, str) else part, width):
+        # Rich's own wrapping splits words and commands, and expands tabs.
+        for line in _wrap(Text(part) if isinstance(part, str) else part, width):
             console.print(Segments(line.render(console, "\n")), soft_wrap=True)
 
 
-def _wrapped(text: Text, width: int | None) -> Iterator[Text]:
-    """Lines of whole words and whole commands, which can be copied; the terminal breaks one that is wider than it."""
+def _wrap(text: Text, width: int | None) -> Iterator[Text]:
+    """Wrap text without splitting words or commands, so that they can be copied. Longer ones overflow `width`."""
     for line in text.split(allow_blank=True):
         lines = line.divide([] if width is None else _breaks(line.plain, width))
         for part in lines[:-1]:
@@ -47,23 +74,23 @@ def _wrapped(text: Text, width: int | None) -> Iterator[Text]:
 
 
 def _breaks(line: str, width: int) -> list[int]:
-    """Where parts of a line that are so wide at most begin."""
-    begun, found = 0, []
+    """Return the indexes at which to break a line to fit `width`."""
+    start, breaks = 0, []
     for word in _COMMANDS_AND_WORDS.finditer(line):
-        if line[begun : word.start()].strip() and cell_len(line[begun : word.end()]) > width:
-            begun = word.start()
-            found.append(begun)
-    return found
+        if line[start : word.start()].strip() and cell_len(line[start : word.end()]) > width:
+            start = word.start()
+            breaks.append(start)
+    return breaks
 
 
 def _fits(console: Console, table: Table) -> bool:
-    """Whether each word of a table has its place; broken ones cannot be told."""
+    """Return whether the table fits the console without splitting a word."""
     unlimited = console.options.update_width(1_000_000)
     return Measurement.get(console, unlimited, table).minimum <= console.width
 
 
-def _records(table: Table) -> Group:
-    """Each row of a table as lines of a column and its value."""
+def _expand_rows(table: Table) -> Group:
+    """Render each row as a list of column names and values."""
     names = [Text(column.header) if isinstance(column.header, str) else column.header for column in table.columns]
     title = [Text(table.title) if isinstance(table.title, str) else table.title] if table.title else []
     parts: list[RenderableType] = [*title]

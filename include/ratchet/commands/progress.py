@@ -1,4 +1,4 @@
-"""Progress of long work, on stderr: a bar on a terminal, elsewhere a line now and then."""
+"""Progress reporting on stderr: a bar on a terminal, and periodic lines otherwise."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
 
 EVERY_SECONDS = 10.0
-"""How often a line comes where there is no terminal."""
+"""The minimum interval between progress lines when stderr is not a terminal."""
 
 
-class Told:
-    """How far a work is, as it tells it by `at`; `step` says that one more of its parts is done."""
+class ProgressReporter:
+    """Displays the current activity and the number of completed parts."""
 
-    def __init__(self, console: Console, what: str, parts: int | None):
+    def __init__(self, console: Console, description: str, parts: int | None):
         self._console, self._parts, self._done = console, parts, 0
-        self._line, self._last = what, monotonic()
+        self._line, self._last = description, monotonic()
         self.bar = Progress(
             SpinnerColumn(),
             TextColumn("{task.description}", markup=False),
@@ -27,29 +27,29 @@ class Told:
             TimeElapsedColumn(),
             console=console,
             transient=True,
-            # What goes to another place than the bar goes there still.
+            # Piped stdout must not be diverted to the bar's stream.
             redirect_stdout=sys.stdout.isatty(),
             disable=not console.is_terminal,
         )
-        self._task = self.bar.add_task(what, total=parts)
+        self._task = self.bar.add_task(description, total=parts)
 
     def at(self, line: str) -> None:
-        """The work is here now."""
+        """Set the description of the current activity."""
         self._line = line
         self.bar.update(self._task, description=line)
-        self._tell()
+        self._print_if_due()
 
     def step(self) -> None:
-        """Another part is done."""
+        """Count one more part as completed."""
         self._done += 1
         self.bar.advance(self._task)
-        self._tell()
+        self._print_if_due()
 
     def say(self, line: str) -> None:
-        """A line that stays."""
+        """Print a message that remains after the bar disappears."""
         self._console.print(line, markup=False, highlight=False, soft_wrap=True)
 
-    def _tell(self) -> None:
+    def _print_if_due(self) -> None:
         if self._console.is_terminal or monotonic() - self._last < EVERY_SECONDS:
             return
         self._last = monotonic()
@@ -57,9 +57,9 @@ class Told:
 
 
 @contextmanager
-def progress(what: str, parts: int | None = None) -> Iterator[Told]:
-    """Tell of a work while the block does it; of so many `parts`, if they can be counted."""
-    told = Told(Console(stderr=True), what, parts)
+def progress(description: str, parts: int | None = None) -> Iterator[ProgressReporter]:
+    """Report progress while the block runs. `parts` is the total, if known."""
+    reporter = ProgressReporter(Console(stderr=True), description, parts)
     # Older versions of rich print an empty line when a disabled bar stops.
-    with nullcontext() if told.bar.disable else told.bar:
-        yield told
+    with nullcontext() if reporter.bar.disable else reporter.bar:
+        yield reporter

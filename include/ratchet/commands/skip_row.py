@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
-from ratchet.commands.destinations import DESTINATION
+from ratchet.commands.options import DESTINATION
 from ratchet.operate.reason import reason_given
 
 

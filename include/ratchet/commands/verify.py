@@ -1,4 +1,4 @@
-"""The command that holds the sinks against the ledger: `ratchet verify`."""
+"""`ratchet verify`: check the sinks against the ledger."""
 
 from __future__ import annotations
 
@@ -20,28 +20,31 @@ if TYPE_CHECKING:
 def verify(
     name: Annotated[str, NAME],
     recompute: Annotated[
-        bool, typer.Option("--recompute", help="Also read Kafka and transform once more; needs RATCHET_SPARK.")
+        bool, typer.Option("--recompute", help="Also reread Kafka and rerun the transform; needs RATCHET_SPARK.")
     ] = False,
     destinations: Annotated[
         bool, typer.Option("--destinations", help="Also count the rows of destinations; needs RATCHET_CONNECTIONS.")
     ] = False,
     since: Annotated[
-        int, typer.Option(help="The first transaction to look at; those before it are taken as verified.", min=1)
+        int, typer.Option(help="The first transaction to check; earlier ones are assumed correct.", min=1)
     ] = 1,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Hold the sinks against the ledger: history, ranges, txids, rows, checksums; exit status 3 if a fault is found."""
+    """Check the sinks against the ledger: history, offset ranges, txids, row counts and checksums.
+
+    Exits with status 3 if a check finds a fault.
+    """
     from ratchet.operate.tally import tally
-    from ratchet.operate.verify import verify as look
+    from ratchet.operate.verify import verify as run
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)
-    with ledger_of_environment() as ledger, progress(f"{spec.name}: verifying") as told:
-        checks = look(ledger, spec, since, told.at)
+    with ledger_of_environment() as ledger, progress(f"{spec.name}: verifying") as reporter:
+        checks = run(ledger, spec, since, reporter.at)
         if destinations:
-            checks += tally(ledger, spec, opener(spec), since, told.at)
+            checks += tally(ledger, spec, opener(spec), since, reporter.at)
         if recompute:
-            checks.append(_recompute(ledger, spec, since, told.say))
+            checks.append(_recompute(ledger, spec, since, reporter.say))
     if as_json:
         print_json([asdict(check) for check in checks])
     for check in checks if not as_json else ():
@@ -52,11 +55,11 @@ def verify(
         raise typer.Exit(FAULTS)
 
 
-def _recompute(ledger: Ledger, spec: Pipeline, since: int, say: Callable[[str], None]) -> Check:
-    from ratchet.operate.verify import recompute as look
+def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str], None]) -> Check:
+    from ratchet.operate.verify import recompute as run
     from ratchet.spark.engine import session_for
     from ratchet.spark.slice import recompute
 
-    asked = servers(spec)
+    connections = servers(spec)
     with session_for(spec, spark_url()) as session:
-        return look(ledger, spec, lambda works: recompute(session, spec, works, asked), since, say)
+        return run(ledger, spec, lambda works: recompute(session, spec, works, connections), since, report)

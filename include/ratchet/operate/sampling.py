@@ -19,7 +19,7 @@ from ratchet.formats.connect.schema import UNKNOWN
 from ratchet.formats.json.structs import path_of
 from ratchet.formats.port import NoRow
 from ratchet.formats.wrappers import detect, unwrap
-from ratchet.operate.scaffold import suggested
+from ratchet.operate.scaffold import infer_columns
 from ratchet.spec.columns import parse_columns
 from ratchet.spec.unwrap import DEFAULT_LIMIT, FRAMINGS
 
@@ -98,7 +98,7 @@ def _objects(values: Sequence[bytes]) -> list[Record]:
 def _columns(records: Sequence[Record]) -> str | None:
     """Return a column for each field. Its type comes from the schema if there is one, and otherwise from its values."""
     try:
-        columns = parse_columns(suggested(_encode(record.payload) for record in records))
+        columns = parse_columns(infer_columns(_encode(record.payload) for record in records))
     except SpecError:
         return None
     types = {name: column_type(schema) for record in records for name, schema in record.schema.fields.items()}

@@ -1,4 +1,4 @@
-"""A draft of a pipeline: columns that the first records of a topic suggest, and the files of spec and transform."""
+"""Generates spec and transform modules for `ratchet init`, and infers columns from sample JSON records."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.types import quoted
 
-LOOK = 100
-"""So many values are looked at."""
+SAMPLE_SIZE = 100
+"""The number of offsets to sample per partition."""
 SINKS = ("append", "upsert", "accumulate")
 
 
 @dataclass(frozen=True)
 class Draft:
-    """What a person has chosen; `columns`, `key` and `total` are declarations such as `id bigint, at timestamp`."""
+    """The user's choices. `columns`, `key` and `total` are declarations such as `id bigint, at timestamp`."""
 
     name: str
     topic: str
@@ -32,81 +32,81 @@ class Draft:
     sink: str
     key: str | None = None
     total: str | None = None
-    """What an Accumulate sums."""
+    """The columns that an Accumulate sums."""
     order: str | None = None
-    """The column by which an Upsert tells the last row of a key."""
+    """The column that determines a key's latest row in an Upsert."""
     has_transform: bool = False
     format: str = "Json"
     """The format of the values."""
-    given: Mapping[str, object] = field(default_factory=dict[str, object])
-    """What else the format is given, by its fields."""
+    format_arguments: Mapping[str, object] = field(default_factory=dict[str, object])
+    """Additional keyword arguments for the format."""
     notes: tuple[str, ...] = ()
-    """What a reader of the spec should know of its columns."""
+    """Notes about the columns, written into the spec as comments."""
     jobs: str = "jobs"
     """The package of the transform."""
 
     def spec(self) -> str:
-        """The module of the spec."""
+        """Return the source code of the spec module."""
         kind = self.sink.capitalize()
         transform = [f'    transform="{self.jobs}.{self.name}:transform",'] if self.has_transform else []
-        given = "".join(f", {name}={_text(value)}" for name, value in self.given.items())
+        arguments = "".join(f", {name}={_literal(value)}" for name, value in self.format_arguments.items())
         imports, columns, key = {self.format, "Pipeline", "Topic", kind}, self.columns, ""
         if self.format == "Debezium" and self.key and not self.order:
             # Change events are ordered by Kafka, so the key's columns come from the Kafka key.
             names = {column.name for column in parse_columns(self.key)}
             columns = ", ".join(str(column) for column in parse_columns(columns) if column.name not in names)
-            key = f", key=KafkaConnect({_text(self.key)})"
+            key = f", key=KafkaConnect({_literal(self.key)})"
             imports.add("KafkaConnect")
         lines = [
             f"from ratchet import {', '.join(sorted(imports))}",
             "",
             *(f"# {_printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
-            f"    name={_text(self.name)},",
-            f"    source=Topic({_text(self.topic)}{key}, value={self.format}({_text(columns)}{given})),",
+            f"    name={_literal(self.name)},",
+            f"    source=Topic({_literal(self.topic)}{key}, value={self.format}({_literal(columns)}{arguments})),",
             *transform,
-            f"    sinks=[{kind}({_text(self.name)}, {self._given()})],",
+            f"    sinks=[{kind}({_literal(self.name)}, {self._sink_arguments()})],",
             '    on_bad_row="dead_letter",',
             ")",
         ]
         return "\n".join(lines) + "\n"
 
-    def _given(self) -> str:
+    def _sink_arguments(self) -> str:
         columns = parse_columns(self.columns)
         if self.sink == "append":
-            return f"columns={_text(_declared(columns))}"
+            return f"columns={_literal(_sink_columns(columns))}"
         if not self.key:
             raise SettingsError(f"{self.sink} needs --key, such as --key 'id bigint'")
         own_key = ", ".join(str(replace(column, origin=None)) for column in parse_columns(self.key))
-        key = f"key={_text(own_key)}"
+        key = f"key={_literal(own_key)}"
         if self.sink == "accumulate":
-            total = f"sum={_text(self.total)}, " if self.total else ""
+            total = f"sum={_literal(self.total)}, " if self.total else ""
             return f'{key}, {total}count="records"'
         names = {column.name for column in parse_columns(self.key)}
-        rest = _declared(c for c in columns if c.name not in names)
-        return f"{key}, columns={_text(rest)}" + (f", order={_text(self.order)}" if self.order else "")
+        rest = _sink_columns(c for c in columns if c.name not in names)
+        return f"{key}, columns={_literal(rest)}" + (f", order={_literal(self.order)}" if self.order else "")
 
     def transform(self) -> str:
-        """The module of a transform that passes every record on."""
+        """Return the source code of a pass-through transform."""
         return (
             "import pyarrow as pa\n\n\n"
             f"def transform({self.name}: pa.Table) -> dict[str, pa.Table]:\n"
-            f'    """What becomes of each record; `ratchet preview {self.name}` shows it."""\n'
+            f'    """Turn records into sink rows. Try it with `ratchet preview {self.name}`."""\n'
             f'    return {{"{self.name}": {self.name}}}\n'
         )
 
     def check(self) -> Pipeline:
-        """The pipeline, if the spec is valid; SpecError or SettingsError where not."""
-        said: dict[str, Any] = {}
-        exec(compile(self.spec(), f"{self.name}.py", "exec"), said)  # noqa: S102
-        return said["PIPELINE"]
+        """Evaluate the spec and return its pipeline. Raises SpecError or SettingsError if it is invalid."""
+        namespace: dict[str, Any] = {}
+        exec(compile(self.spec(), f"{self.name}.py", "exec"), namespace)  # noqa: S102
+        return namespace["PIPELINE"]
 
 
 def write(files: Mapping[Path, str]) -> None:
-    """Write all of them, or none where one is there already."""
-    there = [str(path) for path in files if path.exists()]
-    if there:
-        raise SettingsError(f"{', '.join(there)} is there already; nothing was written; choose another name")
+    """Write the files. Raises SettingsError before writing anything if one already exists."""
+    existing = [str(path) for path in files if path.exists()]
+    if existing:
+        raise SettingsError(f"{', '.join(existing)} is there already; nothing was written; choose another name")
     for path, text in files.items():
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -119,58 +119,58 @@ def write(files: Mapping[Path, str]) -> None:
     importlib.invalidate_caches()
 
 
-def suggested(values: Iterable[bytes | None]) -> str:
-    """Columns for the fields that JSON objects have, in their order; SpecError where no value is one."""
+def infer_columns(values: Iterable[bytes | None]) -> str:
+    """Infer columns from JSON objects, in field order. Raises SpecError if no value has a usable field."""
     seen: dict[str, list[object]] = {}
     for value in values:
         try:
-            found = json.loads(value or b"", parse_float=Decimal)
+            document = json.loads(value or b"", parse_float=Decimal)
         except (ValueError, RecursionError):
             continue
-        if isinstance(found, dict):
-            for named, said in cast("dict[str, object]", found).items():
-                seen.setdefault(named, []).append(said)
+        if isinstance(document, dict):
+            for field_name, sample in cast("dict[str, object]", document).items():
+                seen.setdefault(field_name, []).append(sample)
     columns: dict[str, str] = {}
-    for named, said in seen.items():
-        name = column_name(named)
-        origin = "" if name == named else f" from {quoted(named)}"
+    for field_name, sample in seen.items():
+        name = column_name(field_name)
+        origin = "" if name == field_name else f" from {quoted(field_name)}"
         if name is not None:
-            columns.setdefault(name, f"{name} {_type([one for one in said if one is not None])}{origin}")
+            columns.setdefault(name, f"{name} {_infer_type([item for item in sample if item is not None])}{origin}")
     if not columns:
         raise SpecError("none of the first values is a JSON object with fields; name them by --columns")
     return ", ".join(columns.values())
 
 
-def _type(said: list[object]) -> str:
-    if said and all(isinstance(one, bool) for one in said):
+def _infer_type(values: list[object]) -> str:
+    if values and all(isinstance(value, bool) for value in values):
         return "boolean"
-    if said and all(isinstance(one, int) and not isinstance(one, bool) for one in said):
+    if values and all(isinstance(value, int) and not isinstance(value, bool) for value in values):
         return "bigint"
-    if said and all(isinstance(one, int | Decimal) and not isinstance(one, bool) for one in said):
-        scales = [-int(one.as_tuple().exponent) for one in said if isinstance(one, Decimal)]
+    if values and all(isinstance(value, int | Decimal) and not isinstance(value, bool) for value in values):
+        scales = [-int(value.as_tuple().exponent) for value in values if isinstance(value, Decimal)]
         return f"decimal(38,{min(max([*scales, 0]), 18)})"
-    if said and all(isinstance(one, str) for one in said):
-        return "timestamp" if all(_is_moment(str(one)) for one in said) else "string"
-    return "json" if any(isinstance(one, dict | list) for one in said) else "string"
+    if values and all(isinstance(value, str) for value in values):
+        return "timestamp" if all(_is_timestamp(str(value)) for value in values) else "string"
+    return "json" if any(isinstance(value, dict | list) for value in values) else "string"
 
 
-def _is_moment(said: str) -> bool:
+def _is_timestamp(text: str) -> bool:
     try:
-        return "T" in said and datetime.fromisoformat(said).tzinfo is not None
+        return "T" in text and datetime.fromisoformat(text).tzinfo is not None
     except ValueError:
         return False
 
 
-def _declared(columns: Iterable[Column]) -> str:
-    """The columns of a sink: as those of the source, wherever these come from."""
+def _sink_columns(columns: Iterable[Column]) -> str:
+    """Declare sink columns with only the names and types of the source columns."""
     return ", ".join(f"{column.name} {column.type}" for column in columns)
 
 
-def _text(said: object) -> str:
-    """A text as it stands in a module."""
-    return json.dumps(said, ensure_ascii=False)
+def _literal(value: object) -> str:
+    """Format a value as a literal for the generated module."""
+    return json.dumps(value, ensure_ascii=False)
 
 
-def _printable(said: str) -> str:
-    """A text on one line, whatever names a schema has."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in said)
+def _printable(text: str) -> str:
+    """Escape control characters, so that a name from a schema cannot break out of a one-line comment."""
+    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

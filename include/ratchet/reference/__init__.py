@@ -1,4 +1,4 @@
-"""The files of the docs that are made from the code: commands and their answers, specs, error codes, metrics.
+"""Generators for the reference documentation: commands, JSON output, specs, error codes and metrics.
 
 Imports: cli, commands, error_catalog, ratchet, spec, telemetry.
 """

@@ -1,4 +1,4 @@
-"""Write every file of the docs that is made from the code: `make reference`."""
+"""Regenerate the reference documentation; run by `make reference`."""
 
 from ratchet.reference.pages import DOCS, PAGES
 

@@ -1,4 +1,4 @@
-"""The page docs/reference/commands.md: every command with its arguments and options, as the parser has them."""
+"""Generates docs/reference/commands.md from the command-line parser."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ratchet.cli import app
 from ratchet.commands.json_schemas import EXITS
 from ratchet.reference.prose import row, sentences, table
 
-_HEAD = (
+_INTRODUCTION = (
     "# Commands",
     "",
     "This page is generated from the source, and `ratchet COMMAND --help` prints the same text for one command.",
@@ -22,57 +22,63 @@ _HEAD = (
     "and the [runbook](../operations/runbook.md) for when to use them.",
     "",
 )
-_WORDS: dict[Any, str] = {int: "INTEGER", float: "NUMBER", Path: "FILE"}
-"""What stands for a value of a type; of every other one it is TEXT."""
+_PLACEHOLDERS: dict[Any, str] = {int: "INTEGER", float: "NUMBER", Path: "FILE"}
+"""The placeholder for an option's value, by type. The default is TEXT."""
 
 
 def every_command() -> dict[str, TyperCommand]:
-    """{name, as it is typed behind `ratchet`: command}, in alphabetical order."""
-    return dict(sorted(_below(get_command(app), "")))
+    """Return all commands by full name, such as `stack up`, in alphabetical order."""
+    return dict(sorted(_leaf_commands(get_command(app), "")))
 
 
 def document() -> str:
-    """docs/reference/commands.md."""
+    """Render docs/reference/commands.md."""
     commands = every_command()
-    lines = [*_HEAD, *table("Command", "Description")]
+    lines = [*_INTRODUCTION, *table("Command", "Description")]
     lines += [
         row(f"[`{name}`](#ratchet-{name.replace(' ', '-')})", sentences(command.help)[0])
         for name, command in commands.items()
     ]
     lines += ["", "## Exit status", "", *table("Status", "Meaning")]
-    lines += [row(str(status), means) for status, means in EXITS.items()]
+    lines += [row(str(status), meaning) for status, meaning in EXITS.items()]
     for name, command in commands.items():
         lines += ["", f"## ratchet {name}", "", *sentences(command.help), "", *_usage(name, command)]
     return "\n".join(lines) + "\n"
 
 
-def _below(command: Any, name: str) -> Iterator[tuple[str, TyperCommand]]:
+def _leaf_commands(command: Any, name: str) -> Iterator[tuple[str, TyperCommand]]:
     if isinstance(command, TyperGroup):
         for word, inner in command.commands.items():
-            yield from _below(inner, f"{name} {word}".strip())
+            yield from _leaf_commands(inner, f"{name} {word}".strip())
     else:
         yield name, command
 
 
 def _usage(name: str, command: TyperCommand) -> list[str]:
-    # typer's own class of both has no `help`.
+    # Typer's base class for arguments and options has no `help` attribute.
     params: list[Any] = command.params
-    needed = [_typed(param) for param in params if param.required]
-    left = [_typed(param) for param in params if isinstance(param, TyperArgument) and not param.required]
-    optional = any(not isinstance(param, TyperArgument) and not param.required for param in params)
-    parts = ["ratchet", name, *needed, *(f"[{word}]" for word in left), *(["[OPTIONS]"] if optional else [])]
+    required = [_syntax(param) for param in params if param.required]
+    optional_arguments = [_syntax(param) for param in params if isinstance(param, TyperArgument) and not param.required]
+    has_options = any(not isinstance(param, TyperArgument) and not param.required for param in params)
+    parts = [
+        "ratchet",
+        name,
+        *required,
+        *(f"[{word}]" for word in optional_arguments),
+        *(["[OPTIONS]"] if has_options else []),
+    ]
     lines = ["```sh elsewhere", " ".join(parts), "```"]
     if params:
         lines += ["", *table("Argument or option", "Default", "Description")]
-        lines += [row(f"`{_typed(param)}`", _default(param), param.help) for param in params]
+        lines += [row(f"`{_syntax(param)}`", _default(param), param.help) for param in params]
     return lines
 
 
-def _typed(param: Any) -> str:
-    """An argument or option as it is typed, with a word for its value."""
+def _syntax(param: Any) -> str:
+    """Return an argument or option as it appears in a usage line."""
     if isinstance(param, TyperArgument):
         return param.metavar or str(param.name).upper()
-    value = param.metavar or _WORDS.get(param.type_descriptor.annotation, "TEXT")
+    value = param.metavar or _PLACEHOLDERS.get(param.type_descriptor.annotation, "TEXT")
     return param.opts[0] if param.is_flag else f"{param.opts[0]} {value}"
 
 

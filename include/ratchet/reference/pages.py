@@ -1,4 +1,4 @@
-"""Which files of the docs are made from the code, and by what."""
+"""Maps each generated documentation file to the function that renders it."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
-from ratchet import error_catalog as explained
-from ratchet.commands import json_schemas as answers
+from ratchet import error_catalog
+from ratchet.commands import json_schemas
 from ratchet.reference import commands, fields
 from ratchet.telemetry import measures
 
@@ -15,7 +15,9 @@ DOCS = Path(__file__).resolve().parents[3] / "docs"
 PAGES: Mapping[str, Callable[[], str]] = {
     "reference/commands.md": commands.document,
     "reference/spec.md": fields.document,
-    "reference/errors.md": explained.document,
+    "reference/errors.md": error_catalog.document,
     "reference/metrics.md": measures.document,
-    **{f"schemas/{command}.json": partial(answers.document, command) for command in sorted(answers.answers())},
+    **{
+        f"schemas/{command}.json": partial(json_schemas.document, command) for command in sorted(json_schemas.answers())
+    },
 }

@@ -1,4 +1,4 @@
-"""Docstrings as lines and cells of a page."""
+"""Markdown helpers for the generated pages."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ _SENTENCE = re.compile(r"(?<=[.!?])\s+(?=[A-Z`])")
 
 
 def sentences(doc: str | None) -> list[str]:
-    """The sentences of a docstring, each for a line of its own."""
+    """Split a docstring into sentences."""
     return _SENTENCE.split(" ".join((doc or "").split()))
 
 
 def row(*cells: str) -> str:
-    """A row of a table."""
-    said = (" ".join(cell.split()).replace("|", "\\|") for cell in cells)
-    return f"| {' | '.join(said)} |"
+    """Render a table row, collapsing whitespace and escaping pipes."""
+    escaped = (" ".join(cell.split()).replace("|", "\\|") for cell in cells)
+    return f"| {' | '.join(escaped)} |"
 
 
 def table(*columns: str) -> list[str]:
-    """The head of a table."""
+    """Render a table's header and separator rows."""
     return [row(*columns), row(*("---" for _ in columns))]

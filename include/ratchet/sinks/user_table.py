@@ -1,4 +1,4 @@
-"""Append into a table that the user brought: it knows no head, so each commit copies its rows from a stage."""
+"""Appends to a user's existing table. No view hides uncommitted rows there, so each commit copies from staging."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TOPIC = Column("_topic", STRING, False)
 
 
 class Copied(Kept, frozen=True):
-    """What `Append(…, existing=True)` is: every row that the transform returns, once, in a table of the user's own."""
+    """The implementation of `Append(…, existing=True)`."""
 
     is_view: ClassVar[bool] = False
     kind: Literal["copied"] = "copied"
@@ -66,15 +66,15 @@ class Copied(Kept, frozen=True):
 
     def fold(self, conn: Connection, of: Delta) -> Applied:
         into, staged = self.target, delta.table(of.rows.relation, self)
-        given = {"_topic": _name(of.topics, staged.c._partition), TXID.name: staged.c._txid}
+        computed = {"_topic": _topic_name(of.topics, staged.c._partition), TXID.name: staged.c._txid}
         names = [c.name for c in into.columns]
-        picked = delta.named(of.rows, self).with_only_columns(*(given.get(n, staged.c.get(n)) for n in names))
-        copying = insert(into).from_select(names, picked).execution_options(preserve_rowcount=True)
-        delta.counted(of, self, conn.execute(copying).rowcount)
+        query = delta.named(of.rows, self).with_only_columns(*(computed.get(n, staged.c.get(n)) for n in names))
+        statement = insert(into).from_select(names, query).execution_options(preserve_rowcount=True)
+        delta.counted(of, self, conn.execute(statement).rowcount)
         return self.noted(of)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> None:
-        """Nothing yet: whoever reads the table sees what is in it, so that is exchanged under the commit lock."""
+        """Do nothing. Readers query the table directly, so `refold` replaces the rows under the commit lock."""
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         if of.release is None:
@@ -82,8 +82,8 @@ class Copied(Kept, frozen=True):
         return self.fold(conn, of)
 
 
-def _name(topics: Topics, partition: ColumnElement[int]) -> ColumnElement[str]:
-    """The topic that a partition of the line is of."""
+def _topic_name(topics: Topics, partition: ColumnElement[int]) -> ColumnElement[str]:
+    """Return an expression for the topic name of a pipeline-wide partition number."""
     if len(topics) == 1:
         return literal(topics.names[0])
     return case(dict(enumerate(topics.names)), value=partition // PER_TOPIC)
@@ -91,6 +91,6 @@ def _name(topics: Topics, partition: ColumnElement[int]) -> ColumnElement[str]:
 
 @cache
 def target_table(place: tuple[str, str], fields: tuple[Column, ...]) -> Table:
-    """Rows as readers see them; the same object each time, so that SQLAlchemy compiles a statement about it once."""
+    """Return the table as readers see it. Cached so that SQLAlchemy can reuse compiled statements."""
     schema, name = place
     return Table(name, MetaData(), *map(sql_column, (*fields, TOPIC, *POSITION, TXID)), schema=schema)

@@ -1,6 +1,6 @@
-"""What a person has put into a connection to Kafka, as properties by their Java names, and nothing that is not one.
+"""Validates the properties of a Kafka connection and translates them to the Java client's names.
 
-Airflow's own connections to Kafka hold librdkafka's names, and settings of consumers and producers, which share them.
+Airflow's Kafka connections use librdkafka's names, and may hold settings for other consumers and producers.
 """
 
 from __future__ import annotations
@@ -38,11 +38,11 @@ TUNING = frozenset(
         "socket.connection.setup.timeout.ms",
     }
 )
-"""They change how fast Spark's source reads, and not what."""
+"""Properties that affect how fast Spark's source reads, but not which records."""
 
-IDLE = frozenset(
+IGNORED = frozenset(
     {
-        # of consumers in a group
+        # Consumer groups
         "allow.auto.create.topics",
         "auto.commit.interval.ms",
         "auto.offset.reset",
@@ -60,7 +60,7 @@ IDLE = frozenset(
         "partition.assignment.strategy",
         "session.timeout.ms",
         "value.deserializer",
-        # of producers
+        # Producers
         "acks",
         "batch.size",
         "buffer.memory",
@@ -77,7 +77,7 @@ IDLE = frozenset(
         "transaction.timeout.ms",
         "transactional.id",
         "value.serializer",
-        # of librdkafka itself
+        # librdkafka internals
         "api.version.fallback.ms",
         "api.version.request",
         "broker.address.family",
@@ -107,21 +107,21 @@ IDLE = frozenset(
         "topic.metadata.refresh.interval.ms",
     }
 )
-"""They mean nothing here: which offsets are read is the ledger's, and no consumer group has a part in it."""
+"""Properties without effect, because the ledger tracks offsets instead of a consumer group."""
 
-_JAVA = {
+_JAVA_NAMES = {
     "metadata.broker.list": "bootstrap.servers",
     "sasl.mechanisms": "sasl.mechanism",
     "sasl.oauthbearer.client.id": tokens.CLIENT_ID,
     "sasl.oauthbearer.client.secret": tokens.CLIENT_SECRET,
     "ssl.ca.location": "ssl.truststore.location",
 }
-"""librdkafka's names of what Java's client has by another."""
+"""Maps librdkafka's property names to the Java client's."""
 
-_ONLY = {"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.grant.type": "client_credentials"}
-"""They mean what is done anyhow."""
+_FIXED_VALUES = {"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.grant.type": "client_credentials"}
+"""Properties that are accepted only with the value that ratchet always uses."""
 
-_INSTEAD = {
+_UNSUPPORTED = {
     "oauth_cb": "a function of one process is not there in every worker; tokens are asked for by a client's id and "
     "secret, with sasl.oauthbearer.method=oidc",
     "ssl.certificate.location": "put certificate and key into one PEM file, as ssl.keystore.location with "
@@ -134,8 +134,8 @@ _INSTEAD = {
 
 
 @dataclass(frozen=True)
-class Configured:
-    """Properties by their Java names, and the names of those that were left out because they mean nothing here."""
+class KafkaConfig:
+    """Properties under their Java names, and the names of the ignored ones."""
 
     properties: dict[str, str]
     ignored: tuple[str, ...]
@@ -147,75 +147,77 @@ class Configured:
         )
 
 
-def configured(given: Mapping[str, str]) -> Configured:
-    """Take the properties of a connection apart; SettingsError, which shows no value of a login, for one that is none.
+def configured(given: Mapping[str, str]) -> KafkaConfig:
+    """Validate and translate connection properties. Raises SettingsError, which never quotes credentials.
 
-    By librdkafka's names are taken `metadata.broker.list`, `sasl.mechanisms`, `sasl.username`, `sasl.password`,
+    The accepted librdkafka forms include `metadata.broker.list`, `sasl.mechanisms`, `sasl.username`, `sasl.password`,
     `ssl.ca.location`, and `none` as `ssl.endpoint.identification.algorithm`.
     """
-    found: dict[str, str] = {}
+    properties: dict[str, str] = {}
     ignored: list[str] = []
     for name, value in given.items():
-        if name in _INSTEAD:
-            raise SettingsError(f"Kafka property {name} is not supported; {_INSTEAD[name]}")
-        if name in IDLE:
+        if name in _UNSUPPORTED:
+            raise SettingsError(f"Kafka property {name} is not supported; {_UNSUPPORTED[name]}")
+        if name in IGNORED:
             ignored.append(name)
         elif name == "isolation.level":
             if value != "read_committed":
                 raise SettingsError(
                     f"Kafka property isolation.level={value} is not supported; only what is committed is read"
                 )
-        elif name in _ONLY:
-            if value.lower() != _ONLY[name]:
-                raise SettingsError(f"Kafka property {name}={value} is not supported; it can be {_ONLY[name]}")
+        elif name in _FIXED_VALUES:
+            if value.lower() != _FIXED_VALUES[name]:
+                raise SettingsError(f"Kafka property {name}={value} is not supported; it can be {_FIXED_VALUES[name]}")
         elif name == "sasl.oauthbearer.extensions":
             if "sasl.jaas.config" in given:
                 raise SettingsError(f"Kafka property {name} is given beside sasl.jaas.config; give one login")
-            found["sasl.jaas.config"] = _extending(value)
+            properties["sasl.jaas.config"] = _oauth_jaas_config(value)
         elif name == "enable.ssl.certificate.verification":
             if value.lower() != "true":
                 raise SettingsError(
                     f"Kafka property {name}={value} is not supported; give the broker's authority as ssl.ca.location"
                 )
-        elif name in TUNING | KNOWN | _JAVA.keys() or name.startswith(("ssl.", "sasl.")):
-            java = _JAVA.get(name, name)
-            if found.get(java, value) != value:
+        elif name in TUNING | KNOWN | _JAVA_NAMES.keys() or name.startswith(("ssl.", "sasl.")):
+            java = _JAVA_NAMES.get(name, name)
+            if properties.get(java, value) != value:
                 raise SettingsError(f"Kafka property {java} is given twice, by Java's name and by librdkafka's")
-            found[java] = value
+            properties[java] = value
         else:
             raise SettingsError(
                 f"Kafka property {name} is none that is known here; correct it, or take it out of the connection"
             )
     if "ssl.ca.location" in given:
-        found.setdefault("ssl.truststore.type", "PEM")
+        properties.setdefault("ssl.truststore.type", "PEM")
     for name in ("security.protocol", "sasl.mechanism"):
-        if name in found:
-            found[name] = found[name].upper()
-    if found.get("ssl.endpoint.identification.algorithm") == "none":
-        found["ssl.endpoint.identification.algorithm"] = ""
-    return Configured(_with_login(found), tuple(ignored))
+        if name in properties:
+            properties[name] = properties[name].upper()
+    if properties.get("ssl.endpoint.identification.algorithm") == "none":
+        properties["ssl.endpoint.identification.algorithm"] = ""
+    return KafkaConfig(_with_login(properties), tuple(ignored))
 
 
-def _extending(extensions: str) -> str:
-    """Extensions, which librdkafka has as `name=value,name=value`, as the login of Java's client has them."""
-    said: list[str] = []
-    for each in extensions.split(","):
-        name, mark, value = each.partition("=")
-        if not mark or not name.isalnum():
+def _oauth_jaas_config(extensions: str) -> str:
+    """Convert librdkafka's `name=value,name=value` OAuth extensions to a JAAS configuration."""
+    options: list[str] = []
+    for extension in extensions.split(","):
+        name, separator, value = extension.partition("=")
+        if not separator or not name.isalnum():
             raise SettingsError("Kafka property sasl.oauthbearer.extensions is not understood; write name=value,…")
-        said.append(f" extension_{name}={_quoted(value)}")
-    return f"org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required{''.join(said)};"
+        options.append(f" extension_{name}={_quoted(value)}")
+    return f"org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required{''.join(options)};"
 
 
 def _with_login(properties: dict[str, str]) -> dict[str, str]:
-    """User and password, which librdkafka has as properties of their own, as Java's client is given them."""
-    said = {name: properties.pop(name) for name in ("sasl.username", "sasl.password") if name in properties}
-    if not said:
+    """Replace librdkafka's username and password properties with a JAAS configuration."""
+    credentials = {name: properties.pop(name) for name in ("sasl.username", "sasl.password") if name in properties}
+    if not credentials:
         return properties
     if "sasl.jaas.config" in properties:
-        raise SettingsError(f"Kafka property {next(iter(said))} is given beside sasl.jaas.config; give one login")
+        raise SettingsError(
+            f"Kafka property {next(iter(credentials))} is given beside sasl.jaas.config; give one login"
+        )
     for name in ("sasl.username", "sasl.password"):
-        if name not in said:
+        if name not in credentials:
             raise SettingsError(f"Kafka property {name} is missing; a login has sasl.username and sasl.password")
     mechanism = properties.get("sasl.mechanism", "")
     if mechanism != "PLAIN" and not mechanism.startswith("SCRAM"):
@@ -224,7 +226,7 @@ def _with_login(properties: dict[str, str]) -> dict[str, str]:
             "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"
         )
     module = "plain.PlainLoginModule" if mechanism == "PLAIN" else "scram.ScramLoginModule"
-    user, password = (_quoted(said[name]) for name in ("sasl.username", "sasl.password"))
+    user, password = (_quoted(credentials[name]) for name in ("sasl.username", "sasl.password"))
     login = f"org.apache.kafka.common.security.{module} required username={user} password={password};"
     return {**properties, "sasl.jaas.config": login}
 

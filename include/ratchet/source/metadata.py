@@ -1,6 +1,6 @@
-"""What the brokers' metadata say of topics: which there are, their ids and partitions, whether they are compacted."""
+"""Topic metadata from the brokers: names, ids, partitions and compaction settings."""
 
-# The annotations that pyright brings for kafka-python are of another version.
+# Pyright's bundled stubs are for a different version of kafka-python.
 # pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from ratchet.source.client import Client
 from ratchet.source.offsets import KnownLogs
 
 _NO_TOPIC_IDS = ("None", str(UUID(int=0)))
-"""How the client gives the id of a topic whose brokers know of none."""
-_KEPT = "delete.retention.ms"
-_MOST_MS = 100 * 365 * 24 * 3600 * 1000
+"""The ids that the client reports when the brokers do not support topic ids."""
+_TOMBSTONE_RETENTION = "delete.retention.ms"
+_MAX_RETENTION_MS = 100 * 365 * 24 * 3600 * 1000
 _KEEPS_TOMBSTONES = (3, 1)
 """The first version of Kafka that keeps a tombstone for `delete.retention.ms` from when it was first cleaned."""
 _MISSING = client_errors.UnknownTopicOrPartitionError
-_Told = dict[str, dict[str, Any]]
-"""{topic: its metadata}."""
+_Metadata = dict[str, dict[str, Any]]
+"""Metadata by topic name."""
 
 
 class Subscription(Protocol):
-    """Which topics are meant: those with `names` or, where there is a `pattern`, whichever it `wants`."""
+    """Selects topics by `names`, or by `wants` if there is a `pattern`."""
 
     @property
     def names(self) -> Sequence[str]: ...
@@ -39,133 +39,137 @@ class Subscription(Protocol):
     @property
     def compacted(self) -> bool: ...
     def wants(self, name: str) -> bool:
-        """Whether a topic of this name is meant."""
+        """Return whether the subscription includes this topic."""
         ...
 
 
 class Describing(Client):
-    """The brokers' metadata of topics, of all of them in one request."""
+    """A client that fetches the metadata of several topics in one request."""
 
     def topic_id(self, topic: str) -> tuple[str, list[int]]:
-        """(id, partitions) of a topic; UnknownTopic if there is none."""
+        """Return a topic's id and partitions. Raises UnknownTopic if it does not exist."""
         return self._reaching(lambda: self._topic_id(topic), describing([topic]))
 
-    def topics(self, of: Subscription, known: Topics | None = None) -> Topics:
-        """The topics that are meant, as they are now, the known ones in their places.
+    def topics(self, subscription: Subscription, known: Topics | None = None) -> Topics:
+        """Return the subscription's current topics. Known topics keep their numbers.
 
-        Raises UnknownTopic where one is not there, NotGranted where its records may not be read.
+        Raises UnknownTopic for a missing topic, and NotGranted without the READ privilege.
         """
-        right = describing([*of.names]) if of.names else f"DESCRIBE on the topics that {of.pattern!r} matches"
-        return self._reaching(lambda: self._found(of, KnownLogs(known or Topics()))[0], right)
+        privilege = (
+            describing([*subscription.names])
+            if subscription.names
+            else f"DESCRIBE on the topics that {subscription.pattern!r} matches"
+        )
+        return self._reaching(lambda: self._found(subscription, KnownLogs(known or Topics()))[0], privilege)
 
     def ids(self, topics: Collection[str]) -> dict[str, str]:
-        """{topic: its id}, of those that are there."""
+        """Return the ids of the topics that exist, by name."""
 
-        def look() -> dict[str, str]:
-            found = self._open().describe_topics(list(topics))
-            return {t["name"]: str(t.get("topic_id")) for t in found if not t["error_code"]}
+        def fetch() -> dict[str, str]:
+            responses = self._open().describe_topics(list(topics))
+            return {t["name"]: str(t.get("topic_id")) for t in responses if not t["error_code"]}
 
-        return self._reaching(look, describing([*topics])) if topics else {}
+        return self._reaching(fetch, describing([*topics])) if topics else {}
 
     def _topic_id(self, topic: str) -> tuple[str, list[int]]:
-        found = self._described([topic])[topic]
-        return self._id_of(found), sorted(p["partition_index"] for p in found["partitions"])
+        metadata = self._described([topic])[topic]
+        return self._id_of(metadata), sorted(p["partition_index"] for p in metadata["partitions"])
 
-    def _found(self, of: Subscription | Sequence[str], known: KnownLogs) -> tuple[Topics, list[int]]:
-        """(the line's topics by number, their partitions of the line); those that are not asked for have no id.
+    def _found(self, subscription: Subscription | Sequence[str], known: KnownLogs) -> tuple[Topics, list[int]]:
+        """Return the numbered topics and their pipeline-wide partition numbers.
 
-        Known ones keep their numbers, others come behind them.
+        Known topics keep their numbers, and new ones follow. Topics that were not requested have no id.
         """
-        told = self._told(of, known)
-        topics = numbered(known.topics, {name: self._id_of(found) for name, found in told.items()})
+        by_topic = self._readable_topics(subscription, known)
+        topics = numbered(known.topics, {name: self._id_of(metadata) for name, metadata in by_topic.items()})
         if len(topics) > MOST_TOPICS:
             many = f"{len(topics):,} topics at {self.servers} are too many"
             raise SettingsError(f"{many}; a line has {MOST_TOPICS:,} at most")
-        places = [
+        partitions = [
             of_line(number, p["partition_index"])
             for number, name in enumerate(topics.names)
-            if name in told
-            for p in told[name]["partitions"]
+            if name in by_topic
+            for p in by_topic[name]["partitions"]
         ]
-        return topics, sorted(places)
+        return topics, sorted(partitions)
 
-    def _told(self, of: Subscription | Sequence[str], known: KnownLogs) -> _Told:
-        """The metadata of the topics that are asked for; their records may be read."""
-        besides = known.topics.names if known.may_lack else ()
-        if isinstance(of, Sequence):
-            told = self._described([*dict.fromkeys((*of, *besides))], may_lack=known.may_lack)
-        elif of.pattern is None:
-            told = self._described([*dict.fromkeys((*of.names, *besides))], may_lack=known.may_lack)
+    def _readable_topics(self, subscription: Subscription | Sequence[str], known: KnownLogs) -> _Metadata:
+        """Fetch the metadata of the requested topics, and check the READ privilege on each."""
+        extra_names = known.topics.names if known.may_lack else ()
+        if isinstance(subscription, Sequence):
+            by_topic = self._described([*dict.fromkeys((*subscription, *extra_names))], may_lack=known.may_lack)
+        elif subscription.pattern is None:
+            by_topic = self._described([*dict.fromkeys((*subscription.names, *extra_names))], may_lack=known.may_lack)
         else:
-            told = self._matching(of, besides)
-        for name, found in told.items():
-            if "READ" not in (found.get("authorized_operations") or ["READ"]):
+            by_topic = self._matching(subscription, extra_names)
+        for name, metadata in by_topic.items():
+            if "READ" not in (metadata.get("authorized_operations") or ["READ"]):
                 raise self._lacking(f"READ on topic {name!r}", "the broker says what it grants")
-        return told
+        return by_topic
 
-    def _matching(self, of: Subscription, besides: Collection[str]) -> _Told:
-        """Those whose names are wanted, by name; UnknownTopic if there is none."""
-        shown = {each["name"]: each for each in self._open().describe_topics(None) if not each["is_internal"]}
-        wanted = sorted(name for name in shown if of.wants(name) or name in besides)
+    def _matching(self, subscription: Subscription, extra_names: Collection[str]) -> _Metadata:
+        """Fetch the metadata of the topics that match the pattern. Raises UnknownTopic if there are none."""
+        visible = {entry["name"]: entry for entry in self._open().describe_topics(None) if not entry["is_internal"]}
+        wanted = sorted(name for name in visible if subscription.wants(name) or name in extra_names)
         if not wanted:
             raise UnknownTopic(
-                f"no topic at {self.servers} has a name that the pattern {of.pattern!r} matches as a whole; create one,"
-                " correct the pattern, or grant DESCRIBE on the topics"
+                f"no topic at {self.servers} has a name that the pattern {subscription.pattern!r} matches "
+                "as a whole; create one, correct the pattern, or grant DESCRIBE on the topics"
             )
-        return {name: self._without_error(name, shown[name]) for name in wanted}
+        return {name: self._without_error(name, visible[name]) for name in wanted}
 
-    def _described(self, topics: Sequence[str], *, may_lack: bool = False) -> _Told:
-        """{topic: the brokers' metadata}; UnknownTopic where one, or all that may lack, are not there."""
-        found = {each["name"]: each for each in self._open().describe_topics(list(topics))}
+    def _described(self, topics: Sequence[str], *, may_lack: bool = False) -> _Metadata:
+        """Fetch metadata by name. Raises UnknownTopic if any topic is missing or, with `may_lack`, if all are."""
+        metadata = {entry["name"]: entry for entry in self._open().describe_topics(list(topics))}
         absent = [
             topic
             for topic in topics
-            if topic not in found
-            or client_errors.for_code(found[topic]["error_code"]) in (_MISSING, client_errors.InvalidTopicError)
+            if topic not in metadata
+            or client_errors.for_code(metadata[topic]["error_code"]) in (_MISSING, client_errors.InvalidTopicError)
         ]
         if absent and not (may_lack and len(absent) < len(topics)):
             are = "there is no" if len(absent) == 1 else "there are no"
             named = titled([repr(topic) for topic in absent])
             raise UnknownTopic(f"{are} {named} at {self.servers}; create it or correct the spec's topic")
-        return {topic: self._without_error(topic, found[topic]) for topic in topics if topic not in absent}
+        return {topic: self._without_error(topic, metadata[topic]) for topic in topics if topic not in absent}
 
-    def _without_error(self, topic: str, found: dict[str, Any]) -> dict[str, Any]:
-        error = client_errors.for_code(found["error_code"])
+    def _without_error(self, topic: str, metadata: dict[str, Any]) -> dict[str, Any]:
+        error = client_errors.for_code(metadata["error_code"])
         if issubclass(error, client_errors.AuthorizationError):
             raise self._lacking(f"DESCRIBE on topic {topic!r}", error.__name__)
         if error is not client_errors.NoError:
             raise error(f"topic {topic!r}")
-        return found
+        return metadata
 
-    def _id_of(self, found: Mapping[str, Any]) -> str:
-        topic_id = str(found.get("topic_id"))
+    def _id_of(self, metadata: Mapping[str, Any]) -> str:
+        topic_id = str(metadata.get("topic_id"))
         if topic_id in _NO_TOPIC_IDS:
             raise SettingsError(
-                f"Kafka at {self.servers} gives topic {found['name']!r} no id, by which one that is made again is told "
-                "from it. Services without topic ids, such as Azure Event Hubs, are not supported; Apache Kafka needs "
-                "version 2.8 or later, and an inter.broker.protocol.version as new."
+                f"Kafka at {self.servers} gives topic {metadata['name']!r} no id, by which one that is made "
+                "again is told from it. Services without topic ids, such as Azure Event Hubs, are not supported; "
+                "Apache Kafka needs version 2.8 or later, and an inter.broker.protocol.version as new."
             )
         return topic_id
 
     def _kept(self, topics: Collection[str], *, compacted: bool) -> timedelta | None:
-        """How long compaction keeps the tombstones of topics, the least of them; None where they are not compacted.
+        """Return the shortest tombstone retention of the topics, or None if they are not compacted.
 
-        CompactedTopic where a topic is compacted or not as the spec does not say it, SettingsError where the brokers do
-        not say that, or keep tombstones for less than they say.
+        Raises CompactedTopic if a cleanup policy contradicts `compacted`. Raises SettingsError if the brokers do not
+        report these settings, or may remove tombstones early.
         """
         admin, name = self._open(), "cleanup.policy"
-        # The client's own call gives a topic whose settings are refused as one without settings.
-        wanted = dict.fromkeys((name, _KEPT))
-        asked = [ConfigResource(ConfigResourceType.TOPIC, topic, wanted) for topic in topics]
-        kept: list[timedelta] = []
-        for said in admin._manager.run(admin._manager.send, admin._describe_configs_request(asked)).results:
-            topic = said.resource_name
-            error = client_errors.for_code(said.error_code)
+        # The client's public method hides authorization errors by returning an empty configuration.
+        config_names = dict.fromkeys((name, _TOMBSTONE_RETENTION))
+        resources = [ConfigResource(ConfigResourceType.TOPIC, topic, config_names) for topic in topics]
+        retentions: list[timedelta] = []
+        for result in admin._manager.run(admin._manager.send, admin._describe_configs_request(resources)).results:
+            topic = result.resource_name
+            error = client_errors.for_code(result.error_code)
             if issubclass(error, client_errors.AuthorizationError):
                 raise self._lacking(f"DESCRIBE_CONFIGS on topic {topic!r}", error.__name__)
             if error is not client_errors.NoError:
-                raise error(f"topic {topic!r}: {said.error_message}")
-            values = {config.name: config.value for config in said.configs}
+                raise error(f"topic {topic!r}: {result.error_message}")
+            values = {config.name: config.value for config in result.configs}
             policy = values.get(name)
             if not policy:
                 raise SettingsError(
@@ -173,32 +177,35 @@ class Describing(Client):
                     "be known, since records that compaction removes cannot be told from losses"
                 )
             if ("compact" in policy) != compacted:
-                raise CompactedTopic(_otherwise(f"topic {topic!r} at {self.servers}", policy, compacted=compacted))
+                raise CompactedTopic(
+                    _policy_mismatch(f"topic {topic!r} at {self.servers}", policy, compacted=compacted)
+                )
             if compacted:
-                if not values.get(_KEPT):
+                if not values.get(_TOMBSTONE_RETENTION):
                     raise SettingsError(
-                        f"Kafka at {self.servers} does not say the {_KEPT} of topic {topic!r}; until when its "
-                        "tombstones can be read must be known"
+                        f"Kafka at {self.servers} does not say the {_TOMBSTONE_RETENTION} of topic {topic!r}; "
+                        "until when its tombstones can be read must be known"
                     )
-                # Whoever keeps them for ever gives the greatest number.
-                kept.append(timedelta(milliseconds=min(int(values[_KEPT]), _MOST_MS)))
+                # Unlimited retention is configured as the largest integer, which would overflow timedelta.
+                retentions.append(timedelta(milliseconds=min(int(values[_TOMBSTONE_RETENTION]), _MAX_RETENTION_MS)))
         if compacted:
             self._check_cleaners()
-        return min(kept, default=None)
+        return min(retentions, default=None)
 
     def _check_cleaners(self) -> None:
-        """SettingsError for a broker that may remove a tombstone before its delete.retention.ms is over."""
+        """Raise SettingsError if a broker may remove a tombstone before delete.retention.ms has passed."""
         old = sorted(node for node, version in self.versions().items() if version < _KEEPS_TOMBSTONES)
         if old:
             least = ".".join(map(str, _KEEPS_TOMBSTONES))
             raise SettingsError(
-                f"broker {old[0]} at {self.servers} is older than Kafka {least}, and counts {_KEPT} from another time "
-                "than that at which it first cleaned: a compacted topic cannot be read exactly there; upgrade it"
+                f"broker {old[0]} at {self.servers} is older than Kafka {least}, and counts {_TOMBSTONE_RETENTION} "
+                "from another time than that at which it first cleaned: a compacted topic cannot be read exactly "
+                "there; upgrade it"
             )
 
 
-def _otherwise(topic: str, policy: str, *, compacted: bool) -> str:
-    """That a topic is compacted where the spec does not say so, or the reverse."""
+def _policy_mismatch(topic: str, policy: str, *, compacted: bool) -> str:
+    """Describe a mismatch between a topic's cleanup policy and the spec."""
     if compacted:
         return (
             f"{topic} has cleanup.policy={policy}, and the spec says compacted=True: a hole in it would be a loss, "
@@ -211,12 +218,12 @@ def _otherwise(topic: str, policy: str, *, compacted: bool) -> str:
 
 
 def numbered(known: Topics, ids: Mapping[str, str]) -> Topics:
-    """The topics that are known, in their places, and behind them the others of {name: id}, in order."""
-    was = {each.name: each for each in known}
-    names = (*known.names, *(name for name in ids if name not in was))
-    return Topics(tuple(LineTopic(name, ids.get(name, ""), name in was and was[name].left) for name in names))
+    """Number the topics: known ones keep their positions, and new ones follow in the order of `ids`."""
+    previous = {topic.name: topic for topic in known}
+    names = (*known.names, *(name for name in ids if name not in previous))
+    return Topics(tuple(LineTopic(name, ids.get(name, ""), name in previous and previous[name].left) for name in names))
 
 
 def describing(topics: Sequence[str]) -> str:
-    """The right that the brokers want granted for these."""
+    """Name the privilege needed to describe these topics, for an error message."""
     return f"DESCRIBE on {titled([repr(topic) for topic in topics])}"

@@ -1,4 +1,4 @@
-"""What is measured of each line: name, unit, meaning, and where in the snapshot its value stands."""
+"""Metric definitions, and their values computed from status and lag snapshots."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ PIPELINE, STATE, SERVER, DESTINATION = "pipeline", "state", "server", "destinati
 
 
 @dataclass(frozen=True)
-class Measure:
-    """A name by OpenTelemetry's rules, its unit, what it means, and by which labels its values are told apart."""
+class Metric:
+    """A metric's OpenTelemetry name, unit, description and label names."""
 
     name: str
     unit: str
@@ -24,79 +24,83 @@ class Measure:
 
     @property
     def prometheus(self) -> str:
-        """The name that Prometheus has for it: units in braces are remarks, and no part of it."""
+        """The Prometheus name. Units in braces are annotations and add no suffix."""
         name = self.name.replace(".", "_")
         return f"{name}_seconds" if self.unit == "s" else name
 
 
 @dataclass(frozen=True)
 class Point:
-    """A value of a measure, and its labels."""
+    """One sample of a metric."""
 
     measure: str
     labels: Mapping[str, str]
     value: float
 
 
-HEAD = Measure("ratchet.head", "{transaction}", "txid of the last transaction that readers see")
-LAST = Measure("ratchet.last", "{transaction}", "txid of the newest transaction that was planned")
-IN_FLIGHT = Measure(
-    "ratchet.in_flight", "{transaction}", "unfinished transactions and revisions in this state", (PIPELINE, STATE)
+HEAD = Metric("ratchet.head", "{transaction}", "Txid of the latest transaction visible to readers")
+LAST = Metric("ratchet.last", "{transaction}", "Txid of the latest planned transaction")
+IN_FLIGHT = Metric(
+    "ratchet.in_flight", "{transaction}", "Unfinished transactions and revisions in this state", (PIPELINE, STATE)
 )
-HALTED = Measure("ratchet.halted", "{line}", "1 where the line is halted at a transaction, else 0")
-PAUSED = Measure("ratchet.paused", "s", "since a person has paused the line behind a transaction; 0 where nobody has")
-FAILURES = Measure("ratchet.failures", "{failure}", "most failures that an unfinished transaction has had")
-OLDEST = Measure(
+HALTED = Metric("ratchet.halted", "{line}", "1 if the pipeline is halted, otherwise 0")
+PAUSED = Metric("ratchet.paused", "s", "Time since an operator paused the pipeline; 0 if not paused")
+FAILURES = Metric("ratchet.failures", "{failure}", "Highest failure count of any unfinished transaction")
+OLDEST = Metric(
     "ratchet.oldest_unfinished",
     "s",
-    "since the oldest unfinished transaction was begun that is not beyond a pause; 0 without one",
+    "Age of the oldest unfinished transaction that is not held by a pause; 0 if there is none",
 )
-COMMITTED = Measure("ratchet.since_commit", "s", "since the last commit; none before the first one")
-MAINTAINED = Measure("ratchet.since_maintenance", "s", "since maintenance was here; none where it never was")
-REPLAYS = Measure("ratchet.replays_waiting", "{revision}", "revisions that are asked for and not begun")
-GIVEN_UP = Measure("ratchet.replays_given_up", "{revision}", "revisions that were asked for and cannot be begun")
-LACKS = Measure(
+COMMITTED = Metric("ratchet.since_commit", "s", "Time since the last commit; absent before the first")
+MAINTAINED = Metric("ratchet.since_maintenance", "s", "Time since maintenance last ran; absent if it never has")
+REPLAYS = Metric("ratchet.replays_waiting", "{revision}", "Requested revisions that have not started")
+GIVEN_UP = Metric("ratchet.replays_given_up", "{revision}", "Requested revisions that are no longer retried")
+UNDELIVERED = Metric(
     "ratchet.destination.lacks",
     "{step}",
-    "commits that a destination has not got",
+    "Commits not yet delivered to the destination",
     (PIPELINE, DESTINATION),
 )
-BEHIND = Measure(
+BEHIND = Metric(
     "ratchet.destination.behind",
     "s",
-    "since it gets nothing although it lacks a commit; 0 where it has all, or is detached",
+    "Time without a delivery while a commit is pending; 0 if up to date or detached",
     (PIPELINE, DESTINATION),
 )
-DETACHED = Measure(
+DETACHED = Metric(
     "ratchet.destination.detached",
     "s",
-    "since a person has detached a destination; 0 where it is attached",
+    "Time since the destination was detached; 0 if attached",
     (PIPELINE, DESTINATION),
 )
-RECENT_TRANSACTIONS = Measure(
-    "ratchet.recent.transactions", "{transaction}", "transactions committed in the last 10 minutes, 100 at most"
+RECENT_TRANSACTIONS = Metric(
+    "ratchet.recent.transactions", "{transaction}", "Transactions committed in the last 10 minutes, up to 100"
 )
-RECENT_RECORDS = Measure("ratchet.recent.records", "{record}", "records that those have read")
-RECENT_LETTERS = Measure("ratchet.recent.dead_letters", "{record}", "dead letters among those records")
-LAG_RECORDS = Measure("ratchet.lag.records", "{record}", "offsets in Kafka that are not committed here")
-WAITING = Measure("ratchet.lag.waiting", "{record}", "of these, offsets that no transaction has planned")
-LAG_SECONDS = Measure("ratchet.lag.age", "s", "age of the oldest record that is not committed; 0 without one")
-LOST = Measure("ratchet.lost", "{record}", "offsets that Kafka has deleted before a transaction took them")
-LEFT = Measure(
-    "ratchet.retention_left", "s", "until retention may delete a record that is not committed; none where nothing says"
+RECENT_RECORDS = Metric("ratchet.recent.records", "{record}", "Records read by the recent transactions")
+RECENT_DEAD_LETTERS = Metric("ratchet.recent.dead_letters", "{record}", "Dead letters in the recent transactions")
+LAG_RECORDS = Metric("ratchet.lag.records", "{record}", "Kafka offsets that the pipeline has not committed")
+WAITING = Metric("ratchet.lag.waiting", "{record}", "Kafka offsets not yet assigned to a transaction")
+LAG_SECONDS = Metric("ratchet.lag.age", "s", "Age of the oldest uncommitted record; 0 if there is none")
+LOST = Metric("ratchet.lost", "{record}", "Offsets that Kafka deleted before they were assigned to a transaction")
+RETENTION_LEFT = Metric(
+    "ratchet.retention_left",
+    "s",
+    "Time until retention may delete an uncommitted record; absent if no deadline is known",
 )
-IS_TOLD = Measure("ratchet.topic_told", "{topic}", "1 where Kafka tells of the line's own topic, else 0")
-UP = Measure("ratchet.up", "{server}", "1 where the last look at this server has succeeded, else 0", (SERVER,))
-READ = Measure("ratchet.read_time", "s", "how long the last look at ledger and Kafka has taken", ())
+TOPIC_AVAILABLE = Metric(
+    "ratchet.topic_told", "{topic}", "1 if Kafka reports the pipeline's topics and none was recreated, otherwise 0"
+)
+UP = Metric("ratchet.up", "{server}", "1 if the last poll of this server succeeded, otherwise 0", (SERVER,))
+READ = Metric("ratchet.read_time", "s", "Duration of the last poll of the ledger and Kafka", ())
 
-MEASURES = {measure.name: measure for measure in list(globals().values()) if isinstance(measure, Measure)}
+MEASURES = {measure.name: measure for measure in list(globals().values()) if isinstance(measure, Metric)}
 _UNFINISHED = (State.OPEN, State.PREPARED, State.ABORTED)
 
 
-def of_line(status: Status) -> Iterator[Point]:
-    """What the ledger alone says of a line."""
+def _status_points(status: Status) -> Iterator[Point]:
+    """Yield the samples that need only the ledger."""
 
-    def point(measure: Measure, value: float, **labels: str) -> Point:
+    def point(measure: Metric, value: float, **labels: str) -> Point:
         return Point(measure.name, {PIPELINE: status.pipeline, **labels}, value)
 
     def age(at: datetime) -> float:
@@ -105,38 +109,38 @@ def of_line(status: Status) -> Iterator[Point]:
     yield point(HEAD, status.head)
     yield point(LAST, status.last_txid)
     for state in _UNFINISHED:
-        yield point(IN_FLIGHT, sum(of.state == state for of in status.unfinished), **{STATE: state})
+        yield point(IN_FLIGHT, sum(entry.state == state for entry in status.unfinished), **{STATE: state})
     yield point(HALTED, int(status.halt is not None))
     yield point(PAUSED, age(status.pause.at) if status.pause else 0.0)
-    yield point(FAILURES, max((of.failures for of in status.unfinished), default=0))
-    held = status.is_paused_before
-    yield point(OLDEST, max((age(of.opened_at) for of in status.unfinished if not held(of)), default=0.0))
+    yield point(FAILURES, max((entry.failures for entry in status.unfinished), default=0))
+    is_paused = status.is_paused_before
+    yield point(OLDEST, max((age(entry.opened_at) for entry in status.unfinished if not is_paused(entry)), default=0.0))
     if status.committed_at:
         yield point(COMMITTED, age(status.committed_at))
     if status.maintained_at:
         yield point(MAINTAINED, age(status.maintained_at))
     yield point(REPLAYS, status.replays)
     yield point(GIVEN_UP, len(status.given_up))
-    for of in status.destinations:
-        where = {DESTINATION: of.destination}
-        yield point(LACKS, of.last - of.step, **where)
-        since = of.waits_since if of.detached_at is None else None
-        yield point(BEHIND, age(since) if since else 0.0, **where)
-        yield point(DETACHED, age(of.detached_at) if of.detached_at else 0.0, **where)
+    for entry in status.destinations:
+        destination_label = {DESTINATION: entry.destination}
+        yield point(UNDELIVERED, entry.last - entry.step, **destination_label)
+        since = entry.waits_since if entry.detached_at is None else None
+        yield point(BEHIND, age(since) if since else 0.0, **destination_label)
+        yield point(DETACHED, age(entry.detached_at) if entry.detached_at else 0.0, **destination_label)
     yield point(RECENT_TRANSACTIONS, status.rate.transactions)
     yield point(RECENT_RECORDS, status.rate.records)
-    yield point(RECENT_LETTERS, status.rate.dead_letters)
+    yield point(RECENT_DEAD_LETTERS, status.rate.dead_letters)
 
 
-def of_lag(lag: Lag) -> Iterator[Point]:
-    """What Kafka's answer adds; of a topic of which it tells nothing only that."""
+def _lag_points(lag: Lag) -> Iterator[Point]:
+    """Yield the samples that need Kafka. For an unavailable or recreated topic, yield only its availability."""
 
-    def point(measure: Measure, value: float) -> Point:
+    def point(measure: Metric, value: float) -> Point:
         return Point(measure.name, {PIPELINE: lag.pipeline}, value)
 
-    is_told = lag.is_told and not lag.is_made_again
-    yield point(IS_TOLD, int(is_told))
-    if not is_told:
+    is_available = lag.is_told and not lag.is_made_again
+    yield point(TOPIC_AVAILABLE, int(is_available))
+    if not is_available:
         return
     yield point(LAG_RECORDS, lag.records)
     yield point(WAITING, lag.waiting)
@@ -144,19 +148,19 @@ def of_lag(lag: Lag) -> Iterator[Point]:
     if lag.seconds is not None or not lag.records:
         yield point(LAG_SECONDS, lag.seconds or 0.0)
     if lag.deleted_at is not None:
-        yield point(LEFT, (lag.deleted_at - lag.at).total_seconds())
+        yield point(RETENTION_LEFT, (lag.deleted_at - lag.at).total_seconds())
 
 
 def points(statuses: Iterable[Status], lags: Iterable[Lag]) -> Iterator[Point]:
-    """Every value of every line."""
+    """Yield all samples for all pipelines."""
     for status in statuses:
-        yield from of_line(status)
+        yield from _status_points(status)
     for lag in lags:
-        yield from of_lag(lag)
+        yield from _lag_points(lag)
 
 
 def document() -> str:
-    """docs/reference/metrics.md."""
+    """Render docs/reference/metrics.md."""
     lines = [
         "# Metrics",
         "",
@@ -166,7 +170,7 @@ def document() -> str:
         "| Prometheus name | OpenTelemetry name | Unit | Labels | Value |",
         "| --- | --- | --- | --- | --- |",
     ]
-    for m in MEASURES.values():
-        labels = ", ".join(f"`{label}`" for label in m.labels) or "–"
-        lines.append(f"| `{m.prometheus}` | `{m.name}` | `{m.unit}` | {labels} | {m.meaning} |")
+    for metric in MEASURES.values():
+        labels = ", ".join(f"`{label}`" for label in metric.labels) or "–"
+        lines.append(f"| `{metric.prometheus}` | `{metric.name}` | `{metric.unit}` | {labels} | {metric.meaning} |")
     return "\n".join([*lines, ""])

@@ -1,4 +1,4 @@
-"""Checks of what is around the ledger: the installed packages, the specs, and Airflow by its API."""
+"""Checks of the installed packages, the specs, and Airflow through its REST API."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, 
 from ratchet.operate.doctor.versions import check_version
 from ratchet.spec.pipeline import Pipeline
 
-PATIENCE = 10.0
-"""Seconds for one answer of Airflow's API."""
+TIMEOUT_SECONDS = 10.0
+"""The timeout for one Airflow API request."""
 MAINTENANCE_IDS = ("ratchet_maintenance", "maintenance")
 """The id of the maintenance DAG in a user's project, and in the checkout."""
 _NO_DAG = "Check that ratchet's DAG file is deployed, run `ratchet validate`, and read the dag-processor's log."
 DEFAULT_POOL = "default_pool"
-"""Airflow's, for tasks that name none."""
+"""The pool that Airflow uses for tasks that specify none."""
 
 
 def checks(faults: Iterable[str], specs: Iterable[Pipeline] = ()) -> Iterator[Check]:
@@ -44,7 +44,7 @@ def _packages() -> Iterator[Finding]:
         message = f"pyspark is {full} and pyspark-client is {client}, and they overwrite each other's files"
         command = f"pip uninstall -y pyspark pyspark-client && pip install pyspark=={full} pyspark-client=={full}"
         findings.append(fault("packages", message, f"Install both in the version of your Spark: `{command}`."))
-    if problems := misfits(map(Requirement, requires(extras.DISTRIBUTION) or ())):
+    if problems := unmet_requirements(map(Requirement, requires(extras.DISTRIBUTION) or ())):
         remedy = f"Install versions in these ranges, or run `{extras.install_command()}`."
         findings.append(warning("packages", ", ".join(problems), remedy))
     yield from findings or [ok("packages", "the installed packages have supported versions")]
@@ -64,10 +64,10 @@ def _installed(package: str) -> str | None:
         return None
 
 
-def misfits(wanted: Iterable[Requirement]) -> list[str]:
+def unmet_requirements(requirements: Iterable[Requirement]) -> list[str]:
     """Describe packages that are missing or outside their range. The packages of an extra may be missing."""
     problems: list[str] = []
-    for requirement in wanted:
+    for requirement in requirements:
         name, marker = requirement.name, requirement.marker
         if marker and not any(marker.evaluate({"extra": extra}) for extra in extras.MODULES):
             continue
@@ -81,30 +81,32 @@ def misfits(wanted: Iterable[Requirement]) -> list[str]:
 
 
 def _specs(faults: list[str]) -> Iterator[Finding]:
-    for each in faults:
-        yield fault("spec", each, "`ratchet validate` says what is wrong; other pipelines go on.")
+    for message in faults:
+        yield fault("spec", message, "`ratchet validate` says what is wrong; other pipelines go on.")
     if not faults:
         yield ok("spec", "every spec can be read")
 
 
 @dataclass(frozen=True)
 class Api:
-    """Airflow's REST API at `url`; without a `token` as anybody."""
+    """A client for Airflow's REST API. Requests are anonymous without a `token`."""
 
     url: str
     token: str | None = None
 
     def get(self, path: str) -> Any:
-        """The answer to a GET; raises URLError, and HTTPError for a refusal."""
+        """Return the JSON response. Raises HTTPError for an error status, and URLError if the request fails."""
         headers = {"Accept": "application/json"}
         if self.token:
             headers["Authorization"] = f"Bearer {self.token}"
-        with urlopen(Request(f"{self.url.rstrip('/')}/api/v2/{path}", headers=headers), timeout=PATIENCE) as answer:
-            return json.load(answer)
+        with urlopen(
+            Request(f"{self.url.rstrip('/')}/api/v2/{path}", headers=headers), timeout=TIMEOUT_SECONDS
+        ) as response:
+            return json.load(response)
 
 
 def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
-    """Those of Airflow, and of the DAG of each pipeline."""
+    """Yield the checks for Airflow itself and for each pipeline's DAG and pool."""
     yield Check("airflow", partial(_health, api))
     needs = frozenset({"airflow"})
     yield Check("airflow-version", partial(_version, api), needs=needs)
@@ -120,24 +122,24 @@ def _health(api: Api) -> Iterator[Finding]:
         yield fault("airflow", f"RATCHET_AIRFLOW_URL={api.url} is no address", "Set it to http://HOST:PORT.")
         return
     try:
-        found = api.get("monitor/health")
+        health = api.get("monitor/health")
     except (URLError, OSError, ValueError) as error:
-        said = f"Airflow at {api.url} does not answer: {error}"
-        yield fault("airflow", said, "See that the api-server runs, and that RATCHET_AIRFLOW_URL is right.")
+        message = f"Airflow at {api.url} does not answer: {error}"
+        yield fault("airflow", message, "See that the api-server runs, and that RATCHET_AIRFLOW_URL is right.")
         return
-    yield from judged_health(api.url, found)
+    yield from health_findings(api.url, health)
 
 
-def judged_health(url: str, found: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    """Of {part of Airflow: its health}; a part that is not deployed has no status."""
-    ill = [name for name, said in sorted(found.items()) if said.get("status") not in ("healthy", None)]
-    for name in ill:
+def health_findings(url: str, health: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    """Evaluate Airflow's health response. A component that is not deployed has no status."""
+    unhealthy = [name for name, component in sorted(health.items()) if component.get("status") not in ("healthy", None)]
+    for name in unhealthy:
         yield fault("airflow", f"Airflow says that its {name} is not healthy", f"Start the {name} anew.")
-    has_triggerer = found.get("triggerer", {}).get("status") is not None
+    has_triggerer = health.get("triggerer", {}).get("status") is not None
     if not has_triggerer:
-        said = "Airflow has no triggerer: a commit that waits for its turn never wakes, and no record starts a run"
-        yield fault("airflow", said, "Start one: `airflow triggerer`.")
-    if not ill and has_triggerer:
+        message = "Airflow has no triggerer: a commit that waits for its turn never wakes, and no record starts a run"
+        yield fault("airflow", message, "Start one: `airflow triggerer`.")
+    if not unhealthy and has_triggerer:
         yield ok("airflow", f"Airflow at {url} is healthy")
 
 
@@ -146,14 +148,14 @@ def _version(api: Api) -> Iterator[Finding]:
 
 
 def _imports(api: Api) -> Iterator[Finding]:
-    found = _allowed(api, "importErrors", "imports")
-    if isinstance(found, Finding):
-        yield found
+    response = _get_or_finding(api, "importErrors", "imports")
+    if isinstance(response, Finding):
+        yield response
         return
-    for each in found["import_errors"]:
-        last = (each["stack_trace"].strip().splitlines() or [""])[-1]
-        yield fault("imports", f"Airflow cannot import {each['filename']}: {last}", "Correct that file.")
-    if not found["import_errors"]:
+    for error in response["import_errors"]:
+        last = (error["stack_trace"].strip().splitlines() or [""])[-1]
+        yield fault("imports", f"Airflow cannot import {error['filename']}: {last}", "Correct that file.")
+    if not response["import_errors"]:
         yield ok("imports", "Airflow has imported every DAG file")
 
 
@@ -164,12 +166,12 @@ def _maintenance_dag(api: Api) -> Iterator[Finding]:
 
 
 def _dag(api: Api, name: str) -> Iterator[Finding]:
-    found = _allowed(api, f"dags/{quote(name)}", "dag")
-    if isinstance(found, Finding):
-        yield found
-    elif found.get("is_stale"):
+    dag = _get_or_finding(api, f"dags/{quote(name)}", "dag")
+    if isinstance(dag, Finding):
+        yield dag
+    elif dag.get("is_stale"):
         yield fault("dag", f"no DAG file defines the DAG {name} any more", _NO_DAG)
-    elif found["is_paused"]:
+    elif dag["is_paused"]:
         yield warning("dag", f"the DAG {name} is paused: no run of it begins", f"Unpause {name} in Airflow.")
     else:
         yield ok("dag", f"the DAG {name} is not paused")
@@ -177,23 +179,23 @@ def _dag(api: Api, name: str) -> Iterator[Finding]:
 
 def _pool(api: Api, spec: Pipeline) -> Iterator[Finding]:
     name = str(spec.airflow.default_args.given.get("pool", DEFAULT_POOL))
-    found = _allowed(api, f"pools/{quote(name, safe='')}", "pool")
-    if isinstance(found, Finding):
-        yield found
-    elif found["include_deferred"]:
-        said = f"pool {name} counts deferred tasks: commits that wait for their turn fill it"
+    pool = _get_or_finding(api, f"pools/{quote(name, safe='')}", "pool")
+    if isinstance(pool, Finding):
+        yield pool
+    elif pool["include_deferred"]:
+        message = f"pool {name} counts deferred tasks: commits that wait for their turn fill it"
         remedy = "Take Include Deferred from it; else the commit whose turn it is may get no slot."
-        yield fault("pool", said, remedy)
+        yield fault("pool", message, remedy)
     else:
-        yield ok("pool", f"pool {name} has {_slots(found['slots'])} slots, and does not count deferred tasks")
+        yield ok("pool", f"pool {name} has {_slots(pool['slots'])} slots, and does not count deferred tasks")
 
 
 def _slots(number: int) -> str:
     return "endless" if number < 0 else f"{number:,}"
 
 
-def _allowed(api: Api, path: str, code: str) -> Any:
-    """The answer, or the finding that there is none."""
+def _get_or_finding(api: Api, path: str, code: str) -> Any:
+    """Return the JSON response, or a Finding if access is denied or the resource does not exist."""
     try:
         return api.get(path)
     except HTTPError as error:

@@ -1,4 +1,4 @@
-"""Checks of each pipeline's line in the ledger: tables, halt, pause, maintenance."""
+"""Checks of each pipeline's state in the ledger: tables, halts, pauses and maintenance."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
-    """Those of every pipeline's line."""
     needs = frozenset({"ledger", "ledger-schema"})
     for spec in specs:
         yield Check("tables", partial(_tables, ledger, spec), spec.name, needs)
@@ -28,22 +27,22 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
 
 def _tables(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.begin() as conn:
-        misfit = layout.misfit(conn, spec)
-    if misfit:
+        mismatch = layout.misfit(conn, spec)
+    if mismatch:
         remedy = (
             f"`ratchet plan {spec.name}` says all that differs; `ratchet migrate {spec.name}` makes what is missing."
         )
-        yield Finding("tables", Severity.FAULT, misfit, remedy, error="RAT-204")
+        yield Finding("tables", Severity.FAULT, mismatch, remedy, error="RAT-204")
     else:
         yield ok("tables", f"the tables of {', '.join(sink.name for sink in spec.sinks)} fit")
 
 
 def _halt(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.snapshot() as conn:
-        found = halts.halt(conn, spec.name)
-    if found:
+        halt = halts.halt(conn, spec.name)
+    if halt:
         remedy = "Correct the cause, then clear the run or retry; or void the transaction."
-        yield Finding("halt", Severity.FAULT, why_halted(found), remedy, error="RAT-405")
+        yield Finding("halt", Severity.FAULT, why_halted(halt), remedy, error="RAT-405")
     else:
         yield ok("halt", "the line is not halted")
 
@@ -58,12 +57,12 @@ def _pause(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
 
 
 def _maintenance(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
-    found = status(ledger, spec.name)
-    last = f"maintenance was here last at {utc(found.maintained_at)}" if found.maintained_at else "it was never here"
-    if found.topic is None:
+    state = status(ledger, spec.name)
+    last = f"maintenance was here last at {utc(state.maintained_at)}" if state.maintained_at else "it was never here"
+    if state.topic is None:
         yield ok("maintenance", "the line has not begun")
-    elif found.unattended:
-        why = f"{last}: lost work waits for the next run, and nothing is cleaned"
-        yield warning("maintenance", why, "Unpause the maintenance DAG, and look into the log of its last run.")
+    elif state.unattended:
+        message = f"{last}: lost work waits for the next run, and nothing is cleaned"
+        yield warning("maintenance", message, "Unpause the maintenance DAG, and look into the log of its last run.")
     else:
         yield ok("maintenance", last)

@@ -1,0 +1,34 @@
+"""`ratchet erase`: delete matching rows from a sink."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+import typer
+
+from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
+from ratchet.commands.options import YES
+from ratchet.commands.progress import progress
+from ratchet.operate.reason import reason_given
+
+
+def erase(
+    name: Annotated[str, NAME],
+    sink: Annotated[str, typer.Argument(help="The name of an Append sink.", show_default=False)],
+    key: Annotated[list[str], typer.Argument(metavar="COLUMN=VALUE…", help="The values to match.", show_default=False)],
+    reason: Annotated[str, REASON],
+    yes: Annotated[bool, YES] = False,
+    dry_run: Annotated[bool, DRY_RUN] = False,
+    as_json: Annotated[bool, JSON] = False,
+) -> None:
+    """Permanently delete matching committed rows from an Append sink, for example for an erasure request."""
+    from ratchet.operate.erase import erase as run
+    from ratchet.operate.erase import key_given, lines_of
+    from ratchet.spec.loading import load_pipeline
+
+    spec, why, values = load_pipeline(name), reason_given(reason), key_given(key)
+    if not (yes or dry_run):
+        typer.confirm(f"Delete the rows of {sink} with these values in {', '.join(values)}?", abort=True, err=True)
+    with ledger_of_environment() as ledger, progress(f"{spec.name}: erasing") as reporter:
+        result = run(ledger, spec, sink, values, why, who(), reporter.at, dry_run=dry_run)
+    print_done(result, lines_of(result), as_json)

@@ -1,0 +1,128 @@
+"""`ratchet preview`: transform a few records without writing them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, suppress
+from dataclasses import asdict, replace
+from functools import partial
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+from rich.table import Table
+from rich.text import Text
+
+from ratchet.commands.context import (
+    JSON,
+    NAME,
+    TOPIC,
+    connection_of,
+    ledger_of_environment,
+    optional_spark_url,
+    print_json,
+    servers,
+)
+from ratchet.commands.output import print_parts
+from ratchet.commands.progress import progress
+from ratchet.errors import RatchetError
+from ratchet.ledger.work import counted
+
+if TYPE_CHECKING:
+    from ratchet.ledger.row_limits import RowLimits
+    from ratchet.spark.preview import Preview
+    from ratchet.spec.pipeline import Pipeline
+
+
+def preview(
+    name: Annotated[str, NAME],
+    records: Annotated[int, typer.Option(help="The maximum number of offsets to read.", min=1, max=100_000)] = 10,
+    topic: Annotated[str | None, TOPIC] = None,
+    partition: Annotated[int | None, typer.Option(help="The partition to read; requires --offset.", min=0)] = None,
+    offset: Annotated[int | None, typer.Option(help="The offset to start at; requires --partition.", min=0)] = None,
+    as_json: Annotated[bool, JSON] = False,
+) -> None:
+    """Show the sink rows and dead letters that the next records would produce, without writing anything."""
+    from ratchet.ledger.transactions import read_line
+    from ratchet.operate.excerpt import next_records, records_at
+    from ratchet.protocol.beginning import times
+    from ratchet.source.kafka import Kafka
+    from ratchet.source.offsets import KnownLogs
+    from ratchet.spark.engine import session_for
+    from ratchet.spark.preview import preview as run
+    from ratchet.spec.loading import load_pipeline
+
+    if (partition is None) != (offset is None):
+        raise typer.BadParameter("--partition and --offset go together")
+    spec = load_pipeline(name)
+    connections = servers(spec)
+    with Kafka(connections.kafka) as brokers:
+        if partition is not None and offset is not None:
+            work = records_at(spec, brokers.offsets(spec.source), partition, offset, records, topic)
+        else:
+            with ledger_of_environment() as ledger:
+                with ledger.snapshot() as conn:
+                    pipeline = read_line(conn, spec.name)
+                known = KnownLogs(pipeline.topics) if pipeline else None
+                offsets = brokers.offsets(spec.source, None, known, *times(spec))
+                work = next_records(ledger, spec, offsets, records)
+    work = replace(work, limits=_current_limits(spec))
+    url = optional_spark_url()
+    with ExitStack() as stack:
+        stack.enter_context(progress(f"{spec.name}: reading and transforming"))
+        session = stack.enter_context(session_for(spec, url)) if url and work.ranges else None
+        result = run(spec, work, connections, session)
+    if as_json:
+        print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})
+    else:
+        print_parts(_format_preview(result))
+
+
+def _current_limits(spec: Pipeline) -> RowLimits:
+    """Return the limits that the next run would apply. A preview by offset also works without a ledger."""
+    from ratchet.ledger import migrations
+    from ratchet.protocol import row_limits
+
+    reports = row_limits.ask(spec, partial(connection_of, spec))
+    with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
+        migrations.check(conn)
+        return row_limits.current(conn, spec, reports)
+    return row_limits.current(None, spec, reports)
+
+
+def _format_preview(result: Preview) -> Iterator[Text | Table]:
+    """Yield a summary and one table per sink."""
+    if not result.ranges:
+        yield Text(f"{result.pipeline}: no records wait")
+        return
+    ranges = ", ".join(map(str, result.ranges))
+    yield Text(f"{result.pipeline}: {counted(sum(map(len, result.ranges)), 'offset')}, {ranges}, by {result.engine}")
+    for sink, rows in result.sinks.items():
+        table = Table(title=Text(f"{sink}: {counted(len(rows), 'row')}"), title_justify="left")
+        names = list(dict.fromkeys(column for row in rows for column in row))
+        for column in names:
+            table.add_column(Text(column), overflow="fold")
+        for row in rows:
+            table.add_row(*(_cell(row.get(column)) for column in names))
+        yield table if rows else Text(f"{sink}: no rows")
+
+
+def _cell(value: object) -> Text:
+    """Format a value for display, escaping control characters."""
+    if value is None:
+        return Text("null", style="dim")
+    text = str(_plain_value(value))
+    return Text("".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text))
+
+
+def _plain(row: Mapping[str, Any]) -> dict[str, Any]:
+    return {column: _plain_value(value) for column, value in row.items()}
+
+
+def _plain_value(value: object) -> object:
+    """Convert bytes to text if they are valid UTF-8, and otherwise to hexadecimal."""
+    if not isinstance(value, bytes):
+        return value
+    try:
+        return value.decode()
+    except UnicodeDecodeError:
+        return f"0x{value.hex()}"

@@ -1,0 +1,23 @@
+"""`ratchet resume`: resume a paused pipeline."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, say, who
+from ratchet.operate.reason import reason_given
+
+
+def resume(
+    name: Annotated[str, NAME],
+    reason: Annotated[str, REASON],
+    dry_run: Annotated[bool, DRY_RUN] = False,
+    as_json: Annotated[bool, JSON] = False,
+) -> None:
+    """Resume a pipeline that was paused with `ratchet pause-at`."""
+    from ratchet.operate import pauses
+    from ratchet.spec.loading import load_pipeline
+
+    spec, why = load_pipeline(name), reason_given(reason)
+    with ledger_of_environment() as ledger:
+        say(pauses.resume(ledger, spec, why, who(), dry_run=dry_run), as_json)

@@ -1,0 +1,97 @@
+"""`ratchet show`: show one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from typing import TYPE_CHECKING, Annotated
+
+from rich.table import Table
+
+from ratchet.commands.context import JSON, NAME, TXID, ledger_of_environment, print_json
+from ratchet.commands.output import format_cells, plain_table, print_parts
+from ratchet.ledger.work import counted, name_of, utc
+from ratchet.protocol.pause import why_paused
+
+if TYPE_CHECKING:
+    from ratchet.operate.snapshot.transaction import Whole
+
+
+def show(
+    name: Annotated[str, NAME],
+    txid: Annotated[int, TXID],
+    as_json: Annotated[bool, JSON] = False,
+) -> None:
+    """Show a transaction's offset ranges, slices, attempts, votes, gates, claims and history."""
+    from ratchet.operate.snapshot.transaction import transaction
+    from ratchet.spec.loading import load_pipeline
+
+    with ledger_of_environment() as ledger:
+        details = transaction(ledger, load_pipeline(name).name, txid)
+    if as_json:
+        print_json(asdict(details))
+    else:
+        print_parts(_format_transaction(details))
+
+
+def _format_transaction(details: Whole) -> Iterator[str | Table]:
+    from ratchet.operate.snapshot.words import what_of
+
+    if details.result and details.result.releases:
+        rows = ", ".join(f"{count:,} in {sink}" for sink, count in details.result.rows.items())
+        added = counted(len(details.result.releases), "release")
+        yield (
+            f"{details.pipeline}: {name_of(details.txid)}, with {added}: "
+            f"{counted(details.result.records, 'record')}; rows: {rows}"
+        )
+    visible = (details.result.revision, *details.result.releases) if details.result else ()
+    for row in details.revisions:
+        visibility = ", which sinks show" if row.revision in visible else ""
+        kind = f", {what_of(row)}," if row.revision else ""
+        yield (
+            f"{details.pipeline}: {name_of(details.txid, row.revision)}{kind} is {row.state}{visibility}; "
+            f"the head is {details.head}"
+        )
+        yield f"  epoch {row.epoch}, claim {row.claim}, run {row.run_id}, code {row.code}"
+        yield f"  opened {utc(row.opened_at)}, prepared {utc(row.prepared_at)}, committed {utc(row.committed_at)}"
+        if row.reason:
+            yield f"  {row.reason}"
+        if row.rows:
+            rows = ", ".join(f"{count:,} in {sink}" for sink, count in row.rows.items())
+            read = counted(row.records or 0, "record")
+            yield f"  {read} {'read' if row.releases is None else 'released'}; rows: {rows}"
+    if details.pause:
+        yield why_paused(details.pipeline, details.pause)
+    table = plain_table("partition", "from", "until", "offsets", numbers=("from", "until", "offsets"), title="ranges")
+    for r in details.ranges:
+        bounds = r.from_offset, r.until_offset, r.until_offset - r.from_offset
+        table.add_row(*format_cells(f"{r.topic}-{r.partition}", *bounds))
+    yield table
+    for lost in details.losses:
+        prefix = f"{lost.topic}-" if len({r.topic for r in details.ranges}) > 1 else ""
+        offsets = f"{prefix}{lost.partition}[{lost.from_offset},{lost.until_offset})"
+        yield f"{offsets} is taken out by {lost.who}: {lost.reason}"
+    table = plain_table(
+        "epoch", "slice", "try", "voted", "records", "dead", "seconds", "rows", "application", title="slices"
+    )
+    for part in details.slices:
+        seconds = f"{sum(part.seconds.values()):.1f}" if part.seconds else None
+        rows = ", ".join(f"{vote.sink} {vote.rows:,}" for vote in part.sinks if vote.rows)
+        numbers = part.epoch, part.slice, part.try_number, part.voted_at, part.records, part.dead_letters
+        table.add_row(*format_cells(*numbers, seconds, rows, part.application_id))
+    yield table
+    for gate in details.gates:
+        numbers = ", ".join(f"{name} {number}" for name, number in gate.numbers.items())
+        explanation = "; ".join(filter(None, (gate.why, numbers)))
+        yield (
+            f"gate {gate.gate}, epoch {gate.epoch}: {'yes' if gate.yes else 'NO'}"
+            f"{f', {explanation}' if explanation else ''}"
+        )
+    if details.replay:
+        given_up = f", and it is given up: {details.replay.given_up}" if details.replay.given_up else ""
+        kind = "a revision" if details.replay.releases is None else "a release of dead letters"
+        yield f"{kind} is asked for by {details.replay.who}: {details.replay.reason}{given_up}"
+    table = plain_table("at (UTC)", "epoch", "move", "who", "why", title="history")
+    for event in details.history:
+        table.add_row(*format_cells(event.at, event.epoch, event.move, event.who, event.detail.get("why")))
+    yield table
