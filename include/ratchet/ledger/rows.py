@@ -47,7 +47,7 @@ class _Row:
 
 @dataclass(frozen=True)
 class Pause:
-    """A person's decision that nothing beyond `txid` is begun or committed, until it is lifted."""
+    """An operator's pause: no transaction after `txid` starts or commits until the pipeline is resumed."""
 
     txid: int
     who: str
@@ -190,7 +190,7 @@ class Binding(_Row):
 
 @dataclass(frozen=True)
 class Replay(_Row):
-    """A revision that is asked for and not begun: of which transaction, by whom and with which code, and why."""
+    """A requested revision that has not started, with its transaction, requester, code version and reason."""
 
     pipeline: str
     txid: int
@@ -321,7 +321,7 @@ class Prune(_Row):
 
 @dataclass(frozen=True)
 class Event(_Row):
-    """One move, or another thing that happened to a transaction, as the history has it."""
+    """One entry in the history, such as a state transition."""
 
     id: int
     pipeline: str

@@ -36,7 +36,7 @@ def of_line(number: int, partition: int) -> int:
 
 @dataclass(frozen=True)
 class LineTopic:
-    """A topic of a line: `topic_id` is Kafka's, "" where it is not known; of one that is `left` nothing is planned."""
+    """One of a pipeline's topics. `topic_id` is Kafka's id, or empty if unknown. A `left` topic is no longer read."""
 
     name: str
     topic_id: str

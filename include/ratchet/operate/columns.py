@@ -26,10 +26,10 @@ _FORMATS = {"AVRO": "Avro", "PROTOBUF": "Protobuf", "JSON": "Json"}
 
 @dataclass(frozen=True)
 class Drift:
-    """One thing in which a spec's columns differ from a schema.
+    """One difference between a spec's columns and a schema.
 
-    `field` is the path of a field, as a spec has it behind `from`; `declared` is the column, None of a new field;
-    `offered` is what the schema says of it, None of a field that is gone.
+    `field` is the field's path, as written after `from` in a spec. `declared` is the spec's column, or None for a new
+    field. `offered` is the schema's definition, or None for a removed field.
     """
 
     kind: Literal["new", "gone", "changed"]
@@ -49,7 +49,7 @@ class Drift:
 
 @dataclass(frozen=True)
 class Compared:
-    """How the columns of values, or of keys, differ from a version of a subject."""
+    """The differences between the value or key columns and one version of a registry subject."""
 
     pipeline: str
     part: Part

@@ -38,7 +38,7 @@ class How(StrEnum):
 
 @dataclass(frozen=True)
 class Moved:
-    """What has become of a destination: up to which step it had come, which the line had, and how many it lacks."""
+    """The result of attach or detach: the destination's and pipeline's commit sequence numbers, and the backlog."""
 
     pipeline: str
     destination: str

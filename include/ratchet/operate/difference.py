@@ -33,7 +33,7 @@ Again = Callable[[Sequence[SliceWork], Take], None]
 
 @dataclass(frozen=True)
 class Difference:
-    """What a replay of one transaction would change; or why there would be no result."""
+    """The changes that replaying one transaction would make, or the reason it would fail."""
 
     txid: int
     sinks: tuple[SinkDifference, ...]

@@ -28,9 +28,9 @@ from ratchet.sinks import owned, stage
 
 @dataclass(frozen=True)
 class Dropped:
-    """What was dropped or, when `dry_run`, would be: the line, its tables and views, its stages and dead letters.
+    """The pipeline, tables, views, staging tables and dead letters that were dropped, or would be in a dry run.
 
-    `left` are tables of the user's own, in which rows of the line still stand.
+    `left` lists the user's own tables that still contain the pipeline's rows.
     """
 
     pipeline: str

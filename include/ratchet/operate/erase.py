@@ -32,7 +32,7 @@ MOVE = "erase"
 
 @dataclass(frozen=True)
 class Erased:
-    """What was erased or, when `dry_run`, would be: {txid: how many rows}; `beyond` the head are so many others."""
+    """The number of rows erased per txid, or the prediction of a dry run. `beyond` counts rows past the head."""
 
     pipeline: str
     sink: str

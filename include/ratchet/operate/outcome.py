@@ -15,7 +15,7 @@ from ratchet.protocol.sources import Cause
 
 
 class Move(StrEnum):
-    """The moves that a person makes; the command's names."""
+    """An operator action, named after its command."""
 
     RETRY = "retry"
     ABORT = "abort"
@@ -28,10 +28,10 @@ class Move(StrEnum):
 
 @dataclass(frozen=True)
 class Change:
-    """What became of one transaction or revision, or of one of its slices.
+    """The effect of an operator action on one transaction, revision or slice.
 
-    `from_state` is None for a transaction that the move has made, and equals `to_state` where only its slices, or its
-    right to be tried, have changed. `ranges` are those that are given up, or left to the next source.
+    `from_state` is None for a transaction that the action created. It equals `to_state` if only the slices or the
+    eligibility for a retry changed. `ranges` were dropped or deferred to the next source generation.
     """
 
     txid: int
@@ -48,7 +48,7 @@ class Change:
 
 @dataclass(frozen=True)
 class Start:
-    """Where a partition goes on in a new source, and up to where the source before was planned."""
+    """A partition's first offset in a new source generation, and its planned end offset in the previous one."""
 
     topic: str
     partition: int
@@ -58,11 +58,10 @@ class Start:
 
 @dataclass(frozen=True)
 class Opened:
-    """The source that a line goes on with: at once, or where keys have moved when the one before is planned to its end.
+    """A new source generation. It starts immediately or, after repartitioning, once the previous one is fully planned.
 
-    `starts` are the partitions that do not go on where plans had ended; where keys have moved, all of them.
-    `made_again` are those of its topics that have other ids than before. `passed_over` is the source that waited
-    to begin, and never will.
+    `starts` lists the partitions that do not continue from their planned end, or all of them after repartitioning.
+    `made_again` lists recreated topics. `passed_over` is a pending generation that this one supersedes.
     """
 
     source: int
@@ -75,7 +74,7 @@ class Opened:
 
 @dataclass(frozen=True)
 class Left:
-    """A topic of which nothing more is planned: {Kafka's partition: up to where it was planned}."""
+    """A topic that the pipeline no longer reads, with the planned end offset of each Kafka partition."""
 
     topic: str
     planned: Mapping[int, int]
@@ -83,12 +82,12 @@ class Left:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What a move has done or, when `dry_run`, would do.
+    """The effects of an operator action, or the prediction of a dry run.
 
-    `head` is where the head stands after it. `committed` are the txids that it committed on the way; `failed` is the
-    one at which that ended because it cannot be applied, and `failed_why` says why. `opened` is the source that the
-    move has made, `left` are the topics that the line leaves. `accepted` says what else is accepted as lost. `pause`
-    is the one at which the line stops after the move, `lifted` the one that the move has lifted or moved.
+    `head` is the resulting head, and `committed` lists the txids that the action committed. `failed` is the transaction
+    that could not be applied, for the reason in `failed_why`. `opened` is the new source generation, `left` lists
+    topics that are no longer read, and `accepted` describes other accepted losses. `pause` is the pause now in effect,
+    and `lifted` is the one that was removed or replaced.
     """
 
     move: Move

@@ -61,7 +61,7 @@ FIRST_SEEN = ranges.c.txid == literal_column("0")
 
 @dataclass(frozen=True)
 class Pruned:
-    """What is pruned or, when `dry_run`, would be: transactions from `first` to `last`, and the rows of each table."""
+    """The transactions `first` to `last` that were pruned, or would be in a dry run, with row counts by table."""
 
     pipeline: str
     first: int

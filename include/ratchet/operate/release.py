@@ -29,10 +29,10 @@ Failing = Callable[[Sequence[SliceWork]], Mapping[str, int]]
 
 @dataclass(frozen=True)
 class Released:
-    """Of which transactions dead letters are to be released; those that waited before, and those that are left out.
+    """The transactions for which a release was requested, was already pending, or was skipped.
 
-    `letters` counts the dead letters of each transaction that was asked for. `waiting` is how many revisions and
-    releases wait now.
+    `letters` counts the dead letters of each requested transaction. `waiting` counts all pending revisions and
+    releases.
     """
 
     pipeline: str
@@ -47,9 +47,9 @@ class Released:
 
 @dataclass(frozen=True)
 class Trial:
-    """What today's code makes of a transaction's dead letters: of so many, how many it would give up again, and why.
+    """The dry run of one transaction's release: how many dead letters would fail again, and why.
 
-    `fails` says why there would be no result.
+    `fails` is the reason if the whole release would fail.
     """
 
     txid: int

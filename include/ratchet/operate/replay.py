@@ -24,9 +24,9 @@ STEP = 200
 
 @dataclass(frozen=True)
 class Asked:
-    """Which revisions were asked for, or taken back; those that waited before, and those that are left out, and why.
+    """The revisions that were requested or cancelled, were already pending, or were skipped, with reasons.
 
-    `waiting` is how many wait now, of whatever was asked for.
+    `waiting` counts all pending revisions, including those from earlier requests.
     """
 
     pipeline: str

@@ -27,7 +27,7 @@ _RUN = Run("ratchet", "plan")
 
 @dataclass(frozen=True)
 class Tables:
-    """How the ledger and the sinks' tables differ from what the spec needs; `ratchet migrate` makes what is missing."""
+    """The differences between the spec and the ledger or sink tables. `ratchet migrate` creates missing objects."""
 
     changes: tuple[str, ...]
     """What a migration would do, a line for each change."""
@@ -43,7 +43,7 @@ class Tables:
 
 @dataclass(frozen=True)
 class Upcoming:
-    """What a run that a person or a schedule starts would be given now."""
+    """The work that a manual or scheduled run would receive now."""
 
     pipeline: str
     how: str

@@ -31,7 +31,7 @@ class Stopped(Protocol):
 
 @dataclass(frozen=True)
 class WayOut:
-    """What a person can do about a halt: what it is, what it leads to, and the command, where there is one."""
+    """A recovery option for a halt, with its consequence and its command, if there is one."""
 
     what: str
     then: str

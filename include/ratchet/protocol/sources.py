@@ -33,7 +33,7 @@ Lineages = dict[int, Lineage]
 
 
 class Cause(StrEnum):
-    """Why a source begins."""
+    """The reason for a new source generation."""
 
     FIRST = "first"
     CUT = "cut"

@@ -29,9 +29,9 @@ EXAMPLES = 5
 
 @dataclass(frozen=True)
 class Example:
-    """A row that differs: the columns that name it, and {column: (before, after)} of those that are not alike.
+    """A differing row: its identifying columns, and (before, after) for each changed column.
 
-    A row that is added has nothing before, one that is removed nothing after.
+    An added row has no before values, and a removed row has no after values.
     """
 
     what: str
@@ -52,7 +52,7 @@ class Example:
 
 @dataclass(frozen=True)
 class SinkDifference:
-    """How many rows, or keys, a transaction gave a sink and would give it today; the first of those that differ."""
+    """A transaction's row or key counts in one sink, as committed and with the current code, and sample differences."""
 
     sink: str
     counts: str

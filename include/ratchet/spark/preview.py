@@ -28,7 +28,7 @@ _PLACE = tuple(column.name for column in POSITION)
 
 @dataclass(frozen=True)
 class Preview:
-    """What each sink would be given, dead letters among them; keyed sinks before rows of one key are combined."""
+    """The rows that each sink would receive, including dead letters. Rows with the same key are not yet merged."""
 
     pipeline: str
     ranges: tuple[OffsetRange, ...]

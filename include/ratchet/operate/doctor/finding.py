@@ -15,7 +15,7 @@ SECONDS = 30.0
 
 
 class Severity(StrEnum):
-    """How bad it is."""
+    """The severity of a finding."""
 
     OK = "ok"
     WARNING = "warning"
@@ -58,7 +58,7 @@ CODES = {
 
 @dataclass(frozen=True)
 class Finding:
-    """What a check has seen; `error` is the code of the error that a run would meet."""
+    """The result of a check. `error` is the error code that a run would fail with."""
 
     code: str
     severity: Severity

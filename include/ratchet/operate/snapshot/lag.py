@@ -23,10 +23,10 @@ Times = Callable[[Mapping[Place, int]], Mapping[Place, datetime]]
 
 @dataclass(frozen=True)
 class PartitionLag:
-    """A partition of a line: `since` is the first offset that is not committed, `planned` up to where plans go.
+    """One partition's lag. `since` is the first uncommitted offset, and `planned` is the planned end offset.
 
-    `oldest_at` is the time of the first record that is not committed; `deleted_at` is when retention deletes it, at the
-    earliest, None where nothing says. `lost` is how many offsets are deleted that no plan had taken.
+    `oldest_at` is the timestamp of the first uncommitted record. `deleted_at` is the earliest time that retention may
+    delete it, or None if unknown. `lost` counts offsets deleted before they were planned.
     """
 
     topic: str
@@ -43,13 +43,14 @@ class PartitionLag:
 
 @dataclass(frozen=True)
 class Lag:
-    """How far a line is behind: `records` are the offsets that are not committed, `waiting` those that no plan has.
+    """A pipeline's lag. `records` counts uncommitted offsets, and `waiting` those not yet planned.
 
-    `seconds` is how old the oldest of them is, `deleted_at` when the first of them may be deleted; both are None where
-    nothing waits, or Kafka has not said it. `is_told` is False where Kafka tells nothing of a topic, and
-    `is_made_again` where one is another than that of the ledger's ranges: then only the offsets in flight count.
-    `topic` is the name, or the names. `paused_behind` is the transaction behind which a person has stopped the line,
-    None where nobody has.
+    `seconds` is the age of the oldest uncommitted record, and `deleted_at` is the earliest time that retention may
+    delete one. Both are None if there is no lag or Kafka did not report them.
+
+    `is_told` is False if Kafka does not report a topic, and `is_made_again` is True if one was recreated. Only
+    in-flight offsets are counted then. `topic` lists the topic names. `paused_behind` is the txid after which the
+    pipeline is paused, or None.
     """
 
     pipeline: str

@@ -86,7 +86,7 @@ class Counts:
 
 @dataclass(frozen=True)
 class Header:
-    """A header of a record, whose key may have a U+0000; `text` where its value is UTF-8."""
+    """A record header. The key may contain U+0000, and `text` is set if the value is valid UTF-8."""
 
     key: str
     text: str | None
@@ -95,10 +95,10 @@ class Header:
 
 @dataclass(frozen=True)
 class Letter:
-    """A record that gave no row, where it stands, why, and its bytes, as base64 and, where they are UTF-8, as text.
+    """A dead letter: its position, reason and bytes, as base64 and also as text if they are valid UTF-8.
 
-    `is_json` says whether the value is one JSON document. Of a value with more bytes than were asked for, `value_size`,
-    only the first are here.
+    `is_json` tells whether the value is a single JSON document. A value longer than the requested limit is truncated;
+    `value_size` is its full length.
     """
 
     txid: int

@@ -30,7 +30,7 @@ MOST = 100
 
 
 class Unknown(StrEnum):
-    """Why a sink's rows of a record are not told."""
+    """The reason that a record's rows in a sink cannot be identified."""
 
     NOT_COMMITTED = "not_committed"
     """Nobody sees rows of the transaction yet, or it is voided."""
@@ -46,7 +46,7 @@ class Unknown(StrEnum):
 
 @dataclass(frozen=True)
 class Found:
-    """What a sink has of a record: its rows, {column: value}, or why that is not known."""
+    """A record's rows in one sink, as values by column, or the reason they are unknown."""
 
     sink: str
     rows: tuple[Mapping[str, object], ...]
@@ -55,7 +55,7 @@ class Found:
 
 @dataclass(frozen=True)
 class Place:
-    """The transaction that has an offset of one source; `lost_why` where a person took the offset out of the plan."""
+    """The transaction containing an offset in one source generation. `lost_why` is set for an accepted loss."""
 
     source: int
     topic: str
@@ -70,9 +70,9 @@ class Place:
 
 @dataclass(frozen=True)
 class Where:
-    """Where a record is; `topic` is None where the line has not begun.
+    """The location of a record. `topic` is None if the pipeline has never run.
 
-    `planned_until` is up to where the partition is planned, None where nothing of it is.
+    `planned_until` is the partition's planned end offset, or None if nothing is planned.
     """
 
     pipeline: str
@@ -88,7 +88,7 @@ class Where:
 
 @dataclass(frozen=True)
 class Made:
-    """A transaction that has made a row, and the record, where rows name theirs; else `topic` names all."""
+    """The transaction that produced a row, and the record if the sink tracks it; otherwise `topic` lists all topics."""
 
     txid: int
     revision: int
@@ -99,9 +99,9 @@ class Made:
 
 @dataclass(frozen=True)
 class Origins:
-    """What has made the rows of a sink in which columns have some values; `more` where that is not all.
+    """The transactions and records that produced the matching rows. `more` is set if the list is truncated.
 
-    Up to `merged` a transaction stands for itself and for those before it.
+    Up to txid `merged`, a transaction also represents the earlier ones compacted into it.
     """
 
     pipeline: str

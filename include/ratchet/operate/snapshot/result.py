@@ -13,9 +13,9 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 
 @dataclass(frozen=True)
 class Result:
-    """A revision, 0 being the original, with the releases that were added to it since.
+    """A revision (0 is the original) together with its later releases.
 
-    `records` are all that were read, `rows` those of the deltas by sink, with those of the releases.
+    `records` counts all records read. `rows` counts delta rows by sink, including those of the releases.
     """
 
     revision: int

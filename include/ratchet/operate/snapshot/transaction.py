@@ -24,7 +24,7 @@ NEWEST = 500
 
 @dataclass(frozen=True)
 class Range:
-    """A range of the plan; `source` is the number that rows carry, `partition` is Kafka's."""
+    """A planned offset range. `source` is the source generation stored in rows, and `partition` is Kafka's number."""
 
     topic: str
     source: int
@@ -35,7 +35,7 @@ class Range:
 
 @dataclass(frozen=True)
 class Loss:
-    """Offsets that a person took out of the plan."""
+    """Offsets that an operator removed from the plan."""
 
     topic: str
     source: int
@@ -49,7 +49,7 @@ class Loss:
 
 @dataclass(frozen=True)
 class SinkVote:
-    """What a slice has voted of one sink."""
+    """A slice's vote for one sink."""
 
     sink: str
     rows: int
@@ -59,9 +59,9 @@ class SinkVote:
 
 @dataclass(frozen=True)
 class Slice:
-    """A slice of an epoch: its ranges, its latest try, and its vote, once there is one.
+    """A slice of an epoch, with its offset ranges, latest attempt and vote, if any.
 
-    `seconds` is how long each step of the job took; `cut` counts the moments that lost digits beyond microseconds.
+    `seconds` has the duration of each job step. `cut` counts timestamps truncated to microseconds.
     """
 
     epoch: int
@@ -81,7 +81,7 @@ class Slice:
 
 @dataclass(frozen=True)
 class Verdict:
-    """What a gate said of an epoch, with its numbers."""
+    """A gate's result for one epoch, with its measurements."""
 
     epoch: int
     gate: str
@@ -92,7 +92,7 @@ class Verdict:
 
 @dataclass(frozen=True)
 class Claim:
-    """A run's claim: since when, and until when and why it ended, if it has."""
+    """A run's claim, with its start time and, once it has ended, the end time and reason."""
 
     number: int
     revision: int
@@ -105,10 +105,10 @@ class Claim:
 
 @dataclass(frozen=True)
 class Revision:
-    """A transaction as it stands, revision 0, or a revision of it.
+    """The state of a transaction (revision 0) or of one of its revisions.
 
-    Of a release `releases` is the text that the errors of its dead letters contain, empty where it takes all, and
-    `letters` how many dead letters the transaction had before it; its `records` are those that it takes.
+    For a release, `releases` is the error text that selects dead letters (empty for all), `letters` is the number of
+    dead letters before the release, and `records` counts those selected.
     """
 
     revision: int
@@ -138,10 +138,11 @@ class Revision:
 
 @dataclass(frozen=True)
 class Whole:
-    """All that the ledger has of one transaction; `applied` is the revision that was committed last.
+    """The ledger's full record of one transaction.
 
-    `result` is what readers see of it, with all that releases have added; both are None where they see nothing.
-    `standing` is what it, or its newest revision, waits for, None where nothing is unfinished; `pause` is the line's.
+    `applied` is the last committed revision, and `result` is the visible result including releases. Both are None if
+    nothing is visible. `standing` explains why the transaction or its newest revision is waiting, or is None if it is
+    finished. `pause` is the pipeline's pause.
     """
 
     pipeline: str
