@@ -250,6 +250,16 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.LimitExceeded,
+        "A record or record batch exceeds an input limit.",
+        "The input at the topic, partition and offset named in the message exceeds one of the topic's `Limits`.",
+        _NO_VOTE,
+        (
+            "Raise the limit named in the message with `Topic(limits=Limits(…))`; docs/reference/limits.md lists them.",
+            "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",
+        ),
+    ),
+    Explanation(
         errors.Fenced,
         "A newer run or attempt has taken over the work.",
         "A task uses a superseded claim, epoch or attempt, or the transaction does not exist.",
