@@ -4,6 +4,7 @@ EXPORTING_MODULES = ("ratchet", "ratchet.testing")
 """Their exports are public, and so is the path of each export in the module that defines it."""
 
 EXTENSION_MODULES = (
+    "ratchet.destinations.connections",
     "ratchet.destinations.content",
     "ratchet.destinations.port",
     "ratchet.errors",

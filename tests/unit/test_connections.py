@@ -262,7 +262,7 @@ def test_an_iceberg_connection_says_what_it_says_to_airflows_own_provider(monkey
         password="s",
         extra=json.dumps(extra),
     )
-    assert json.loads(connections.iceberg_properties("c")) == {
+    assert json.loads(connections.connection_of(None, Iceberg("sales.orders", catalog="c"))) == {
         "type": "rest",
         "uri": "https://at/catalog",
         "credential": "me:s",
@@ -271,10 +271,10 @@ def test_an_iceberg_connection_says_what_it_says_to_airflows_own_provider(monkey
     }
     database = {"type": "sql", "uri": "postgresql://me:s@at/db", "warehouse": "s3://lake/"}
     connection(monkeypatch, conn_type="iceberg", extra=json.dumps(database))
-    assert json.loads(connections.iceberg_properties("c")) == database
+    assert json.loads(connections.connection_of(None, Iceberg("sales.orders", catalog="c"))) == database
     connection(monkeypatch, conn_type="postgres", host="db")
     with pytest.raises(SettingsError, match="connection 'c' is of type 'postgres'; .* airflow connections add c "):
-        connections.iceberg_properties("c")
+        connections.connection_of(None, Iceberg("sales.orders", catalog="c"))
 
 
 def test_a_destination_is_opened_by_what_its_connection_says(monkeypatch):

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode, urlsplit
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
-from ratchet.destinations.storage.s3 import options_of
+from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
 from ratchet.source.config import configured
 from ratchet.spark.servers import Servers
@@ -27,10 +27,6 @@ _HOW = {
     "--conn-password … --conn-schema DATABASE",
     "destination": "airflow connections add {id} --conn-type postgres --conn-host HOST --conn-login USER "
     "--conn-password … --conn-schema DATABASE",
-    "store": "airflow connections add {id} --conn-type aws --conn-login ACCESS_KEY_ID --conn-password … --conn-extra "
-    '\'{{"region_name": "…", "endpoint_url": "https://HOST:9000"}}\' (login, password and endpoint_url where needed)',
-    "catalog": "airflow connections add {id} --conn-type iceberg --conn-host https://HOST/… --conn-login CLIENT "
-    "--conn-password …",
     "kafka": 'airflow connections add {id} --conn-type kafka --conn-extra \'{{"bootstrap.servers": "HOST:9092"}}\'',
     "endpoint": "airflow connections add {id} --conn-type http --conn-host https://HOST --conn-port 8081",
     "spark": "airflow connections add {id} --conn-type spark_connect --conn-host sc://HOST --conn-port 15002 "
@@ -130,22 +126,6 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
     return properties
 
 
-def iceberg_properties(connection: str) -> str:
-    """A catalog of Iceberg tables as JSON of pyiceberg's properties; SettingsError if the connection is missing or
-    unfit.
-    """
-    from ratchet.destinations.iceberg.catalog import properties_of
-
-    found = _get(connection, "catalog")
-    if found.conn_type != "iceberg":
-        raise SettingsError(
-            f"connection {connection!r} is of type {found.conn_type!r}; a catalog needs iceberg: "
-            + _HOW["catalog"].format(id=connection)
-        )
-    where = f"connection {connection!r}"
-    return properties_of(where, found.host or "", found.login, found.password, _extra(found))
-
-
 def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
     return Servers(kafka_properties(spec.kafka), {name: endpoint(name) for name in spec.connections})
@@ -163,32 +143,34 @@ def opener(spec: Pipeline) -> Open:
 
 def connection_of(spec: Pipeline, destination: Destination) -> str:
     """The URL or settings with which a destination is opened."""
-    match destination.reached_by:
-        case "postgres":
-            return _libpq_url(_get(destination.connection or "", "destination"))
-        case "kafka":
-            return json.dumps(kafka_properties(destination.connection or spec.kafka))
-        case "aws":
-            return json.dumps(_store_options(destination.connection or ""))
-        case "iceberg":
-            return iceberg_properties(destination.connection or "")
-        case "path":
-            return ""
+    return destination.resolve_connection(_AirflowConnections(spec))
 
 
-def _store_options(connection: str) -> dict[str, str]:
-    found = _get(connection, "store")
-    if found.conn_type != "aws":
-        raise SettingsError(
-            f"connection {connection!r} is of type {found.conn_type!r}; an object store needs aws: "
-            + _HOW["store"].format(id=connection)
+@dataclass(frozen=True)
+class _AirflowConnections:
+    """Gives destinations access to Airflow's connections."""
+
+    spec: Pipeline
+
+    def get(self, connection: str, expected: ConnectionType) -> ConnectionFields:
+        label = f"connection {connection!r}"
+        command = f"airflow connections add {connection} --conn-type {expected.name} {expected.airflow_example}"
+        stored = _get(connection, expected.role, command)
+        if stored.conn_type != expected.name:
+            raise SettingsError(
+                f"{label} is of type {stored.conn_type!r}; {expected.subject} needs {expected.name}: {command}"
+            )
+        if stored.host and expected.instead_of_host:
+            raise SettingsError(f"{label}: its host is not used; {expected.instead_of_host}")
+        return ConnectionFields(
+            label, stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
         )
-    if found.host:
-        raise SettingsError(
-            f"connection {connection!r}: its host is not used; put the address of the store into its extra, as "
-            '"endpoint_url": "https://HOST:9000"'
-        )
-    return options_of(f"connection {connection!r}", None, found.login, found.password, _extra(found))
+
+    def postgres_url(self, connection: str) -> str:
+        return _libpq_url(_get(connection, "destination"))
+
+    def kafka_properties(self, connection: str | None) -> dict[str, str]:
+        return kafka_properties(connection or self.spec.kafka)
 
 
 def endpoint(connection: str) -> Endpoint:
@@ -246,17 +228,17 @@ def spark_page(connection: str) -> Callable[[str], str] | None:
     return lambda application: ui.replace(APPLICATION, quote(application, safe=""))
 
 
-def _get(connection: str, what: str) -> Any:
+def _get(connection: str, what: str, command: str | None = None) -> Any:
     try:
         return Connection.get(connection)
     except AirflowNotFoundException:
-        raise _missing(connection, what) from None
+        raise _missing(connection, what, command) from None
 
 
-def _missing(connection: str, what: str) -> SettingsError:
+def _missing(connection: str, what: str, command: str | None = None) -> SettingsError:
     return SettingsError(
         f"there is no Airflow connection {connection!r}, which the spec names as its {what}; create it: "
-        + _HOW[what].format(id=connection)
+        + (command or _HOW[what].format(id=connection))
     )
 
 

@@ -7,7 +7,7 @@ import json
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
 from datetime import datetime
 from functools import cache
 from textwrap import indent
@@ -17,7 +17,9 @@ import typer
 
 from ratchet.airflow import settings
 from ratchet.commands.output import print_lines
+from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import RatchetError, SettingsError
+from ratchet.values.endpoint import CONNECTIONS, Endpoint, endpoints_of
 from ratchet.values.plain import plain
 
 if TYPE_CHECKING:
@@ -29,7 +31,6 @@ if TYPE_CHECKING:
     from ratchet.protocol.follow import Open
     from ratchet.spark.servers import Servers
     from ratchet.spec.pipeline import Pipeline
-    from ratchet.values.endpoint import Endpoint
 
 JSON = typer.Option("--json", help="Print one JSON document instead of lines for people.")
 REASON = typer.Option("--reason", help="Why; it is kept in the history.", show_default=False)
@@ -224,38 +225,35 @@ def opener(spec: Pipeline) -> Open:
 
 def connection_of(spec: Pipeline, destination: Destination) -> str:
     """Return the `by` argument for opening a destination. Raises SettingsError if its connection is missing."""
-    from ratchet.destinations.storage.s3 import EXAMPLE, options_of
-    from ratchet.values.endpoint import CONNECTIONS
-
     if uses_airflow() and CONNECTIONS not in variables():
         return settings.connections().connection_of(spec, destination)
-    name = destination.connection or ""
-    match destination.reached_by:
-        case "path":
-            return ""
-        case "postgres":
-            return endpoint(name, spec.name, '{"url": "postgresql://USER@HOST/DATABASE"}').url
-        case "aws":
-            of = endpoint(name, spec.name, EXAMPLE)
-            where = f"{CONNECTIONS}: connection {name!r}"
-            return json.dumps(options_of(where, of.url, of.login, of.password, of.extra))
-        case "iceberg":
-            from ratchet.destinations.iceberg.catalog import properties_of
+    return destination.resolve_connection(_EnvironmentConnections(spec))
 
-            of = endpoint(name, spec.name, '{"url": "https://HOST/…", "extra": {"warehouse": "…"}}')
-            return properties_of(f"{CONNECTIONS}: connection {name!r}", of.url, of.login, of.password, of.extra)
-        case "kafka":
-            properties = kafka_properties()
-            if name and name != spec.kafka:
-                of = endpoint(name, spec.name, '{"url": "HOST:9092", "extra": {"security.protocol": "SSL"}}')
-                properties = {"bootstrap.servers": of.url, **of.extra}
-            return json.dumps(properties)
+
+@dataclass(frozen=True)
+class _EnvironmentConnections:
+    """Gives destinations access to the entries of RATCHET_CONNECTIONS."""
+
+    spec: Pipeline
+
+    def get(self, connection: str, expected: ConnectionType) -> ConnectionFields:
+        entry = endpoint(connection, self.spec.name, expected.json_example)
+        label = f"{CONNECTIONS}: connection {connection!r}"
+        return ConnectionFields(label, entry.url, entry.login, entry.password, entry.extra)
+
+    def postgres_url(self, connection: str) -> str:
+        return endpoint(connection, self.spec.name, '{"url": "postgresql://USER@HOST/DATABASE"}').url
+
+    def kafka_properties(self, connection: str | None) -> dict[str, str]:
+        properties = kafka_properties()
+        if not connection or connection == self.spec.kafka:
+            return properties
+        entry = endpoint(connection, self.spec.name, '{"url": "HOST:9092", "extra": {"security.protocol": "SSL"}}')
+        return {"bootstrap.servers": entry.url, **entry.extra}
 
 
 def endpoint(name: str, user: str, example: str) -> Endpoint:
     """Return a connection's endpoint. If it is missing, raise SettingsError that names `user` and shows `example`."""
-    from ratchet.values.endpoint import CONNECTIONS, endpoints_of
-
     if uses_airflow() and CONNECTIONS not in variables():
         return settings.connections().endpoint(name)
     try:

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, ClassVar
 
+from ratchet.destinations.connections import Connections
 from ratchet.destinations.dataset import Dataset
-from ratchet.errors import DestinationRefused, DestinationUnreachable
+from ratchet.destinations.storage.s3 import resolve_store
+from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.sinks.types import SENT
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination
@@ -145,6 +148,37 @@ NONE: Registries = {}
 
 class Destination(DeclaredDestination, ABC, frozen=True):
     """A destination in a spec, which can open its client."""
+
+    ratchet_extra: ClassVar[str | None] = None
+    """The extra of ratchet's own distribution that installs the client library, if one is needed."""
+
+    def resolve_connection(self, connections: Connections) -> str:
+        """Return the text that `open`, `read_limits` and `dataset` receive as `by`.
+
+        Override this for a new connection type. The default handles the values of `ReachedBy`, and returns an empty
+        string for a path, a libpq URL for PostgreSQL, and client properties as JSON for the others.
+
+        Raises:
+            SettingsError: The connection is missing or invalid.
+        """
+        match self.reached_by:
+            case "path":
+                return ""
+            case "postgres":
+                return connections.postgres_url(self.connection or "")
+            case "kafka":
+                return json.dumps(dict(connections.kafka_properties(self.connection)))
+            case "aws":
+                return resolve_store(connections, self.connection or "")
+            case "iceberg":
+                from ratchet.destinations.iceberg.catalog import resolve_catalog
+
+                return resolve_catalog(connections, self.connection or "")
+            case other:
+                raise SettingsError(
+                    f"Destination {self.address} has the unknown connection type {other!r}. "
+                    f"Implement resolve_connection() in {type(self).__name__}."
+                )
 
     @abstractmethod
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Reach:

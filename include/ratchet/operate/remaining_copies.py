@@ -7,14 +7,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from psycopg import sql
 from sqlalchemy import Connection
 
-from ratchet.destinations.delta_lake import DeltaLake
-from ratchet.destinations.files import Files
-from ratchet.destinations.iceberg import Iceberg
-from ratchet.destinations.kafka import KafkaTopic
-from ratchet.destinations.postgres import Table
+from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
 from ratchet.ledger import steps
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.protocol.halt import command_for
@@ -22,14 +17,7 @@ from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
-from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-
-_TRUNCATE = (
-    "Wait for the topic's retention.ms or, once every consumer has passed the records, truncate it with "
-    "kafka-delete-records.sh, which also deletes all earlier records of the partition."
-)
-_COMPACTION = "Compaction removes a key's values after its tombstone; max.compaction.lag.ms limits the delay."
 
 
 @dataclass(frozen=True)
@@ -51,7 +39,7 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     for destination in steps.destinations_of(conn, spec.name):
         yield _in_destination(conn, destination, sinks.get(destination.sink), erased)
     for topic in line.topics.names:
-        removal = f"Produce a tombstone for each key. {_COMPACTION}" if spec.source.compacted else _TRUNCATE
+        removal = f"Produce a tombstone for each key. {COMPACTION_ADVICE}" if spec.source.compacted else TRUNCATE_ADVICE
         yield RemainingCopy("source", topic, removal)
     yield RemainingCopy(
         "database",
@@ -98,27 +86,5 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
             command = command_for("attach", row.pipeline, row.destination, "--anew")
             action = "rebuild" if row.is_attached else "rebuild and attach"
             advice.append(f"Delete the rows there directly, or {action} it with `{command}`.")
-    advice.append(_cleanup(declared, keyed=bool(sink.key_columns)))
+    advice.append(declared.erasure_advice(keyed=bool(sink.key_columns)))
     return RemainingCopy("destination", row.destination, " ".join(advice), command)
-
-
-def _cleanup(destination: DeclaredDestination, *, keyed: bool) -> str:
-    versions = "In a versioned bucket, also expire old object versions."
-    match destination:
-        case Table():
-            table = sql.Identifier(*destination.place).as_string(None)
-            return f"Then run `vacuum {table}` there, and let its WAL archives and backups expire."
-        case DeltaLake():
-            vacuum = f"DeltaTable({destination.name!r}).vacuum(dry_run=False, full=True)"
-            return f"Then run `{vacuum}` after the table's retention period, and let its log expire. {versions}"
-        case Iceberg():
-            return (
-                "Then run rewrite_data_files, expire_snapshots and remove_orphan_files on the table; after a direct "
-                f"deletion, first wait until ratchet has delivered new rows. {versions}"
-            )
-        case Files():
-            return "Then remove file system snapshots and backups."
-        case KafkaTopic():
-            return f"{_COMPACTION} If the topic is not compacted: {_TRUNCATE}" if keyed else _TRUNCATE
-        case _:
-            return "Remove any remaining rows, old versions and backups with that system's own tools."

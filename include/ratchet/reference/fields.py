@@ -13,6 +13,7 @@ from annotated_types import Ge, Gt, Le, Lt
 from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 
+import ratchet
 from ratchet import (
     Accumulate,
     Append,
@@ -23,12 +24,8 @@ from ratchet import (
     Condition,
     Csv,
     Debezium,
-    DeltaLake,
-    Files,
-    Iceberg,
     Json,
     KafkaConnect,
-    KafkaTopic,
     Limits,
     MaxChange,
     MaxDeadLetters,
@@ -36,7 +33,6 @@ from ratchet import (
     Pipeline,
     Protobuf,
     Sql,
-    Table,
     Text,
     Topic,
     Upsert,
@@ -44,9 +40,11 @@ from ratchet import (
 from ratchet.reference.prose import row, sentences, table
 from ratchet.spec.dag import DagArguments, TaskArguments
 from ratchet.spec.declaration import Declaration
+from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.parts import DeclaredGate, DeclaredSink
 from ratchet.spec.source import DeclaredFormat
 
+_EXPORTS = [getattr(ratchet, name) for name in ratchet.__all__ if inspect.isclass(getattr(ratchet, name))]
 SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "The pipeline": (Pipeline,),
     "Transforms in SQL": (Sql,),
@@ -54,7 +52,7 @@ SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium, KafkaConnect),
     "Scheduling": (Arrivals,),
     "Sinks": (Append, Upsert, Accumulate),
-    "Destinations": (Table, KafkaTopic, DeltaLake, Files, Iceberg),
+    "Destinations": tuple(export for export in _EXPORTS if issubclass(export, DeclaredDestination)),
     "Gates": (MaxDeadLetters, MaxChange, Condition),
 }
 _HEAD = (

@@ -25,7 +25,7 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
 
     @property
     @abstractmethod
-    def reached_by(self) -> ReachedBy:
+    def reached_by(self) -> str:
         """The connection type: a `ReachedBy` value, or any other if `resolve_connection` is overridden."""
 
     @property
@@ -46,6 +46,10 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     @abstractmethod
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         """Return a one-line reason why the columns or the key are unsupported, or None."""
+
+    def erasure_advice(self, *, keyed: bool) -> str:
+        """Return the instructions that `ratchet erase` prints for removing old copies of deleted rows."""
+        return "Remove any remaining rows, old versions and backups with that system's own tools."
 
 
 def _are_destinations(given: object) -> object:

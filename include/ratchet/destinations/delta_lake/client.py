@@ -14,7 +14,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from threading import Lock
-from typing import TYPE_CHECKING, Literal, TypeVar
+from typing import Literal, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -24,17 +24,15 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 from ratchet.checks.partitions import NULL_PARTITION
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.errors import passes, said
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.storage.s3 import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column
 from ratchet.values.arrow import arrow_schema
-
-if TYPE_CHECKING:
-    from ratchet.destinations.delta_lake import DeltaLake
-    from ratchet.destinations.storage.s3 import ObjectStore
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner."""
@@ -58,7 +56,7 @@ class Lake(Outside):
         "like that, or a connection to another store, and who makes the table anew would write into its place)"
     )
 
-    def __init__(self, declared: DeltaLake, owner: Owner, store: ObjectStore | None = None):
+    def __init__(self, declared: DeltaLakeConfig, owner: Owner, store: ObjectStore | None = None):
         self._declared, self._owner = declared, owner
         self._store, self._storage = store, Storage.of(declared.name, store)
         self._step = f"ratchet:{owner.pipeline}:{owner.sink}"

@@ -3,31 +3,28 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING
 
 from ratchet.checks.not_null import NotNull
 from ratchet.checks.output_values import OutputValues
 from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.checks.rule import Rule
+from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.port import Owner
 from ratchet.destinations.storage.s3 import ObjectStore, is_in_store, place_of
 from ratchet.errors import DestinationUnreachable
-
-if TYPE_CHECKING:
-    from ratchet.destinations.delta_lake import DeltaLake
 
 _S3_KEY_BYTES = 1024
 _DATA_FILE = "/part-00000-00000000-0000-0000-0000-000000000000-c000.snappy.parquet"
 _QUICK = {"timeout": "5s", "max_retries": "1", "retry_timeout": "5s"}
 
 
-def declared_rules(declared: DeltaLake) -> list[Rule]:
+def declared_rules(declared: DeltaLakeConfig) -> list[Rule]:
     """Return the rules of the table that ratchet would create."""
     return [OutputValues(format="delta"), *_partition_rules(declared.name, declared.partition_by, {})]
 
 
-def read_rules(declared: DeltaLake, owner: Owner, store: ObjectStore | None) -> list[Rule] | None:
+def read_rules(declared: DeltaLakeConfig, owner: Owner, store: ObjectStore | None) -> list[Rule] | None:
     """Return the rules of the existing table, or None if there is none yet."""
     from deltalake import DeltaTable
     from deltalake.exceptions import TableNotFoundError

@@ -19,18 +19,14 @@ from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path, PurePath
 from secrets import token_hex
-from typing import TYPE_CHECKING
 
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.files import LEVELS
 from ratchet.destinations.files import rows as file_rows
+from ratchet.destinations.files.config import LEVELS, FilesConfig
 from ratchet.destinations.files.log import HIDDEN, SEEN, File, FileLog, Layout, Unlinked, Unreadable, Version, sync
 from ratchet.destinations.files.writers import Writers
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
 from ratchet.errors import DestinationRefused, RatchetError
-
-if TYPE_CHECKING:
-    from ratchet.destinations.files import Files
 
 _OTHERWISE = "`ratchet detach` it and name another directory, or `ratchet attach --anew`, which writes all files again"
 
@@ -43,7 +39,7 @@ class Tree(Outside):
         "like that, and who makes the directory anew would write into its place)"
     )
 
-    def __init__(self, declared: Files, owner: Owner):
+    def __init__(self, declared: FilesConfig, owner: Owner):
         self._declared, self._owner = declared, owner
         self._root = Path(declared.name)
         self._log = FileLog(self._root)

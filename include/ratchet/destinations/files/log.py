@@ -9,7 +9,7 @@ from secrets import token_hex
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from ratchet.destinations.files import LEVELS
+from ratchet.destinations.files.config import LEVELS
 from ratchet.destinations.port import Mark
 
 SEEN, HIDDEN = "data", "_ratchet"

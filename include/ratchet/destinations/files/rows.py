@@ -18,7 +18,7 @@ from ratchet.checks.partitions import NAME_BYTES, NULL_PARTITION
 from ratchet.destinations import sql_encoding as rendered
 from ratchet.destinations.arrow_rows import arrow_rows, read_csv
 from ratchet.destinations.content import Content
-from ratchet.destinations.files import LEVELS, Files
+from ratchet.destinations.files.config import LEVELS, FilesConfig
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.types import SENT, TXID
 from ratchet.spec.columns import Column
@@ -39,7 +39,7 @@ def header_of(fields: Sequence[Column], by: Sequence[str]) -> bytes:
     return written.getvalue().encode()
 
 
-def rows_of(content: Content, declared: Files, where: str) -> Generator[tuple[str, pa.RecordBatch]]:
+def rows_of(content: Content, declared: FilesConfig, where: str) -> Generator[tuple[str, pa.RecordBatch]]:
     """Yield (directory within the version, rows). Raises DestinationRefused if a value cannot be stored exactly."""
     form, by = declared.format, declared.partition_by
     columns = kept(content.fields, by)
@@ -54,7 +54,7 @@ def _arrow(content: Content, by: Sequence[str], where: str) -> Generator[pa.Reco
     return arrow_rows(content, content.columns, where)
 
 
-def _lines(content: Content, declared: Files, where: str) -> Generator[pa.RecordBatch]:
+def _lines(content: Content, declared: FilesConfig, where: str) -> Generator[pa.RecordBatch]:
     form, by = declared.format, declared.partition_by
     known = {column.name: column for column in content.fields}
     divided = (TXID, *(known[name] for name in by))

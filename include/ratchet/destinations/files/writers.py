@@ -10,7 +10,7 @@ from typing import BinaryIO
 import pyarrow as pa
 import pyarrow.parquet as pq
 
-from ratchet.destinations.files import FileFormat
+from ratchet.destinations.files.config import FileFormat
 from ratchet.destinations.files.log import File, sync
 
 _HELD = 64 << 20

@@ -13,6 +13,7 @@ from requests import Session, post
 from sqlalchemy import Connection, event, inspect, make_url
 from sqlalchemy.exc import ArgumentError, IntegrityError, ProgrammingError
 
+from ratchet.destinations.connections import Connections, ConnectionType
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
@@ -34,6 +35,19 @@ _OBJECTS = ("auth", "ssl")
 """The REST catalog properties that are objects. All others are strings."""
 _SECONDS = 10, 120
 """The connect and read timeouts of a REST catalog."""
+_CONNECTION = ConnectionType(
+    name="iceberg",
+    role="catalog",
+    subject="a catalog",
+    airflow_example="--conn-host https://HOST/… --conn-login CLIENT --conn-password …",
+    json_example='{"url": "https://HOST/…", "extra": {"warehouse": "…"}}',
+)
+
+
+def resolve_catalog(connections: Connections, connection: str) -> str:
+    """Return the catalog properties of an `iceberg` connection as JSON."""
+    fields = connections.get(connection, _CONNECTION)
+    return properties_of(fields.label, fields.host, fields.login, fields.password, fields.extra)
 
 
 def properties_of(where: str, uri: str, login: str | None, password: str | None, extra: Mapping[str, Any]) -> str:

@@ -34,8 +34,8 @@ from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.iceberg import Iceberg, Part
 from ratchet.destinations.iceberg.catalog import has_tables, make_tables, opened
+from ratchet.destinations.iceberg.config import IcebergConfig, Part
 from ratchet.destinations.iceberg.deletes import Gone, OfKeys, OfTransaction
 from ratchet.destinations.iceberg.files import DataFiles
 from ratchet.destinations.iceberg.marks import NEWEST_TXID, STEP, TOKEN, read_mark, rollback_evidence
@@ -66,12 +66,12 @@ class IcebergTable(Outside):
         f"or rolled it back (if you only deleted its newest rows, unset the table property {NEWEST_TXID} to resume)"
     )
 
-    def __init__(self, declared: Iceberg, owner: Owner, catalog: Catalog):
+    def __init__(self, declared: IcebergConfig, owner: Owner, catalog: Catalog):
         self._declared, self._owner, self._catalog = declared, owner, catalog
 
     @classmethod
     @contextmanager
-    def connected(cls, declared: Iceberg, owner: Owner, by: str) -> Generator[IcebergTable]:
+    def connected(cls, declared: IcebergConfig, owner: Owner, by: str) -> Generator[IcebergTable]:
         """Open the table, given the catalog's properties as JSON."""
         where = f"{owner}: {declared.address}"
         with ExitStack() as stack:

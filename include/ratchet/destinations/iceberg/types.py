@@ -13,7 +13,7 @@ from pyiceberg import types as iceberg
 from pyiceberg.schema import Schema, sanitize_column_names
 from pyiceberg.types import IcebergType, NestedField
 
-from ratchet.destinations.iceberg import PARTITION
+from ratchet.destinations.iceberg.config import PARTITION
 from ratchet.errors import DestinationRefused
 from ratchet.spec.columns import Column
 from ratchet.spec.types import (

@@ -11,8 +11,8 @@ import psycopg
 from psycopg import sql
 
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.kafka import KafkaTopic
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
+from ratchet.destinations.kafka.config import KafkaTopicConfig
 from ratchet.destinations.kafka.marks import Kept, Marks, key_of
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
 from ratchet.destinations.kafka.serializers import JsonValues, RecordValues
@@ -50,7 +50,12 @@ class TopicOutside(Outside):
     """
 
     def __init__(
-        self, declared: KafkaTopic, owner: Owner, properties: dict[str, str], marks: Marks, registry: Registry | None
+        self,
+        declared: KafkaTopicConfig,
+        owner: Owner,
+        properties: dict[str, str],
+        marks: Marks,
+        registry: Registry | None,
     ):
         """`registry` is None unless the format is Avro."""
         self._declared, self._owner, self._properties, self._marks = declared, owner, properties, marks
@@ -330,7 +335,7 @@ class TopicOutside(Outside):
         return kept
 
     def _mine(self, kept: Kept | None) -> Kept | None:
-        """Return the marker. Raises DestinationRefused if it belongs to another destination, whose steps do not apply."""
+        """Return the marker. Raises DestinationRefused if it belongs to another destination."""
         if kept is not None and (kept.sink, kept.destination) != (self._owner.sink, self._declared.address):
             raise DestinationRefused(
                 f"{self._where}: the topic gets rows of {kept.sink} already, by {kept.destination}; a pipeline sends "
@@ -376,7 +381,7 @@ class TopicOutside(Outside):
         return topic_id, len(partitions)
 
     def _see_that_none_are_there(self, change: Change, kept: Kept, to: Mark) -> None:
-        """Raise DestinationRefused if the change would replace delivered rows. A previously void transaction has none."""
+        """Refuse a change that would replace delivered rows. A previously void transaction has none."""
         sent = sql.SQL(
             "select exists (select from ratchet.steps where pipeline = {} and txid = {} and step > {} and step < {})"
         ).format(self._owner.pipeline, change.txid, kept.since, to.step)

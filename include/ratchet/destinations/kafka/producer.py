@@ -13,7 +13,7 @@ from time import monotonic
 
 from confluent_kafka import KafkaError, KafkaException, Message, Producer, ThrottleEvent
 
-from ratchet.destinations.kafka import PRODUCER_MAX_BYTES
+from ratchet.destinations.kafka.config import PRODUCER_MAX_BYTES
 from ratchet.destinations.port import no_answer
 from ratchet.errors import DestinationRefused, SettingsError
 from ratchet.source.properties import librdkafka_settings

@@ -160,7 +160,7 @@ class Elsewhere(Outside):
         return True
 
     def _held(self, conn: Connection, *, lock: bool = False) -> Mark | None:
-        """Return the marker. Raises DestinationRefused if it belongs to another destination, whose steps do not apply."""
+        """Return the marker. Raises DestinationRefused if it belongs to another destination."""
         query = select(marks.c.step, marks.c.token, marks.c.pipeline, marks.c.sink, marks.c.destination)
         query = query.where(*self._mine)
         found = conn.execute(query.with_for_update() if lock else query).one_or_none()

@@ -17,13 +17,23 @@ from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import urlsplit
 from uuid import uuid4
 
+from ratchet.destinations.connections import Connections, ConnectionType
 from ratchet.errors import SettingsError
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
 
-EXAMPLE = '{"url": "https://HOST:9000", "login": "ACCESS_KEY_ID", "password": "…", "extra": {"region_name": "…"}}'
-"""An example entry of RATCHET_CONNECTIONS."""
+VERSIONING_ADVICE = "In a versioned bucket, also expire old object versions."
+_CONNECTION = ConnectionType(
+    name="aws",
+    role="store",
+    subject="an object store",
+    airflow_example="--conn-login ACCESS_KEY_ID --conn-password … --conn-extra "
+    '\'{"region_name": "…", "endpoint_url": "https://HOST:9000"}\' (login, password and endpoint_url where needed)',
+    json_example='{"url": "https://HOST:9000", "login": "ACCESS_KEY_ID", "password": "…", '
+    '"extra": {"region_name": "…"}}',
+    instead_of_host='put the address of the store into its extra, as "endpoint_url": "https://HOST:9000"',
+)
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outposts|accesspoint)\.")
 """The host of an access point, which leads to one bucket without naming it."""
@@ -151,6 +161,12 @@ def place_of(name: str) -> tuple[str, str]:
     if len(prefix) > _KEY_BYTES:
         raise ValueError(f"a place in a bucket has at most {_KEY_BYTES} characters, and this one has {len(prefix)}")
     return bucket, prefix
+
+
+def resolve_store(connections: Connections, connection: str) -> str:
+    """Return the store options of an `aws` connection as JSON."""
+    fields = connections.get(connection, _CONNECTION)
+    return json.dumps(options_of(fields.label, fields.host, fields.login, fields.password, fields.extra))
 
 
 def options_of(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import warnings
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
@@ -25,6 +25,7 @@ warnings.filterwarnings("ignore", 'Field name "schema" in "Protobuf" shadows', U
 class Protobuf(Format, frozen=True):
     """Values are one Protobuf message each; other fields of it are ignored, known to its type or not."""
 
+    ratchet_extra: ClassVar[str | None] = "protobuf"
     kind: Literal["protobuf"] = "protobuf"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
     """The text of a .proto file, or the name of a file beside the specs: `"orders.proto"`, which may import

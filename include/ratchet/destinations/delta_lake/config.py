@@ -1,0 +1,59 @@
+"""The fields of `DeltaLake` and their validation."""
+
+from __future__ import annotations
+
+from abc import ABC
+from collections.abc import Sequence
+from typing import ClassVar, Literal
+
+from pydantic import field_validator, model_validator
+
+from ratchet.destinations.port import Destination
+from ratchet.destinations.storage.local import directory_of, undivided
+from ratchet.destinations.storage.s3 import check_connection, is_in_store, spelt
+from ratchet.spec.columns import Column
+from ratchet.spec.destination import ReachedBy
+
+
+class DeltaLakeConfig(Destination, ABC, frozen=True):
+    """The settings of `DeltaLake`, without any dependency on its client."""
+
+    can_revise: ClassVar[bool] = True
+    ratchet_extra: ClassVar[str | None] = "delta"
+    kind: Literal["delta_lake"] = "delta_lake"
+    store: str | None = None
+    """The ID of the `aws` connection to the object store. Omit it for a directory."""
+    partition_by: tuple[str, ...] = ()
+    """The partition columns of a new table: dates, booleans, integers or strings with few distinct values."""
+
+    @field_validator("name")
+    @classmethod
+    def _is_place(cls, name: str) -> str:
+        # Normalized, so that each table has exactly one address.
+        return spelt(name) if is_in_store(name) else directory_of(name)
+
+    @model_validator(mode="after")
+    def _has_its_connection(self) -> DeltaLakeConfig:
+        check_connection(self.name, self.store)
+        return self
+
+    @field_validator("partition_by", mode="before")
+    @classmethod
+    def _is_list(cls, given: object) -> object:
+        return (given,) if isinstance(given, str) else given
+
+    @property
+    def reached_by(self) -> ReachedBy:
+        return "aws" if is_in_store(self.name) else "path"
+
+    @property
+    def connection(self) -> str | None:
+        return self.store
+
+    @property
+    def address(self) -> str:
+        return f"delta:{self.name}"
+
+    def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
+        unfit = undivided(self.partition_by, fields)
+        return f"{self.address}: {unfit}" if unfit else None

@@ -1,0 +1,84 @@
+"""The fields of `Files` and their validation."""
+
+from __future__ import annotations
+
+from abc import ABC
+from collections.abc import Sequence
+from typing import ClassVar, Literal
+
+from pydantic import field_validator, model_validator
+
+from ratchet.destinations.compatibility import unfit_for_json
+from ratchet.destinations.port import Destination
+from ratchet.destinations.storage.local import directory_of, undivided
+from ratchet.spec.columns import Column
+from ratchet.spec.destination import ReachedBy
+
+LEVELS = "ratchet_version", "ratchet_txid"
+"""The directory levels, outermost first. Readers treat them as partition columns."""
+FileFormat = Literal["parquet", "csv", "json"]
+
+
+class FilesConfig(Destination, ABC, frozen=True):
+    """The settings of `Files`, without any dependency on its client."""
+
+    can_revise: ClassVar[bool] = True
+    kind: Literal["files"] = "files"
+    format: FileFormat = "parquet"
+    """The file format. CSV has a header line, and JSON has one object per line."""
+    partition_by: tuple[str, ...] = ()
+    """The partition columns: dates, booleans, integers or strings with few distinct values. They are stored in
+    directory names such as `day=2013-01-01`, not in the files.
+    """
+    spreadsheet_safe: bool = False
+    """For CSV: put an apostrophe before text that a spreadsheet would run as a formula. Numbers are unchanged."""
+
+    @model_validator(mode="after")
+    def _escapes_only_csv(self) -> FilesConfig:
+        if self.spreadsheet_safe and self.format != "csv":
+            raise ValueError('spreadsheet_safe applies only to CSV. Set format="csv", or remove the option')
+        return self
+
+    @field_validator("name")
+    @classmethod
+    def _is_directory(cls, name: str) -> str:
+        if "://" in name:
+            raise ValueError(
+                f"{name!r}: an object store shows files one by one, so that readers would see half a commit; use "
+                "DeltaLake there, or give a directory, such as /lake/orders"
+            )
+        return directory_of(name)
+
+    @field_validator("partition_by", mode="before")
+    @classmethod
+    def _is_list(cls, given: object) -> object:
+        return (given,) if isinstance(given, str) else given
+
+    @property
+    def reached_by(self) -> ReachedBy:
+        return "path"
+
+    @property
+    def connection(self) -> None:
+        return None
+
+    @property
+    def address(self) -> str:
+        return f"files:{self.name}"
+
+    def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
+        if key:
+            return (
+                f"{self.address}: a row of a key cannot give way in files that readers list; use DeltaLake or Iceberg, "
+                "or send the rows of an Append"
+            )
+        unfit = undivided(self.partition_by, fields)
+        if unfit:
+            return f"{self.address}: {unfit}"
+        for column in fields:
+            if column.name.casefold() in LEVELS:
+                return f"{self.address}: column {column.name!r}: directories are called so; name the column otherwise"
+            unfit = None if self.format == "parquet" else unfit_for_json(column.type)
+            if unfit:
+                return f"{self.address}: column {column.name!r}: {unfit}"
+        return None
