@@ -1,4 +1,4 @@
-"""What a message says: from the bytes of values to declared columns, as Arrow; neither Kafka nor Spark is needed.
+"""Decoding of record bytes to Arrow columns, independent of Kafka and Spark.
 
 Imports: errors, extras, spec, values.
 """

@@ -1,6 +1,6 @@
-"""What one JSON text, or one plain text, means as a value of a declared type: the definition, read by read.
+"""The reference conversion of one JSON or plain text value to a declared type.
 
-Whatever is faster gives the same, or leaves the value to this.
+Vectorized paths must give the same result or fall back to this module.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ from ratchet.values.unfit import Unfit, excerpt
 from ratchet.values.uuids import uuid_of
 
 Cell = None | str | bool | int | float | Exact | date | bytes | list[Any] | dict[str, Any]
-"""A value as Arrow takes it.
+"""A value in the form passed to Arrow.
 
-Moments are microseconds, times of day their text, maps lists of pairs, JSON its canonical text.
+Timestamps are microseconds, times are text, maps are lists of pairs, and JSON is canonical text.
 """
 
 _NUMBER = re.compile(rb"-?[0-9]+(\.[0-9]+)?([eE][-+]?[0-9]+)?")
@@ -55,13 +55,13 @@ _SPACES = re.compile(r"[ \t\r\n]")
 _BASE64 = re.compile(r"(?:[A-Za-z0-9+/]{4})*(?:[A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?")
 _ROOM = Context(prec=80)
 _BEYOND_SINGLE = Exact(2**128 - 2**103)
-"""From here on the nearest four-byte float is infinite."""
+"""The smallest magnitude that rounds to infinity as a float32."""
 _GREATEST_SINGLE = float(2**128 - 2**104)
 
 members_of = msgspec.json.Decoder(dict[str, Raw]).decode
-"""The members of a JSON object, each as the bytes that were sent; of doubled ones the last."""
+"""Parses a JSON object into raw members. The last duplicate key wins."""
 raw_of = msgspec.json.Decoder(Raw).decode
-"""A JSON text without the white space around it."""
+"""Validates JSON and strips the surrounding whitespace."""
 elements_of = msgspec.json.Decoder(list[Raw]).decode
 _text_of = msgspec.json.Decoder(str).decode
 _double_of = msgspec.json.Decoder(float).decode
@@ -72,13 +72,13 @@ T = TypeVar("T")
 
 
 class Cells:
-    """Reads cells, and counts in `cut` the moments that lost digits."""
+    """Converts individual values. `cut` counts truncated timestamps."""
 
     def __init__(self) -> None:
         self.cut = 0
 
     def of_json(self, kind: Type, raw: bytes) -> Cell:
-        """The value of one JSON text, which holds no invalid UTF-8; Unfit if it is none of the type."""
+        """Convert a JSON value, which must be valid UTF-8. Raises Unfit if it does not match the type."""
         if raw == NULL:
             return None
         match kind:
@@ -109,9 +109,9 @@ class Cells:
                 raise Unfit(excerpt(raw), kind)
 
     def of_text(self, kind: Type, sent: bytes, *, base64: bool = False) -> Cell:
-        """The value of a text of its own, as a key or a header is; Unfit if it is none of the type.
+        """Convert plain text, such as a key or a header. Raises Unfit if it does not match the type.
 
-        A binary column has the bytes themselves, or where bytes are written in base64 those.
+        A binary column receives the bytes unchanged, or decoded if `base64` is set.
         """
         if isinstance(kind, Binary) and not base64:
             return sent
@@ -179,7 +179,7 @@ class Cells:
 
 
 def ties(doubles: np.ndarray[Any, np.dtype[np.float64]]) -> np.ndarray[Any, np.dtype[np.bool_]]:
-    """Which of these lie in the very middle of two four-byte floats, or beyond them, so that the digits must tell."""
+    """Mark doubles that overflow float32 or lie halfway between two. Rounding them needs the original digits."""
     with np.errstate(over="ignore", invalid="ignore"):
         near = doubles.astype(np.float32)
         wide = near.astype(np.float64)
@@ -195,14 +195,14 @@ def _storable(text: str, kind: Type) -> str:
 
 
 def _sent_as_text(kind: Type) -> bool:
-    """Whether a JSON string can be of the type."""
+    """Return whether the type is parsed from a JSON string."""
     return isinstance(kind, Decimal | Date | Time | Uuid | Binary) or (
         isinstance(kind, Timestamp) and kind.unit is None
     )
 
 
 def _checked(kind: Type, sent: bytes) -> bytes:
-    """The JSON text, without white space around it; Unfit if it is none."""
+    """Strip the whitespace around JSON. Raises Unfit if it is invalid."""
     try:
         return bytes(raw_of(sent))
     except (msgspec.DecodeError, RecursionError):
@@ -217,16 +217,16 @@ def _tried(read: Callable[[str], T], text: str, kind: Type) -> T:
 
 
 def _bytes_of(text: str) -> bytes:
-    """Base64 with its padding, between whose characters white space may stand."""
+    """Decode padded base64, ignoring whitespace."""
     bare = _SPACES.sub("", text)
     if not _BASE64.fullmatch(bare):
-        # Python's own check lets surplus padding pass.
+        # Python's own validation accepts excess padding.
         raise ValueError(text)
     return b64decode(bare)
 
 
 def _floating(kind: Floating, raw: bytes) -> float:
-    """The nearest float of the type, rounded once, by the digits as they are sent."""
+    """Return the float nearest to the original digits, avoiding double rounding."""
     try:
         double = _double_of(raw)
     except msgspec.ValidationError:
@@ -242,12 +242,12 @@ def _floating(kind: Floating, raw: bytes) -> float:
         return math.copysign(_GREATEST_SINGLE, double)
     if exact == Exact(double):
         return double
-    # Which side of the middle it is on, the next double on that side says without being in the middle itself.
+    # Break the tie by moving one double toward the exact value.
     return float(np.nextafter(double, math.inf if exact > Exact(double) else -math.inf))
 
 
 def _decimal(kind: Decimal, text: str) -> Exact:
-    """The number that is written; Unfit where it would have to be rounded or has too many digits."""
+    """Parse a decimal. Raises Unfit if it needs rounding or exceeds the precision."""
     try:
         exact = Exact(text)
     except InvalidOperation:

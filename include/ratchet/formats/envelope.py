@@ -1,9 +1,9 @@
-"""The envelope of a message: a batch of Kafka records becomes rows, and dead letters with their reasons.
+"""Conversion of a batch of Kafka records to rows and dead letters.
 
-A record's key, timestamp and headers belong to it as its value does; the value is left to a format.
+This module handles keys, timestamps and headers, and delegates values to the format's decoder.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -51,11 +51,11 @@ RECORD = pa.struct(
 )
 TOMBSTONE = "no value (a tombstone)"
 NO_KEY = "no key"
-"""The error of a record without a key, where one is needed."""
+"""The error for a missing required key."""
 NO_TIME = "not in the years 1 to 9999"
-"""What is wrong with a record's own time, which producers may set to any number."""
+"""The error for an out-of-range record timestamp. Producers can set any number."""
 _FIRST_MICROS, _LAST_MICROS = -62_135_596_800_000_000, 253_402_300_799_999_999
-"""Those years in microseconds since 1970."""
+"""The years 1 to 9999 in epoch microseconds."""
 _PIECE_BYTES = 64 * 2**20
 """A batch is split when the copies of its records in their rows add up to this size."""
 
@@ -68,15 +68,15 @@ HIDDEN: dict[str, pa.DataType] = {
     "_headers": HEADERS,
     "_record": RECORD,
 }
-"""The hidden columns of a row: its position, its number among the rows of its record, and that record."""
+"""The hidden columns of a row: its Kafka position, its index within its record, and the record itself."""
 
 
 @dataclass(frozen=True)
 class Opened:
-    """What became of a batch of records; each of them is in exactly one of the three.
+    """A decoded batch. Each record appears in exactly one of `rows`, `dead` and `empty`.
 
-    `rows` has the declared columns and HIDDEN, then `_deleted` where the topic deletes. `dead` has HIDDEN and `error`,
-    `empty` has HIDDEN: records whose value says that there are no rows. The rest is as in `Decoded`.
+    `rows` has the declared columns, HIDDEN, and `_deleted` if the topic has deletions. `dead` has HIDDEN and `error`.
+    `empty` has HIDDEN for valid records without rows. See `Decoded` for the other fields.
     """
 
     rows: pa.RecordBatch
@@ -89,7 +89,7 @@ class Opened:
 
 @dataclass(frozen=True)
 class _PerRecord:
-    """Columns with one cell a record, the errors by record, and what a format says besides."""
+    """Columns with one cell per record, errors by record index, and the statistics of `Decoded`."""
 
     arrays: dict[str, pa.Array]
     errors: dict[int, str]
@@ -99,12 +99,15 @@ class _PerRecord:
 
 
 class Envelope:
-    """Opens the records of a topic; with `key_required` one without a key is an error.
+    """Decodes the records of a topic.
 
-    `private` keeps what was found in a record out of its error. `endpoints` are the servers that formats name, by the
-    ids of their connections. `topics_of` names the topic of each of some partitions; without it there is one.
-    `place_of` gives the topic and Kafka partition of one. The topic's limits do not apply with `was_committed`.
-    Without `repeat_value`, only the first row of a record has `_record.value`.
+    - `key_required` rejects records without a key.
+    - `private` keeps record content out of errors.
+    - `endpoints` maps the formats' connection ids to servers.
+    - `topics_of` maps partitions to topic names, and is needed only with several topics.
+    - `place_of` maps a partition to its topic and Kafka partition.
+    - `was_committed` disables the topic's limits.
+    - `repeat_value` fills `_record.value` in every row of a record instead of only the first.
     """
 
     def __init__(
@@ -140,9 +143,7 @@ class Envelope:
         self._parts = [c for c in topic.value.fields if isinstance(c.source, RecordPart)]
 
     def open(self, batch: pa.RecordBatch) -> Opened:
-        """The rows and dead letters of these records, which have `_partition`, `_offset`, `_timestamp`, `_key`,
-        `_value` and `_headers`.
-        """
+        """Decode a batch that has `_partition`, `_offset`, `_timestamp`, `_key`, `_value` and `_headers`."""
         return self._assemble(batch, self._decode(batch)[0])
 
     def open_in_pieces(self, batch: pa.RecordBatch) -> Iterator[Opened]:
@@ -190,7 +191,7 @@ class Envelope:
         errors = {**parts.errors, **errors, **key.errors}
         beside: Mapping[str, frozenset[str]] = {**decoded.beside, **(key.beside or {})}
         if self._types is not None:
-            # What a format says of a value may be anything, and so may the names within one.
+            # Both decoder errors and field names can contain private data.
             errors = {at: record_error(said, self._types, (TOMBSTONE, NO_KEY)) for at, said in errors.items()}
             beside = dict.fromkeys(beside, frozenset[str]())
         rows, of, deleted = self._rows(decoded, present, values, errors)
@@ -224,7 +225,7 @@ class Envelope:
     def _rows(
         self, decoded: Decoded, present: Rows, values: pa.Array, errors: dict[int, str]
     ) -> tuple[pa.RecordBatch, Rows, Any]:
-        """(the columns of the value, the record of each row, whether it is a deletion), in the order of the records."""
+        """Return the value columns, each row's record index and a deletion mask, in record order."""
         of = present[decoded.parents.to_numpy()]
         columns = decoded.columns
         deleted = np.zeros(len(of), bool)
@@ -249,7 +250,7 @@ class Envelope:
         return columns, of, deleted
 
     def _key(self, batch: pa.RecordBatch) -> _PerRecord:
-        """The columns of the key, one cell a record."""
+        """Decode the key columns."""
         keys = batch.column("_key")
         errors: dict[int, str] = {}
         if self._key_required and keys.null_count:
@@ -321,13 +322,13 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
 
 
 def _texts(column: Column, sent: pa.BinaryArray, where: str) -> _PerRecord:
-    """A column of texts of their own, one a record."""
+    """Parse one plain text per record into a column."""
     found = texts.column(column, sent, where)
     return _PerRecord({column.name: found.array}, found.errors, cut=found.cut)
 
 
 def _all_headers(column: Column, headers: pa.ListArray) -> _PerRecord:
-    """All headers of each record: as JSON in the form of the dead letters, or as a map of texts."""
+    """Convert all headers of each record to a map, or to the JSON form used in dead letters."""
 
     def read(reader: Cells, of: list[dict[str, Any]]) -> Cell:
         match column.type:
@@ -357,9 +358,9 @@ def _all_headers(column: Column, headers: pa.ListArray) -> _PerRecord:
 
 
 def headers_json(headers: list[dict[str, Any]] | None) -> str | None:
-    """Headers as JSON, [{key, value as base64}]; null if there are none.
+    """Encode headers as a JSON array of keys and base64 values. Returns None if there are no headers.
 
-    A key with U+0000, which PostgreSQL's JSON lacks, is base64 of its UTF-8 as well, and called `key_base64`.
+    PostgreSQL's JSON cannot hold U+0000, so a key that contains it is encoded too, as `key_base64`.
     """
     if not headers:
         return None
@@ -376,7 +377,7 @@ def _base64(held: bytes) -> str:
 
 
 def _dated(batch: pa.RecordBatch) -> pa.RecordBatch:
-    """The records with times that calendars have: null in place of any other."""
+    """Replace out-of-range record timestamps with null."""
     times = batch.column("_timestamp").cast(RECORD.field("timestamp").type)
     micros = times.cast(pa.int64())
     odd = pc.or_(pc.less(micros, _FIRST_MICROS), pc.greater(micros, _LAST_MICROS))
@@ -388,7 +389,7 @@ def _dated(batch: pa.RecordBatch) -> pa.RecordBatch:
 
 
 def _record(batch: pa.RecordBatch) -> pa.StructArray:
-    """The original bytes of each record, and its time."""
+    """Build `_record` from each record's original bytes and timestamp."""
     headers = batch.column("_headers")
     if pc.sum(pc.list_value_length(headers)).as_py():
         said = pa.array(map(headers_json, headers.to_pylist()), pa.string())
@@ -416,13 +417,13 @@ def _hidden(
 
 
 def _taken(array: pa.Array, of: Rows) -> pa.Array:
-    """The cells of these records; as it is where that is each of them once."""
+    """Select cells by record index, without copying if the selection is the whole array."""
     is_whole = len(of) == len(array) and bool((of == np.arange(len(of))).all())
     return array if is_whole else array.take(pa.array(of))
 
 
 def _numbers(of: Rows) -> Any:
-    """The number of each row among those of its record, from 0."""
+    """Return each row's zero-based index within its record."""
     if not len(of):
         return np.zeros(0, np.int32)
     starts = np.flatnonzero(np.diff(of, prepend=of[0] - 1))

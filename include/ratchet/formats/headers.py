@@ -1,6 +1,6 @@
-"""The headers of records, list<struct<key string, value binary>>; null where a record has none."""
+"""Access to record headers: list<struct<key string, value binary>>, or null for a record without any."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import pyarrow.compute as pc
 
 
 def last(headers: pa.ListArray, name: str) -> pa.BinaryArray:
-    """The value of the last header of a name, of each record; null where there is none, or where that is null."""
+    """Return the value of each record's last header with this name, or null if it is missing or null."""
     each = pc.list_flatten(headers)
     at = np.flatnonzero(pc.equal(each.field("key"), name).to_numpy(zero_copy_only=False))
     if not len(at):

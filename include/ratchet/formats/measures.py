@@ -1,6 +1,6 @@
 """Sizes, row counts and nesting depths, measured without creating an object for each element."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations

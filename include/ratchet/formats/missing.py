@@ -1,6 +1,6 @@
-"""Fields that are declared and that no value has: mostly a name that is written otherwise there."""
+"""Detection of declared fields that no value contains, which usually indicates a misspelled name."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from ratchet.spec.columns import Column
 from ratchet.values.unfit import Unfit
 
 _LOOKED_AT = 50
-"""Names are gathered from so many values."""
+"""Number of records sampled for field names."""
 _NAMES = 100
-"""So many names of an object are kept."""
+"""Maximum number of field names reported."""
 _NEAR = 0.6
 
 
 class Missing:
-    """Looks for the fields of columns that are null in every row."""
+    """Checks whether the fields of all-null columns exist in the JSON values."""
 
     def __init__(self, columns: tuple[Column, ...], rows: RowsOf):
         self._columns = columns
@@ -36,10 +36,7 @@ class Missing:
         self._wires: dict[tuple[int, ...], Wire] = {}
 
     def of(self, decoded: Decoded, values: pa.BinaryArray) -> tuple[frozenset[str], Mapping[str, frozenset[str]]]:
-        """(the columns whose field is in some good value, {each other column: names beside its field's place}).
-
-        Where no value is good, no column is among them.
-        """
+        """Return `Decoded.found` and `Decoded.beside`. Both are empty if there are no rows."""
         rows = decoded.columns
         if not rows.num_rows:
             return frozenset(), {}
@@ -81,8 +78,8 @@ class Missing:
 
 
 def nearest(name: str, names: Iterable[str]) -> tuple[str, ...]:
-    """The names that are most like one, at most three; first those that differ in case or punctuation alone."""
-    # A name that no error can show, and no ledger hold, helps nobody.
+    """Return up to three similar names, starting with those that differ only in case or punctuation."""
+    # Skip names that cannot be printed in an error or stored in the ledger.
     scored = [(_likeness(name, other), other) for other in names if other.isprintable()]
     return tuple(other for score, other in sorted(scored, key=lambda s: (-s[0], s[1])) if score >= _NEAR)[:3]
 

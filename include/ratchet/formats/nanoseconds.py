@@ -1,4 +1,4 @@
-"""Moments that are finer than Python's."""
+"""Timestamps with nanosecond precision."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 class FineMoment(datetime):
-    """A moment with digits beyond microseconds: a column of moments loses them, JSON keeps them."""
+    """A datetime with sub-microsecond digits. Timestamp columns truncate them and JSON columns keep them."""
 
     beyond: int
     """Nanoseconds beyond the microseconds, 1 to 999."""
 
     @classmethod
     def of(cls, seconds: int, nanos: int) -> datetime:
-        """The moment so many seconds and nanoseconds after 1970 in UTC, which is fine only if it has such digits.
+        """Convert an epoch time to UTC. Returns a plain datetime if microseconds represent it exactly.
 
-        ValueError or OverflowError where there is none in the years 1 to 9999.
+        Raises ValueError or OverflowError unless it is a valid time in the years 1 to 9999.
         """
         if not 0 <= nanos < 1_000_000_000:
             raise ValueError(nanos)
@@ -29,5 +29,5 @@ class FineMoment(datetime):
         return fine
 
     def isoformat(self, sep: str = "T", timespec: str = "auto") -> str:
-        """With nine digits, whatever `timespec` says."""
+        """Format with nine fractional digits, ignoring `timespec`."""
         return super().isoformat(sep, "microseconds").replace("+", f"{self.beyond:03}+")

@@ -1,6 +1,6 @@
-"""Whole columns of objects that a library has read; what is in doubt is left to the definition in `objects`."""
+"""Vectorized conversion of parsed Python objects to columns, with `formats.objects` as the fallback."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -28,30 +28,30 @@ from ratchet.values.unfit import Unfit
 
 _NONE: Rows = np.empty(0, np.int64)
 _LOOKED_AT = 50
-"""Names are gathered from so many objects."""
+"""Number of records sampled for field names."""
 _NAMES = 100
-"""So many names of an object are kept."""
+"""Maximum number of field names reported."""
 
 
 class Absent:
-    """Stands where an object has no such field."""
+    """A sentinel for a missing field."""
 
 
 ABSENT = Absent()
 
 
 class ObjectColumns:
-    """Turns values that a library has read, each a dict from names to fields, into declared columns."""
+    """Converts parsed values, each a dict of fields, to the declared columns."""
 
     def __init__(self, columns: tuple[Column, ...], wanted: str):
-        """`wanted` says in errors what a value should be, as `one MessagePack map`."""
+        """`wanted` describes a valid value in error messages, for example `one MessagePack map`."""
         self._columns = columns
         self._paths = [path_of(column) for column in columns]
         self._schema = arrow_schema(columns)
         self._wanted = wanted
 
     def decoded(self, given: Sequence[object]) -> Decoded:
-        """One row of each value that is a dict; for every other one an error, of a NoRow its own words."""
+        """Return a row for each dict and an error for anything else. A NoRow supplies its own message."""
         parents = np.array([i for i, value in enumerate(given) if isinstance(value, dict)], np.int64)
         objects = [cast("dict[str, Any]", given[i]) for i in parents.tolist()]
         vectors = [self._vector(c, path, objects) for c, path in zip(self._columns, self._paths, strict=True)]
@@ -61,13 +61,13 @@ class ObjectColumns:
     def joined(
         self, count: int, vectors: Sequence[Vector], parents: Rows, doubtful: set[int], value: Callable[[int], object]
     ) -> Decoded:
-        """What `count` values say, as `decided` has it; `value` gives the object of one in doubt, or NoRow."""
+        """Merge vectors with individually converted values. `value(index)` returns a parsed object or NoRow."""
         doubtful = doubtful | in_doubt(vectors, [c.nullable for c in self._columns], parents)
         found = decided(count, self._schema, vectors, parents, doubtful, lambda i: self._read(value(i)))
         return self.named(found, value)
 
     def _read(self, value: object) -> Reading:
-        """The row of one value; NoRow where it has none."""
+        """Convert one value. Raises NoRow if it is invalid."""
         if isinstance(value, NoRow):
             raise value
         if not isinstance(value, dict):
@@ -106,7 +106,7 @@ class ObjectColumns:
         return Vector(made.array, np.union1d(made.declined, np.array(declined, np.int64)), made.cut)
 
     def named(self, decoded: Decoded, value: Callable[[int], object]) -> Decoded:
-        """The same, with what is known of the columns' fields."""
+        """Return the result with `found` and `beside` filled in."""
         rows = decoded.columns
         if not rows.num_rows:
             return decoded
@@ -114,7 +114,7 @@ class ObjectColumns:
 
         @cache
         def good(i: int) -> dict[str, Any]:
-            # Where columns are read at once, objects are made only for one that is empty.
+            # On the vectorized path, objects are parsed only if a column is entirely null.
             return cast("dict[str, Any]", value(i))
 
         @cache
@@ -134,7 +134,7 @@ class ObjectColumns:
 
 
 def vector(kind: Type, cells: list[Any]) -> Vector:
-    """The column of these fields; those of a usual type are read at once, all others one by one."""
+    """Convert fields to a column, with Arrow if they share a common type and otherwise one by one."""
     types = set(map(type, cells))
     types.discard(type(None))
     usual = len(types) == 1 and _usual(kind, types.pop(), cells)
@@ -142,7 +142,7 @@ def vector(kind: Type, cells: list[Any]) -> Vector:
 
 
 def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
-    """The column of fields that are all of one type, where Arrow reads them as the definition does."""
+    """Convert fields of one Python type with Arrow, or return None if the result could differ from `Objects`."""
     try:
         match kind:
             case String() if of is str:
@@ -179,7 +179,7 @@ def _arrow_can_rescale(kind: Decimal, cells: list[Exact | None]) -> bool:
 
 
 def _moments(cells: list[Any]) -> Vector | None:
-    """Arrow takes a moment without a zone for one in UTC, too; None where a year is, or may be, none of ours."""
+    """Convert datetimes, treating naive ones as UTC. Returns None if a year may be out of range."""
     found = pa.array(cells, pa.timestamp("us", "UTC"))
     return Vector(found, _NONE, _NONE) if within_years(found.cast(pa.int64())) else None
 
@@ -201,7 +201,7 @@ def _each(kind: Type, cells: list[Any]) -> Vector:
 
 
 def field_at(value: dict[str, Any], path: tuple[str, ...]) -> Any:
-    """The field that a path leads to; ABSENT where one of its names is missing, or where an outer field is null."""
+    """Return the field at a path, or ABSENT if a key is missing or a parent is null."""
     found: Any = value
     for depth, name in enumerate(path):
         if found is None:

@@ -1,12 +1,12 @@
-"""Fields that a library has read of values in a binary format, as Python has them: what each is in a declared column.
+"""The reference conversion of Python values, parsed from a binary format, to declared types.
 
-`Objects.cell` is the definition; `object_columns` reads whole columns and leaves to it what is in doubt.
+`object_columns` converts whole columns and falls back to `Objects.cell` for uncertain values.
 
-- A value must be of the declared type, or of one that holds it exactly; a number may become the nearest float.
-- A decimal comes from a decimal, a whole number or a text, and not from a float, whose digits nobody has sent.
-- A moment comes from a moment, or by its declared unit from a number; without a zone it is in UTC. Digits beyond
-  microseconds, which a FineMoment has, are cut and counted, or refused where the column is strict.
-- Floats that are no number or infinite are values of a float column, and errors within JSON, structs, maps and arrays.
+- The declared type must hold the value exactly, except that numbers may round to the nearest float.
+- A decimal column accepts decimals, integers and strings. It rejects floats, whose decimal digits are unknown.
+- A timestamp column accepts datetimes (naive means UTC), or numbers in its declared unit. The sub-microsecond digits of
+  a NanoDatetime are truncated and counted, or rejected if the column is strict.
+- NaN and infinity are valid in float columns, but not inside JSON, structs, maps or arrays.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ from ratchet.values.unfit import Unfit, excerpt
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND = timedelta(microseconds=1)
 _LONGEST = 1_000
-"""Whole numbers of more bits are not written out."""
+"""Integers with more bits are not converted to text."""
 
 
 class Objects:
-    """Reads cells from fields, and counts in `cut` the moments that lost digits."""
+    """Converts individual values. `cut` counts truncated timestamps."""
 
     def __init__(self) -> None:
         self._cells = Cells()
@@ -61,7 +61,7 @@ class Objects:
         return self._cells.cut
 
     def cell(self, kind: Type, value: Any) -> Cell:
-        """The value of one field; Unfit if it is none of the type."""
+        """Convert one field. Raises Unfit if it does not match the type."""
         match kind, value:
             case _, None:
                 return None
@@ -155,9 +155,9 @@ class Objects:
 
 
 def document(value: Any) -> Document:
-    """A field as a part of a JSON document: bytes in base64, moments, dates, times and UUIDs as texts.
+    """Convert a field to JSON, with bytes as base64 and temporal values and UUIDs as strings.
 
-    Raises Unfit for floats that are no numbers, names that are no texts, and what JSON has nothing for.
+    Raises Unfit for non-finite numbers, non-string keys and types that JSON cannot represent.
     """
     match value:
         case None | bool() | str():
@@ -184,7 +184,7 @@ def document(value: Any) -> Document:
 
 
 def shown(value: object) -> str:
-    """What was found, for an error: scalars themselves, of everything else what it is."""
+    """Describe a value for an error message: scalars by content, and other values by kind."""
     match value:
         case None:
             return "null"
@@ -218,7 +218,7 @@ def _utf8(kind: Type, text: str) -> bytes:
 
 
 def _digits(kind: Type, value: Exact | int | float) -> bytes:
-    """The number as digits, of a float the fewest that name it; Unfit if it is none."""
+    """Format a number, using the shortest round-trip form for floats. Raises Unfit if it is non-finite or too large."""
     match value:
         case int():
             is_number = value.bit_length() <= _LONGEST
@@ -232,7 +232,7 @@ def _digits(kind: Type, value: Exact | int | float) -> bytes:
 
 
 def _micros(kind: Timestamp, value: datetime) -> int:
-    """Microseconds since 1970; a moment without a zone is in UTC."""
+    """Return epoch microseconds, treating a naive datetime as UTC."""
     try:
         aware = value if value.tzinfo is not None else value.replace(tzinfo=UTC)
         micros = (aware - _EPOCH) // _MICROSECOND

@@ -1,4 +1,4 @@
-"""The port of a format: what a spec declares of values, and the decoder that turns them into declared columns."""
+"""The extension interface for formats: a declaration and its decoder."""
 
 from __future__ import annotations
 
@@ -18,14 +18,16 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Decoded:
-    """What became of some values.
+    """The result of decoding a batch. Each value produces either any number of rows or an error.
 
-    `columns` has the declared columns, one row each. A value gives any number of rows, or an error and none; `parents`
-    has the number of each row's value, ascending. `errors` has the error of each value, or null; an error begins with
-    what it is about: `the value: …`, `column name: …` or `row 0, column name: …`. `found` names the columns whose field
-    was in some value without an error, though it may have been null there; `beside` has for each other column names
-    that stood where its field was looked for. `cut` counts the moments that lost digits. `deleted` says which rows are
-    deletions, where the format `deletes`.
+    - `columns` holds the rows, with the declared columns.
+    - `parents` holds each row's value index, in ascending order.
+    - `errors` holds each value's error, or null. An error starts with its subject: `the value: …`, `column name: …` or
+      `row 0, column name: …`.
+    - `found` names the columns whose field occurred in a valid value, even as null.
+    - `beside` maps every other column to the field names seen where its field was expected.
+    - `cut` counts truncated timestamps.
+    - `deleted` marks the rows that are deletions, if the format `deletes`.
     """
 
     columns: pa.RecordBatch
@@ -38,28 +40,27 @@ class Decoded:
 
 
 class Decoder(Protocol):
-    """What reads values that are written in one way.
+    """Decodes the values of one format.
 
-    `decode` raises nothing because of a value, and gives each value the same whatever others are beside it.
+    `decode` must not raise for an invalid value, and a value's result must not depend on the rest of the batch.
     """
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """The columns that it makes, in order."""
+        """The output columns, in order."""
         ...
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        """What these values say; none of them is null.
+        """Decode a batch of non-null values.
 
-        `headers` has the headers of each value's record, list<struct<key string, value binary>>, for formats that look
-        at them; null where a record has none.
+        `headers` holds each record's headers as list<struct<key string, value binary>>, or null if it has none.
         """
         ...
 
 
 @dataclass(frozen=True)
 class Use:
-    """What a decoder is made for: the part of the records that it reads, and the servers that its format names."""
+    """A decoder's context: the part of the record that it reads, and the endpoints of its format's connections."""
 
     part: Literal["value", "key"] = "value"
     endpoints: Mapping[str, Endpoint] = field(default_factory=dict[str, Endpoint])
@@ -70,7 +71,7 @@ class Use:
     """A value with more rows raises TooManyRows before it is parsed."""
 
     def endpoint(self, connection: str) -> Endpoint:
-        """The server of a connection; SettingsError if it was not given."""
+        """Return the endpoint of a connection. Raises SettingsError if it was not provided."""
         if connection not in self.endpoints:
             raise SettingsError(
                 f"connection {connection!r} is not given, and a format reads by it; in a test of a pipeline give "
@@ -80,14 +81,14 @@ class Use:
 
 
 class Format(DeclaredFormat, ABC, frozen=True):
-    """A format, as a spec declares it; an implementation is one class, and its decoder.
+    """The base class of format declarations. A format consists of a subclass and its decoder.
 
-    Specs are read without pyarrow, so a format's module loads it, and what needs it, only for a decoder.
+    Specs are loaded without pyarrow, so import it, and modules that need it, only inside `decoder`.
     """
 
     @abstractmethod
     def decoder(self, use: Use) -> Decoder:
-        """What reads such values, into the columns that are `written`."""
+        """Return a decoder that produces the columns in `written`."""
 
     def count_rows(self, value: bytes) -> int:
         """Count a value's rows without decoding it. A format that returns too few is checked after decoding."""
@@ -99,4 +100,4 @@ class TooManyRows(Exception):
 
 
 class NoRow(Exception):
-    """The value gives no row; its text is the error."""
+    """A value is invalid. The message becomes the dead letter's error."""

@@ -1,4 +1,4 @@
-"""Avro's binary form, as a spec declares it; `avro_decoder` says what a value means."""
+"""The `Avro` format declaration."""
 
 from __future__ import annotations
 
@@ -16,25 +16,28 @@ from ratchet.spec.unwrap import FRAMINGS
 
 _FILE = ".avsc"
 
-# pydantic's own `schema` is deprecated, and nothing here uses it.
+# The field shadows pydantic's deprecated `schema` method, which ratchet does not use.
 warnings.filterwarnings("ignore", 'Field name "schema" in "Avro" shadows', UserWarning)
 
 
 class Avro(Format, frozen=True):
-    """Values are one Avro record each, in the binary form; other fields of it are ignored. A value that is no record is
-    that of the only column."""
+    """Each value is one Avro record in the binary encoding. Undeclared fields are ignored.
+
+    If the schema is not a record, declare a single column, which receives the whole value.
+    """
 
     kind: Literal["avro"] = "avro"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
-    """The schema, as JSON or as the name of a file beside the specs, `"orders.avsc"`. Without a registry values
-    are written by it; with one it is the reader's schema, to which what was written by others is resolved."""
+    """The schema as JSON, or the name of a file in the spec package, such as `"orders.avsc"`. Without `registry` this
+    is the writer's schema. With `registry` it is the reader's schema, against which each writer's schema is resolved.
+    """
     registry: str | None = None
-    """The id of the connection of the registry by whose ids values name their schemas."""
+    """The connection id of the schema registry that resolves the schema id in each record."""
 
     @field_validator("schema")
     @classmethod
     def _as_json(cls, said: str | None) -> str | None:
-        """The schema's own text in one form, so that the spec's hash has what it says, and not how it is laid out."""
+        """Normalize the JSON so that the spec hash does not depend on its formatting."""
         if said is None:
             return None
         text = said if said.lstrip()[:1] in ("{", "[", '"') else _of_file(said)
@@ -91,7 +94,7 @@ class Avro(Format, frozen=True):
 
 
 def _of_file(name: str) -> str:
-    """The text of a file of the package of specs."""
+    """Read a schema file from the spec package."""
     if not name.endswith(_FILE):
         raise ValueError(
             f"it is neither JSON nor the name of a file of package {spec_package()} that ends with {_FILE}"

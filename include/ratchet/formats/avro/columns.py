@@ -1,6 +1,6 @@
-"""Columns of Avro at once: fields that a walk has found become Arrow arrays, as fastavro and `objects` have them."""
+"""Vectorized conversion of scanned Avro fields to Arrow. Results must match fastavro and `formats.objects`."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -28,7 +28,6 @@ _MOMENTS = {
 
 
 def vector(kind: Type, leaf: Leaf, walked: Walked, data: NDArray[np.uint8]) -> Vector:
-    """The column of a field."""
     there = walked.there[leaf.slot].astype(bool) & (walked.faults[:, 0] == 0)
     logical = leaf.logical if (leaf.kind, leaf.logical) in RANGES else None
     if leaf.logical == "decimal" and leaf.kind in ("bytes", "fixed"):
@@ -39,7 +38,7 @@ def vector(kind: Type, leaf: Leaf, walked: Walked, data: NDArray[np.uint8]) -> V
 def _array(
     leaf: Leaf, logical: str | None, walked: Walked, there: NDArray[np.bool_], data: NDArray[np.uint8]
 ) -> pa.Array:
-    """What was sent, as Arrow has such types."""
+    """Return the field in the Arrow type closest to its Avro type."""
     numbers, missing = walked.values[leaf.slot], ~there
     match leaf.kind, logical:
         case "boolean", _:

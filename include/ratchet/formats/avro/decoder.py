@@ -1,10 +1,10 @@
-"""What a value of Avro means: what it is by fastavro, once it was walked over, turned into columns as `objects` says.
+"""The Avro decoder.
 
-Where no reader's schema and no field of several values is asked for, columns are read at once; what is in doubt then is
-left to that definition.
+The reference path scans a value, parses it with fastavro and converts it with `formats.objects`. Without a reader's
+schema, scalar columns are built directly from the scan, and only uncertain values take the reference path.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -38,13 +38,12 @@ from ratchet.values.unfit import excerpt
 WANTED = "one Avro record"
 _NONE: Rows = np.empty(0, np.int64)
 _SHOWN = 100
-"""An error shows so many characters of the name of a schema."""
 
 
 class Written:
-    """Values that were written by one schema, and read as a reader's, if there is one.
+    """Reads the values of one writer's schema, resolving them against the reader's schema if there is one.
 
-    `said` names the schema in errors; raises Unreadable.
+    `label` names the schema in errors. Raises InvalidSchema.
     """
 
     def __init__(self, schema: Schema, reader: Schema | None, columns: tuple[Column, ...], said: str | None = None):
@@ -61,20 +60,16 @@ class Written:
         self._leaves = self._at_once() if reader is None and (schema.is_record or self._wrap) else None
 
     def _at_once(self) -> list[Leaf | None] | None:
-        """The fields of the columns, None of one that the schema lacks; None where there is one that is not read at
-        once.
-        """
+        """Return each column's leaf (None for a missing field), or None if any column needs fastavro."""
         paths = [() if self._wrap else path_of(column) for column in self._columns]
         leaves = [self.program.leaf(path) for path in paths]
         is_lost = any(leaf is None and self.program.has(path) for leaf, path in zip(leaves, paths, strict=True))
         return None if is_lost else leaves
 
     def walked(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> Walked:
-        """The walk over values that lie one at `data[starts[i]:ends[i]]`."""
         return self.program.walked(data, starts, ends)
 
     def vectors(self, walked: Walked, data: NDArray[np.uint8]) -> list[Vector] | None:
-        """The columns of values that were walked over, where they are read at once; those with a fault have nothing."""
         if self._leaves is None:
             return None
         absent = len(walked.faults)
@@ -86,14 +81,13 @@ class Written:
         ]
 
     def fault(self, walked: Walked, i: int, size: int) -> NoRow:
-        """What is wrong with a value of so many bytes, in which the walk has found a fault."""
         return NoRow(
             f"the value: found {size} bytes that are no {self._said} ({self.program.said(walked.faults[i])}), wanted "
             f"{WANTED}"
         )
 
     def value(self, data: bytes) -> object:
-        """What fastavro reads of a value without a fault; NoRow where it reads none."""
+        """Parse a value that passed the scan. Returns NoRow if fastavro rejects it."""
         try:
             found: object = schemaless_reader(
                 BytesIO(data), self.schema.root, None if self._reader is None else self._reader.root
@@ -110,13 +104,13 @@ class Written:
 
 
 class RegisteredSchemas:
-    """Values name their schemas by a registry's ids."""
+    """Looks up each value's schema in the schema registry."""
 
     def __init__(self, registry: Registry, framing: Framing, reader: str | None, columns: tuple[Column, ...]):
         self._registry, self._framing, self._columns = registry, framing, columns
         self._reader = None if reader is None else reader_of(reader)
         self._known: dict[SchemaId, Written | NoRow] = {}
-        """A schema that cannot be used never can; one that is not there may be at the next batch."""
+        """Invalid schemas are cached too. Unknown ids are not, because they may exist by the next batch."""
 
     def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[tuple[Written, int] | NoRow]:
         missing: dict[SchemaId, NoRow] = {}
@@ -149,8 +143,6 @@ class RegisteredSchemas:
 
 
 class AvroDecoder(WalkedDecoder):
-    """Reads values whose schemas `schemas` knows."""
-
     def __init__(self, columns: tuple[Column, ...], schemas: Schemas[WrittenSo]):
         super().__init__(columns, schemas, ObjectColumns(columns, WANTED))
         self._connect = ConnectColumns(columns, WANTED, None)

@@ -1,4 +1,4 @@
-"""What a schema of Avro offers to columns."""
+"""Column type inference from Avro schemas."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ _MOST_DIGITS = 38
 
 
 def offer_of(schema: Schema) -> Offer:
-    """The offer of a schema as it was declared; Unkept where it is that of no value that a column holds."""
+    """Infer types from a schema parsed by `parse_unmodified`. Raises UnsupportedType if no column can hold its values."""
     return _Reading(schema).offer()
 
 
@@ -59,7 +59,7 @@ class _Reading:
     def __init__(self, schema: Schema):
         self._schema, self._offering = schema, Offering()
         self._around: list[str] = []
-        """The records around the field that is looked at, by name."""
+        """Names of the enclosing records, for detecting recursion."""
 
     def offer(self) -> Offer:
         if self._schema.is_record:
@@ -77,7 +77,7 @@ class _Reading:
 
     def _field(self, declared: dict[str, Any], path: Path) -> Offered:
         kind, nullable = self._type(declared["type"], path)
-        # A field with a default may have come later, and is null in what was written before.
+        # A field with a default may have been added later, in which case it is null in older records.
         if nullable or WRITER_DEFAULT not in declared:
             return kind, nullable
         self._offering.later(path)

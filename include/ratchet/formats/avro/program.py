@@ -1,4 +1,4 @@
-"""The program of a schema, by which its values are walked over, and where in it the fields of columns are."""
+"""Compilation of an Avro schema into the tables that drive the scanner."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ RANGES = {
     ("long", "local-timestamp-millis"): _MILLIS,
     ("long", "local-timestamp-micros"): _MICROS,
 }
-"""The numbers of the logical types that fastavro knows: days and moments of the years 1 to 9999, times of a day."""
+"""Valid ranges of the logical types that fastavro converts: the years 1 to 9999, or one day for times."""
 
 
 @dataclass(frozen=True)
 class Leaf:
-    """A field that each value has once, or has null: its slot, what it is written as, and the part of the schema."""
+    """A scalar field that occurs at most once per value, with its scanner slot, Avro type and schema node."""
 
     slot: int
     kind: str
@@ -55,12 +55,11 @@ class Leaf:
 
     @property
     def logical(self) -> str | None:
-        """Its logical type."""
         return self.node.get("logicalType") if isinstance(self.node, dict) else None
 
 
 def _check(node: dict[str, Any]) -> None:
-    """Reject what fastavro's parser lets through. A negative size would make the walk read outside its buffer."""
+    """Reject what fastavro's parser lets through. A negative size would make the scanner read outside its buffer."""
     if node["type"] == "fixed" and not (type(node["size"]) is int and 0 <= node["size"] <= _INT[1]):
         raise Unreadable(f"the size of {named(node)} is not an integer from 0 to {_INT[1]:,}")
     if node["type"] == "enum" and not isinstance(node["symbols"], list):
@@ -70,7 +69,7 @@ def _check(node: dict[str, Any]) -> None:
 
 
 class Program:
-    """The program of a schema. Raises Unreadable if the schema is invalid."""
+    """The scanner tables for one schema. Raises InvalidSchema."""
 
     def __init__(self, schema: Schema):
         self._schema = schema
@@ -82,16 +81,16 @@ class Program:
         """The nodes of each record's fields, by name."""
         self._add(schema.root)
         self._reached = Counter(self._children)
-        # The value itself comes to the root, which may be a part of its own schema.
+        # Count the top-level reference to the root, so that a recursive root has more than one.
         self._reached[0] += 1
         self._table = np.array(self._rows, np.int64)
         self._order = np.array(self._children, np.int64)
         self.leaves: list[Leaf] = []
 
     def leaf(self, path: Sequence[str]) -> Leaf | None:
-        """The field that a path leads to, which from now on is kept; None where it is not one that is read at once.
+        """Assign a scanner slot to the field at `path`, or return None if it cannot be vectorized.
 
-        Such a field is no record, array or map, each value has it once at most, and of a union only null is beside it.
+        The field must be a scalar, or a union of one scalar and null, and occur at most once per value.
         """
         at = self._alone(0)
         for name in path:
@@ -112,7 +111,7 @@ class Program:
         return leaf
 
     def has(self, path: Sequence[str]) -> bool:
-        """Whether a path leads to a field; False where one of its names is missing in a record that is alone there."""
+        """Return False only if the path is certainly missing. A path through a shared or union node may exist."""
         at = self._alone(0)
         for name in path:
             if at is None:
@@ -124,18 +123,18 @@ class Program:
         return True
 
     def walked(self, data: NDArray[np.uint8], starts: NDArray[np.int64], ends: NDArray[np.int64]) -> Walked:
-        """The walk over values that lie one at `data[starts[i]:ends[i]]`."""
+        """Scan each value `data[starts[i]:ends[i]]`."""
         found = Walked.of(len(self.leaves), starts, ends)
         walk(data, starts, ends, self._table, self._order, found.faults, found.values, found.lengths, found.there)
         return found
 
     def said(self, fault: NDArray[np.int64]) -> str:
-        """What is wrong with a value, by its row of `faults`."""
+        """Return the error text for one row of `faults`."""
         kind, node, at = fault.tolist()
         return f"{FAULTS[kind].format(named(self._nodes[node]))}, at byte {at}"
 
     def _alone(self, at: int) -> int | None:
-        """The node, or the one that a union has beside null; None where a value may come by it more than once."""
+        """Unwrap a nullable union. Returns None for other unions and for nodes referenced more than once."""
         if self._reached[at] > 1:
             return None
         if self._rows[at][0] != UNION:
@@ -146,7 +145,7 @@ class Program:
         return self._alone(others[0]) if len(others) == 1 else None
 
     def _add(self, node: Node) -> int:
-        """The number of a part of the schema, which is put into the table."""
+        """Add a schema node to the table and return its row number."""
         if isinstance(node, str) and node in self._schema.named:
             if node in self._placed:
                 return self._placed[node]
@@ -186,12 +185,12 @@ class Program:
                 self._fields[number] = dict(fields)
                 self._fill(number, RECORD, [child for _, child in fields])
             case _:
-                # What a reader's own types are called, and no schema has without declaring it.
+                # Anything else refers to a named type, which the schema must have declared.
                 return self._again(number, kind)
         return number
 
     def _again(self, number: int, kind: str) -> int:
-        """The node of a named type in the long form, as {"type": "com.x.Order"}."""
+        """Resolve a named type written in the long form, such as {"type": "com.x.Order"}."""
         del self._rows[number:], self._nodes[number:]
         return self._add(kind)
 

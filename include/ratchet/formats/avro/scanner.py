@@ -1,9 +1,10 @@
-"""Compiled walk over the binary form of Avro: whether a datum is one of its schema to the last byte, and where what is.
+"""A compiled scanner that validates binary Avro and locates its fields.
 
-fastavro takes a negative number of a branch for one from the end, any byte for true, and as many levels as the stack
-has until the process is killed by them; so nothing is given to it that has not been walked over.
-The program of a schema is a table with a row for each of its nodes, the root first, and a list of their children.
-Importing it loads or compiles machine code.
+fastavro treats a negative union index as counting from the end, accepts any nonzero byte as true, and crashes the
+process on deep nesting. Every value is therefore scanned before fastavro sees it.
+
+A program is a table with one row per schema node, root first, and a list of child nodes. Importing this module loads or
+compiles machine code.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from ratchet.values.compiled import compiled
 types: Any = numba.types
 
 NULL, BOOLEAN, NUMBER, FIXED, BYTES, STRING, UNION, RECORD, ARRAY, MAP = range(10)
-"""What a node is: NUMBER is int, long or enum; FIXED is all that has a size, as a double."""
+"""Node kinds. NUMBER covers int, long and enum. FIXED covers fixed, float and double."""
 OP, CHILDREN, COUNT, LOW, HIGH, SLOT = range(6)
-"""Columns of the program.
+"""Columns of the program table.
 
-CHILDREN is where a node's children begin, COUNT how many there are, or the bytes of a FIXED. A NUMBER, and the number
-of a branch, is from LOW to HIGH. SLOT is where the place of its value is kept, or -1.
+CHILDREN is the index of the first child. COUNT is the number of children, or the size of a FIXED. LOW and HIGH bound a
+NUMBER. SLOT is the output slot for the node's value, or -1.
 """
 DEEPEST = 500
-"""So many records, arrays and maps may be within each other."""
+"""Maximum nesting of records, arrays and maps."""
 _FREE_ITEMS = 65_536
-"""Items that take no bytes, as nulls of an array, may be so many more than the datum has bytes."""
+"""How far the item count may exceed a datum's size in bytes. Items such as nulls take no bytes."""
 
 FAULTS = {
     1: "it ends too early",
@@ -49,7 +50,7 @@ _I64, _TABLE, _U8 = types.int64[::1], types.Array(types.int64, 2, "C"), types.Ar
 
 @compiled(types.UniTuple(types.int64, 2)(DATA, types.int64, types.int64), inline="always")
 def _number(data: Any, at: int, end: int) -> Any:
-    """(a number, where it ends); of a broken one minus its fault in place of the end."""
+    """Return a zigzag varint and its end offset. On error the offset is the negated fault code."""
     found, shift = np.uint64(0), np.uint64(0)
     while at < end:
         byte = np.uint64(data[at])
@@ -67,11 +68,11 @@ def _number(data: Any, at: int, end: int) -> Any:
 def walk(
     data: Any, starts: Any, ends: Any, program: Any, children: Any, faults: Any, values: Any, lengths: Any, there: Any
 ) -> None:
-    """Walk over each datum `data[starts[i]:ends[i]]`.
+    """Scan each datum `data[starts[i]:ends[i]]`.
 
-    `faults[i]` becomes (0, 0, 0), or a fault, its node and its byte, counted from the start. For a node with a slot,
-    `there[slot, i]` becomes 1 and `values[slot, i]` its number; of one that is none where its bytes begin, and
-    `lengths[slot, i]` how many there are.
+    `faults[i]` is set to (fault code, node, offset within the datum), or to zeros for a valid datum. For a node with a
+    slot, `present[slot, i]` is set to 1. `values[slot, i]` receives an integer's value, or otherwise the offset of the
+    bytes, whose length goes to `lengths[slot, i]`.
     """
     nodes, left, block_ends = (
         np.empty(DEEPEST, np.int64),
@@ -81,7 +82,7 @@ def walk(
     for i in range(len(starts)):
         at, end, node, depth, fault, items = starts[i], ends[i], np.int64(0), 0, 0, np.int64(0)
         while True:
-            # Step 1: the value of `node`.
+            # Step 1: read the value of `node`.
             begin, op = at, program[node, OP]
             while op == UNION:
                 branch, at = _number(data, at, end)
@@ -139,7 +140,7 @@ def walk(
             slot = program[node, SLOT]
             if slot >= 0:
                 values[slot, i], lengths[slot, i], there[slot, i] = number, length, 1
-            # Step 2: which node is next, of the innermost record, array or map that has one.
+            # Step 2: find the next node in the innermost unfinished record, array or map.
             node = np.int64(-1)
             while depth > 0:
                 inner, top = nodes[depth - 1], depth - 1
@@ -163,7 +164,7 @@ def walk(
                             node, fault = inner, 1
                             break
                         block_ends[top] = at + size
-                        # The least number of all is its own negative.
+                        # Negating the smallest int64 would overflow.
                         count = -count if count > -(2**62) else np.int64(2**62)
                     if at < 0:
                         node, fault = inner, -at

@@ -1,8 +1,8 @@
-"""Schemas of Avro, made ready for fastavro so that it rounds nothing, and guesses nothing.
+"""Parsing of Avro schemas, adjusted so that fastavro reads values without loss.
 
-- A decimal keeps all digits that were sent: fastavro rounds to the precision that the schema says.
-- A UUID stays the text, or the bytes, that it is written as.
-- A default of a reader's schema becomes what fastavro would have read: it takes the JSON as it stands.
+- Decimals keep all their digits. fastavro would round them to the declared precision.
+- UUIDs stay strings or bytes.
+- Defaults of a reader's schema are converted to decoded values. fastavro would use their JSON unchanged.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from decimal import MAX_PREC, Context, Decimal
 from typing import Any, cast
 
 Node = dict[str, Any] | list[Any] | str
-"""A part of a schema, as fastavro has parsed it; a text names a primitive type, or one that is declared elsewhere."""
+"""A node of a parsed schema. A string names a primitive type or a type declared elsewhere."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _EXACT = Context(prec=MAX_PREC)
 _CONVERTED = "__ratchet_converted"
-"""Marks a field whose default is converted; fastavro takes any further name."""
+"""Marks a field whose default has been converted. fastavro ignores unknown keys."""
 WRITER_DEFAULT = "__ratchet_default"
 """Replaces the name `default` in a writer's schema."""
 _LOGICAL_TYPE = "__ratchet_logical_type"
@@ -33,14 +33,14 @@ class Unreadable(ValueError):
 
 @dataclass(frozen=True, eq=False)
 class Schema:
-    """A schema, as fastavro reads by it; `named` has each type that is declared in it, or in what it refers to."""
+    """A schema parsed by fastavro. `named` holds the named types of the schema and its references."""
 
     root: Node
     named: dict[str, Node]
 
     @property
     def name(self) -> str:
-        """Its full name, of a type without one what it is."""
+        """The full name, or a description of an unnamed type."""
         return named(self.root)
 
     @property
@@ -49,7 +49,7 @@ class Schema:
 
 
 def named(node: Node) -> str:
-    """What an error calls a type."""
+    """Return the name of a type for error messages."""
     match node:
         case str():
             return node
@@ -60,11 +60,7 @@ def named(node: Node) -> str:
 
 
 def schema_of(text: str, references: Sequence[str] = ()) -> Schema:
-    """The schema of its JSON text, made ready; `references` are those that it refers to, each behind those that it
-    needs itself.
-
-    Raises Unreadable.
-    """
+    """Parse a writer's schema for decoding. `references` must be in dependency order. Raises InvalidSchema."""
     return _unrounded(_parsed([*references, text], lambda node: _lenient(_without_uuids(node))))
 
 
@@ -76,7 +72,7 @@ def _unrounded(schema: Schema) -> Schema:
 
 
 def declared(text: str, references: Sequence[str] = ()) -> Schema:
-    """The schema as it was written, by which nothing is read; the rest as `schema_of`."""
+    """Like `schema_of`, but keep precisions and UUID types. The result is for inference, not decoding."""
     return _parsed([*references, text], _lenient)
 
 
@@ -130,7 +126,7 @@ def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:
 
 
 def reader_of(text: str) -> Schema:
-    """A reader's schema; raises Unreadable, also for a default that is none of its type."""
+    """Parse a reader's schema. Raises InvalidSchema, including for a default of the wrong type."""
     schema = _unrounded(_parsed([text], _without_uuids))
     for node in _nodes([schema.root, *schema.named.values()]):
         for field in node.get("fields", ()):
@@ -144,7 +140,7 @@ def reader_of(text: str) -> Schema:
 
 
 def _without_uuids(node: Any) -> Any:
-    """The JSON of a schema, whose UUIDs are what they are written as."""
+    """Return the schema's JSON without `uuid` logical types."""
     match node:
         case dict():
             fields = cast("dict[str, Any]", node)
@@ -161,7 +157,7 @@ def _without_uuids(node: Any) -> Any:
 
 
 def _nodes(within: Sequence[Any]) -> Iterator[dict[str, Any]]:
-    """Each object of parsed schemas, once."""
+    """Yield each JSON object of the schemas once."""
     left, seen = list(within), set[int]()
     while left:
         node = left.pop()
@@ -176,7 +172,7 @@ def _nodes(within: Sequence[Any]) -> Iterator[dict[str, Any]]:
 
 
 def _default(schema: Schema, kind: Node, said: Any) -> Any:
-    """What fastavro would have read of a default; raises what conversions raise."""
+    """Convert a JSON default to the value that fastavro would decode. Conversion errors propagate."""
     if isinstance(kind, str) and kind in schema.named:
         kind = schema.named[kind]
     if isinstance(kind, list):
@@ -219,14 +215,14 @@ def _default(schema: Schema, kind: Node, said: Any) -> Any:
 
 
 def _of_field(schema: Schema, field: dict[str, Any], given: dict[str, Any]) -> Any:
-    """A field of a default that is a record: what is given there, or the field's own default."""
+    """Convert one field of a record default, falling back to the field's own default."""
     if field["name"] in given:
         return _default(schema, field["type"], given[field["name"]])
     return field["default"] if _CONVERTED in field else _default(schema, field["type"], field["default"])
 
 
 def _logical(of: str, declared: dict[str, Any], said: Any) -> Any:
-    """The moment, time or decimal that a default says; None where the type is none of these."""
+    """Convert the default of a temporal or decimal type. Returns None for other types."""
     match of, declared.get("logicalType"):
         case "int", "date":
             return date(1970, 1, 1) + timedelta(days=said)

@@ -1,4 +1,4 @@
-"""CloudEvents, as a spec declares them; `cloudevents_decoder` says what an event means."""
+"""The `CloudEvents` format declaration."""
 
 from __future__ import annotations
 
@@ -16,15 +16,19 @@ _DATA = ("data", "data_base64")
 
 
 class CloudEvents(Format, frozen=True):
-    """Records are CloudEvents 1.0, whole in the value as JSON (structured mode), or with attributes in headers and data
-    in the value (binary mode). Which, each record says itself, by its content-type."""
+    """Each record is a CloudEvents 1.0 event, in the mode indicated by its `content-type` header.
+
+    In structured mode the value is the whole event as JSON. In binary mode the attributes are headers and the value is
+    the event data.
+    """
 
     kind: Literal["cloudevents"] = "cloudevents"
     columns: str = Field(kw_only=False)
-    """The columns of attributes, as `"id string, type string, at timestamp from time, tenant string"`; extensions are
-    attributes too."""
+    """The columns read from event attributes, including extension attributes, such as
+    `"id string, type string, at timestamp from time, tenant string"`.
+    """
     data: SerializeAsAny[InstanceOf[DeclaredFormat]] | None = None
-    """The format of the events' data, with columns of its own; without one the data is ignored."""
+    """The format of the event data, which declares its own columns. If omitted, the data is ignored."""
 
     @model_validator(mode="after")
     def _columns_are_attributes(self) -> CloudEvents:
@@ -51,7 +55,6 @@ class CloudEvents(Format, frozen=True):
 
     @property
     def attributes(self) -> tuple[Column, ...]:
-        """The columns that come from attributes."""
         return tuple(column for column in parse_columns(self.columns) if isinstance(column.source, FieldPath))
 
     @property
@@ -74,7 +77,7 @@ class CloudEvents(Format, frozen=True):
         from ratchet.formats.cloudevents.decoder import CloudEventsDecoder
         from ratchet.formats.unwrapping import decoder_of
 
-        # The headers of a record say nothing of its key, which is structured.
+        # Headers describe only the value, so a key is always read in structured mode.
         return CloudEventsDecoder(
             self.attributes, None if self.data is None else decoder_of(self.data, use), by_headers=use.part == "value"
         )

@@ -1,17 +1,18 @@
-"""CloudEvents 1.0 in Kafka's records, by the Kafka protocol binding and the JSON event format.
+"""The CloudEvents 1.0 decoder, following the Kafka protocol binding and the JSON event format.
 
-- A record whose header `content-type` begins with `application/cloudevents` is structured: its value is the event, in
-  the JSON event format, the only one that is read. Every other is binary: its attributes are headers `ce_…`, in UTF-8
-  as they are (HTTP's percent-encoding is not Kafka's), `datacontenttype` is `content-type`, and the value is the data.
-- A record with neither a `content-type` nor a header of a required attribute is structured, since the binding lets a
-  producer leave the header out.
-- An event has `id`, `source`, `specversion` and `type`, texts that are not empty, and its specversion is 1.0.
-- The data of a structured event is the bytes in `data_base64`; or `data` as JSON, as it was sent; or where
-  `datacontenttype` names no JSON the characters of `data`. What is missing or null is no data.
-- An event without data is one row whose columns of data are null.
+- A record is structured if its `content-type` header starts with `application/cloudevents`. Its value is the event, and
+  only the JSON event format is supported.
+- A record with neither `content-type` nor a header for a required attribute is also structured, because the binding
+  allows producers to omit the header.
+- Any other record is binary. Attributes are `ce_…` headers in UTF-8, without HTTP's percent-encoding. `content-type`
+  holds `datacontenttype`, and the value is the data.
+- `id`, `source`, `specversion` and `type` must be non-empty strings, and `specversion` must be 1.0.
+- A structured event's data is the decoded `data_base64`, or the raw JSON of `data`. If `datacontenttype` is not JSON,
+  it is the content of the string `data`.
+- An event whose data is missing or null produces one row with null data columns.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -42,14 +43,14 @@ VERSION = "1.0"
 REQUIRED = ("id", "source", "specversion", "type")
 _ALL = "the id, source, specversion and type of a CloudEvent"
 _LOOKED_AT = 50
-"""Names are gathered from so many records."""
+"""Number of records sampled for field names."""
 
 
 NULL_RAW = Raw(NULL)
 
 
 class _Event(msgspec.Struct):
-    """What most events have, with the data as it was sent."""
+    """The common shape of an event, with its data left unparsed."""
 
     specversion: str
     id: str
@@ -65,7 +66,7 @@ _event_of = msgspec.json.Decoder(_Event).decode
 
 @dataclass(frozen=True)
 class _Part:
-    """The attributes of events of one mode: `of` has the number of the record of each row."""
+    """Attribute columns for the events of one mode. `parents` holds each row's record index."""
 
     of: Rows
     arrays: list[pa.Array]
@@ -75,7 +76,7 @@ class _Part:
 
 
 class CloudEventsDecoder:
-    """Reads attributes into their columns, and the data by its own decoder."""
+    """Decodes the attributes, and delegates the data to the decoder of its format."""
 
     def __init__(self, attributes: tuple[Column, ...], data: Decoder | None, *, by_headers: bool):
         self._attributes = attributes
@@ -86,8 +87,7 @@ class CloudEventsDecoder:
         self._schema = arrow_schema(self.columns)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        """What these events say. An error of the data begins with `the value: data: …` where the event has it within
-        its value."""
+        """Decode events. An error about a structured event's data as a whole starts with `the value: data:`."""
         if headers is None or not self._by_headers:
             headers = pa.nulls(len(values), _HEADERS)
         errors: dict[int, str] = {}
@@ -96,12 +96,12 @@ class CloudEventsDecoder:
         within, beside = np.flatnonzero(structured), np.flatnonzero(~structured)
         self._read_structured(values, headers, within, data, errors)
         self._read_binary(values, headers, beside, data, errors)
-        # Step 1: the attributes, which may be none of their columns' types.
+        # Step 1: decode the attributes, which may not match their column types.
         known = len(errors)
         parts = self._parts(values, headers, within, beside, errors)
-        # Step 2: the data of events that are good so far.
+        # Step 2: decode the data of the remaining events.
         inner, of = self._inner(headers, data, structured, errors)
-        # Step 3: the attributes again, where not all of these events are good.
+        # Step 3: if either step rejected events, decode the attributes again without them.
         if len(errors) > known:
             parts = self._parts(values, headers, within, beside, errors)
         places = np.full(len(values), -1, np.int64)
@@ -131,7 +131,7 @@ class CloudEventsDecoder:
         data: dict[int, bytes | None],
         errors: dict[int, str],
     ) -> None:
-        """The data of events that are whole in their values; of what is no JSON, JsonDecoder says what it is."""
+        """Fill `data` and `errors` for structured events. JsonDecoder reports invalid JSON later."""
         kinds, sent = last(headers, "content-type").to_pylist(), values.to_pylist()
         for number in numbers.tolist():
             kind = kinds[number]
@@ -163,7 +163,7 @@ class CloudEventsDecoder:
         data: dict[int, bytes | None],
         errors: dict[int, str],
     ) -> None:
-        """The data of events whose attributes are headers."""
+        """Fill `data` and `errors` for binary events."""
         found = {name: last(headers, f"ce_{name}").to_pylist() for name in REQUIRED}
         for number in numbers.tolist():
             missing = [name for name in REQUIRED if not found[name][number]]
@@ -178,7 +178,7 @@ class CloudEventsDecoder:
     def _parts(
         self, values: pa.BinaryArray, headers: pa.ListArray, within: Rows, beside: Rows, errors: dict[int, str]
     ) -> list[_Part]:
-        """The attributes of the events that have no error; adds the errors that they have."""
+        """Decode the attributes of events that have no error yet, adding new errors to `errors`."""
         return [
             self._of_json(values, _without(within, errors), errors),
             self._of_headers(headers, _without(beside, errors), errors),
@@ -221,7 +221,7 @@ class CloudEventsDecoder:
         structured: np.ndarray[tuple[int], np.dtype[np.bool_]],
         errors: dict[int, str],
     ) -> tuple[Decoded, Rows]:
-        """(the columns of the data of the events that have no error, the number of the record of each row)."""
+        """Return the data columns of the valid events, and each row's record index."""
         numbers = _without(np.array(sorted(data), np.int64), errors)
         if self._data is None:
             return Decoded(pa.RecordBatch.from_arrays([], names=[]), numbers, pa.array([])), numbers
@@ -252,7 +252,7 @@ _HEADERS = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
 
 
 def _is_structured(headers: pa.ListArray) -> np.ndarray[tuple[int], np.dtype[np.bool_]]:
-    """Which records have the event in their value."""
+    """Return a mask of the records in structured mode."""
     kinds = last(headers, "content-type")
     bare = kinds.is_null()
     for name in REQUIRED:
@@ -262,14 +262,13 @@ def _is_structured(headers: pa.ListArray) -> np.ndarray[tuple[int], np.dtype[np.
 
 
 def _header_of(column: Column) -> str:
-    """The header that an attribute is in."""
     assert isinstance(column.source, FieldPath)
     (name,) = column.source.names
     return "content-type" if name == "datacontenttype" else f"ce_{name}"
 
 
 def _usual(value: bytes) -> bytes | None:
-    """The data of an event that is as most are, whose data is JSON; None where it is to be looked at closer."""
+    """Return the JSON data of an event of the common shape, or None if it needs full validation."""
     try:
         event = _event_of(value)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
@@ -289,7 +288,7 @@ def _check_version(said: str) -> None:
 
 
 def _text(members: Mapping[str, Raw], name: str) -> str | None:
-    """An attribute that is a text; NoRow where it is something else."""
+    """Return a string attribute. Raises NoRow if it has another type."""
     raw = bytes(members[name]) if name in members else NULL
     if raw == NULL:
         return None
@@ -307,12 +306,12 @@ def _characters(raw: bytes, what: str) -> str:
 
 
 def _media_type(said: str) -> str:
-    """Without parameters, as `charset=UTF-8`, in lower case."""
+    """Return the media type in lower case, without parameters such as `charset=UTF-8`."""
     return said.partition(";")[0].strip().lower()
 
 
 def _data_within(members: Mapping[str, Raw], content: str | None) -> bytes | None:
-    """The data of a structured event, None if it has none; NoRow where it is not what the JSON event format says."""
+    """Return a structured event's data, if any. Raises NoRow if it violates the JSON event format."""
     plain, coded = (bytes(members.get(name, NULL_RAW)) for name in ("data", "data_base64"))
     if coded != NULL:
         if plain != NULL:

@@ -1,6 +1,6 @@
-"""Whole columns at once: cells as msgspec gives them become Arrow arrays; what is in doubt is declined, not decided."""
+"""Vectorized conversion of msgspec values to Arrow. Uncertain rows are declined and left to `Cells`."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from ratchet.values.uuids import uuid_of
 Rows = np.ndarray[Any, np.dtype[np.int64]]
 _NONE: Rows = np.empty(0, np.int64)
 ABSENT = Raw(NULL)
-"""What a missing field is where fields are taken as they were sent."""
+"""Represents a missing field among raw JSON fields."""
 _LONGEST_PLAIN = 38
 _DAY = 86_400_000_000
 
 
 @dataclass(frozen=True)
 class Vector:
-    """A column; the rows in `declined` mean nothing. `cut` are the rows whose moments have lost digits."""
+    """A converted column. Rows in `declined` hold no valid result. `cut` lists rows with truncated timestamps."""
 
     array: pa.Array
     declined: Rows
@@ -52,7 +52,7 @@ class Vector:
 
 
 def wire_type(kind: Type, lenient: bool) -> Any:
-    """As what msgspec is to read a field; a lenient reading takes more as it was sent, and is slower."""
+    """Return the type that msgspec decodes a field to. Lenient mode leaves more fields raw and is slower."""
     match kind:
         case String() if not lenient:
             return str | None
@@ -75,7 +75,7 @@ def wire_type(kind: Type, lenient: bool) -> Any:
 
 
 def vector(kind: Type, cells: list[Any], lenient: bool, escapes: bool) -> Vector:
-    """The column of these cells, which are of `wire_type`; `escapes` says that texts may hold U+0000."""
+    """Convert cells of `wire_type` to a column. `escapes` means that strings may contain U+0000."""
     match kind:
         case String() if not lenient:
             return _strings(cells, escapes)
@@ -102,7 +102,7 @@ def vector(kind: Type, cells: list[Any], lenient: bool, escapes: bool) -> Vector
 
 
 def as_sent(cells: list[Raw]) -> list[bytes | None]:
-    """The bytes of each field, None where it is missing."""
+    """Return the raw bytes of each field, or None for a missing field."""
     return [None if cell is ABSENT else bytes(cell) for cell in cells]
 
 
@@ -112,7 +112,7 @@ def _strings(cells: list[str | None], escapes: bool) -> Vector:
 
 
 def _strings_as_sent(cells: list[Raw]) -> Vector:
-    """Texts of any JSON values: of a string its characters, of everything else the bytes."""
+    """Build a string column from the content of JSON strings and the raw text of other values."""
     reader, kind = Cells(), String()
     found: list[Any] = []
     declined: list[int] = []
@@ -161,11 +161,10 @@ def _decimals(kind: Decimal, cells: list[Raw]) -> Vector:
 
 
 def plain_decimals(kind: Decimal, texts: pa.Array, longest: int) -> Vector | None:
-    """Plain digits are cast by Arrow, which neither rounds them nor drops any; with an exponent it would.
+    """Cast decimals without an exponent, which Arrow converts exactly. Returns None if a value does not fit.
 
-    It moves the point by a multiplication whose overflow it does not see: 5405249.45 as decimal(38,38) came to be 0.16.
-    So what might need more than 128 bits is given 256, in which these digits have room at every scale. None where a
-    text, of which the longest has so many characters, does not fit.
+    Arrow does not detect overflow while rescaling: it casts 5405249.45 to decimal(38,38) as 0.16. Values that might
+    exceed 128 bits therefore go through 256 bits, which suffice at any scale. `longest` is the maximum text length.
     """
     if longest > _LONGEST_PLAIN:
         return None
@@ -178,7 +177,7 @@ def plain_decimals(kind: Decimal, texts: pa.Array, longest: int) -> Vector | Non
 
 
 def numbered(kind: Timestamp, cells: list[int | None]) -> Vector:
-    """Moments as whole numbers."""
+    """Convert integers since the epoch to timestamps."""
     if kind.unit in ("micros", "millis", "seconds"):
         factor = {"micros": 1, "millis": 1000, "seconds": 1_000_000}[kind.unit]
         bound = (moments.AFTER_LATEST - _DAY) // factor
@@ -192,7 +191,7 @@ def numbered(kind: Timestamp, cells: list[int | None]) -> Vector:
 
 
 def moments_of(texts: pa.Array, strict: bool) -> Vector:
-    """Moments as text: the common forms by Arrow, which reads them alike, every other text by itself."""
+    """Parse timestamps with Arrow if all have a common layout, and otherwise one by one."""
     if _is_usual(texts):
         for unit in ("us", "ns"):
             try:
@@ -205,7 +204,7 @@ def moments_of(texts: pa.Array, strict: bool) -> Vector:
 
 
 def _trimmed(moved: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vector:
-    """Microseconds of what Arrow has read; declined where the years are not plainly within ours."""
+    """Truncate parsed timestamps to microseconds, declining those near or beyond the supported range."""
     if unit == "ns":
         nanos = moved.cast(pa.int64()).fill_null(0).to_numpy()
         cut = np.flatnonzero(nanos % 1000)
@@ -221,9 +220,9 @@ def _trimmed(moved: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vecto
 
 
 def _is_usual(texts: pa.Array) -> bool:
-    """Whether every text has the length and the signs of `yyyy-mm-ddThh:mm:ss…` with a usual zone.
+    """Return whether every text has the layout `yyyy-mm-ddThh:mm:ss…` with a common UTC offset.
 
-    Of these Arrow takes none that the definition refuses, and reads them alike.
+    For this layout, any text that Arrow accepts has the same value in `Cells`.
     """
     present = texts.drop_null() if texts.null_count else texts
     if not len(present):
@@ -242,7 +241,7 @@ def _is_usual(texts: pa.Array) -> bool:
 
 
 def within_years(micros: pa.Array) -> bool:
-    """Whether all of these microseconds since 1970 are plainly within the years that a moment may be of."""
+    """Return whether all epoch microseconds are safely within the years 1 to 9999."""
     return _within(micros, moments.EARLIEST + _DAY * 2, moments.AFTER_LATEST - _DAY * 2)
 
 
@@ -253,7 +252,7 @@ def _within(numbers: pa.Array, least: int, greatest: int) -> bool:
 
 
 def each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], Cell]) -> Vector:
-    """One cell after the other by the definition; what is unfit there is declined here."""
+    """Convert cells one by one with `Cells`, declining those that raise Unfit."""
     reader = Cells()
     found: list[Any] = []
     declined: list[int] = []

@@ -1,6 +1,6 @@
-"""The rows of many values: columns that were read at once, and the values in doubt, each read by its definition."""
+"""Merging of vectorized columns with the values that had to be decoded individually."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Row = list[Cell]
 
 @dataclass(frozen=True)
 class Reading:
-    """What one value says: its rows, each with a cell for each column, and how many of its moments were cut."""
+    """The rows decoded from one value, and the number of truncated timestamps in them."""
 
     rows: list[Row]
     cut: int
@@ -34,9 +34,9 @@ def decided(
     doubtful: set[int],
     read: Callable[[int], Reading],
 ) -> Decoded:
-    """What `count` values say: the doubtful ones what `read` says of their numbers, the others what the vectors say.
+    """Build the result for `count` values, using `read(index)` for those in `doubtful` and `vectors` for the rest.
 
-    `parents` has the number of the value of each row of the vectors. `read` raises NoRow where a value gives none.
+    `parents` holds the value index of each vector row. `read` raises NoRow for an invalid value.
     """
     errors: list[str | None] = [None] * count
     cells: list[Row] = []
@@ -65,7 +65,7 @@ def decided(
 
 
 def in_doubt(vectors: Sequence[Vector], nullable: Sequence[bool], parents: Rows) -> set[int]:
-    """The values of rows that a vector has declined, or has as null where its column is not nullable."""
+    """Return the indexes of values with a declined row, or with a null in a NOT NULL column."""
     declined = [v.declined for v in vectors]
     declined += [
         np.flatnonzero(v.array.is_null().to_numpy(zero_copy_only=False))

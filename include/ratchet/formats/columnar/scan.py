@@ -1,10 +1,10 @@
-"""Values of a binary format that a compiled walk has found whole, or broken; and what reads them by their schemas.
+"""Batch decoding shared by the binary formats that have a compiled scanner.
 
-Columns are read at once where every schema of a batch allows it; what is in doubt then, and any other batch, is left to
-the objects that a library makes of values without a fault.
+Columns are built directly from the scan if every schema in the batch allows it. Uncertain values and all other batches
+are parsed by the format's library, which only sees values that passed the scan.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ Data = NDArray[np.uint8]
 
 @dataclass(frozen=True)
 class Walked:
-    """What a walk over values that lie one at `data[starts[i]:ends[i]]` has found.
+    """The scanner's output for the values `data[starts[i]:ends[i]]`.
 
-    Arrays are over all values, those of slots have a row for each of them.
+    `faults` is indexed by value. `values`, `lengths` and `present` are indexed by slot, then by value.
     """
 
     starts: Rows
@@ -41,7 +41,7 @@ class Walked:
 
     @classmethod
     def of(cls, slots: int, starts: Rows, ends: Rows) -> Walked:
-        """Nothing yet, with so many slots."""
+        """Allocate the arrays for the scanner to fill."""
         shape = (slots, len(starts))
         return cls(
             starts,
@@ -54,22 +54,20 @@ class Walked:
 
 
 class WrittenSo(Protocol):
-    """Reads values that were written by one schema."""
+    """Reads the values of one writer's schema."""
 
-    def walked(self, data: Data, starts: Rows, ends: Rows) -> Walked:
-        """The walk over values that lie one at `data[starts[i]:ends[i]]`."""
-        ...
+    def walked(self, data: Data, starts: Rows, ends: Rows) -> Walked: ...
 
     def vectors(self, walked: Walked, data: Data) -> list[Vector] | None:
-        """The columns of values that were walked over, where they are read at once; those with a fault have nothing."""
+        """Build columns from a scan, or return None if that is unsupported. Invalid values give nulls."""
         ...
 
     def fault(self, walked: Walked, i: int, size: int) -> NoRow:
-        """What is wrong with a value of so many bytes, in which the walk has found a fault."""
+        """Return the error for value `i`, which has `size` bytes and failed the scan."""
         ...
 
     def value(self, data: bytes) -> object:
-        """The object of a value without a fault; NoRow where there is none."""
+        """Parse a value that passed the scan, or return NoRow."""
         ...
 
 
@@ -78,15 +76,15 @@ Some = TypeVar("Some", bound=WrittenSo, covariant=True)
 
 
 class Schemas(Protocol[Some]):
-    """Knows by which schema each value was written."""
+    """Resolves the writer's schema of each value."""
 
     def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Sequence[tuple[Some, int] | NoRow]:
-        """Of each value its schema, and how many bytes are in front of it."""
+        """Return each value's reader and the length of its framing prefix."""
         ...
 
 
 class OneSchema:
-    """Every value is written by the schema of the spec."""
+    """Uses the spec's schema for every value."""
 
     def __init__(self, written: WrittenSo):
         self._written = written
@@ -96,17 +94,17 @@ class OneSchema:
 
 
 class Batch(Generic[W]):
-    """Values that were walked over, each by its schema."""
+    """A batch of values, grouped by schema and scanned."""
 
     def __init__(self, schemas: Schemas[W], values: pa.BinaryArray, headers: pa.ListArray | None):
         said = schemas.written(values, headers)
         self.groups: dict[W, list[int]] = {}
-        """The numbers of the values of each schema."""
+        """The value indexes for each schema."""
         for i, of in enumerate(said):
             if not isinstance(of, NoRow):
                 self.groups.setdefault(of[0], []).append(i)
         self.data, starts, ends = _laid_out(values)
-        # Not in place: each value begins where the one before it ends, and the two are views of one array.
+        # Do not add in place: `starts` and `ends` are overlapping views of one array.
         starts = starts + np.array([0 if isinstance(of, NoRow) else of[1] for of in said], np.int64)
         self.faults: dict[int, NoRow] = {i: of for i, of in enumerate(said) if isinstance(of, NoRow)}
         self.walked: dict[W, Walked] = {}
@@ -121,20 +119,20 @@ class Batch(Generic[W]):
         return len(self._said)
 
     def written(self, i: int) -> W:
-        """The schema of a value without a fault."""
+        """Return the reader of a value that passed the scan."""
         of = self._said[i]
         assert not isinstance(of, NoRow), "it has no fault"
         return of[0]
 
     def value(self, i: int) -> object:
-        """The object of a value; NoRow where there is none."""
+        """Return the parsed value, or NoRow."""
         if i in self.faults:
             return self.faults[i]
         return self.written(i).value(self.data[self._starts[i] : self._ends[i]].tobytes())
 
 
 class WalkedDecoder:
-    """Reads values whose schemas `schemas` knows; `objects` takes the fields of columns from their objects."""
+    """Decodes values with the readers from `schemas`. `objects` converts those that cannot be vectorized."""
 
     def __init__(self, columns: tuple[Column, ...], schemas: Schemas[WrittenSo], objects: ObjectColumns):
         self.columns, self._schemas, self._objects = columns, schemas, objects
@@ -152,7 +150,7 @@ class WalkedDecoder:
 
 
 def _joined(parts: list[list[Vector]], members: list[Rows]) -> tuple[list[Vector], Rows]:
-    """The columns of all groups, in the order of their values, and the number of each row's value."""
+    """Merge the columns of all groups in value order. Also return each row's value index."""
     if len(parts) == 1:
         return parts[0], members[0]
     numbers = np.concatenate(members)
@@ -170,7 +168,7 @@ def _joined(parts: list[list[Vector]], members: list[Rows]) -> tuple[list[Vector
 
 
 def _laid_out(values: pa.BinaryArray) -> tuple[Data, Rows, Rows]:
-    """(the bytes of all values, where each begins, where each ends)."""
+    """Return the data buffer, and the start and end offset of each value."""
     _, offsets, data = values.buffers()
     if offsets is None or data is None:
         return np.zeros(0, np.uint8), np.zeros(len(values), np.int64), np.zeros(len(values), np.int64)

@@ -1,6 +1,6 @@
-"""Columns of fields that a walk has found, once they are Arrow arrays of what was sent: as `objects` has them."""
+"""Conversion of scanned fields to declared column types. Results must match `formats.objects`."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _NONE: Rows = np.empty(0, np.int64)
 
 
 def column(kind: Type, found: pa.Array) -> Vector:
-    """The column of what was sent; what is not of its type field by field."""
+    """Convert an array to the declared type, cell by cell unless the types correspond."""
     match kind:
         case Integer() if found.type == pa.int64():
             return _integers(kind, found)
@@ -40,7 +40,7 @@ def column(kind: Type, found: pa.Array) -> Vector:
 def gathered(
     starts: NDArray[np.int64], lengths: NDArray[np.int64], missing: NDArray[np.bool_], data: NDArray[np.uint8]
 ) -> pa.Array:
-    """The bytes at `data[starts[i]:starts[i] + lengths[i]]`, null where they are missing."""
+    """Build a binary array from `data[starts[i]:starts[i] + lengths[i]]`, with nulls where `missing` is set."""
     offsets, into = np.zeros(len(starts) + 1, np.int32), np.empty(int(lengths.sum()), np.uint8)
     gather(data, starts, lengths, offsets, into)
     validity = pa.array(~missing).buffers()[1] if missing.any() else None

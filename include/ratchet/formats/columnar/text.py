@@ -1,9 +1,9 @@
-"""Columns from texts of their own, as keys, headers and fields of CSV are: whole columns as `Cells.of_text` reads each.
+"""Vectorized parsing of plain text, such as keys, headers and CSV fields.
 
-What is in doubt is declined, and left to it.
+Results must match `Cells.of_text`. Uncertain rows are declined and left to it.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -23,21 +23,21 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import Unfit
 
 _NONE: Rows = np.empty(0, np.int64)
-# RE2's `$` is the very end; these take nothing that the definition refuses.
+# In RE2, `$` matches only at the very end. These patterns accept a subset of what `Cells` accepts.
 _WHOLE = "^-?[0-9]{1,18}$"
 _PLAIN = r"^-?[0-9]+(\.[0-9]+)?$"
 _EXPONENT = "[eE][-+]?[0-9]{1,3}"
-# To the definition -0 is a whole number, which has no sign.
+# Excludes -0, which `Cells` reads as an integer and therefore without a sign.
 _NUMBER = rf"^(0|-?0*[1-9][0-9]*|-?[0-9]+(\.[0-9]+({_EXPONENT})?|{_EXPONENT}))$"
 _DAY = "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"
 
 
 def vector(kind: Type, sent: pa.BinaryArray, *, base64: bool = False) -> Vector:
-    """The column of these texts; null stays null. `base64` is as in `Cells.of_text`."""
+    """Convert texts to a column, preserving nulls. See `Cells.of_text` for `base64`."""
     if isinstance(kind, Binary) and not base64:
         return Vector(sent, _NONE, _NONE)
     try:
-        # Arrow checks that it is UTF-8.
+        # The cast validates UTF-8.
         texts = sent.cast(pa.string())
     except pa.ArrowInvalid:
         return _each(kind, sent, base64)
@@ -46,7 +46,7 @@ def vector(kind: Type, sent: pa.BinaryArray, *, base64: bool = False) -> Vector:
 
 @dataclass(frozen=True)
 class Texts:
-    """A column of texts; rows with an error are null. `cut` counts the moments that lost digits."""
+    """A parsed column. Rows with an error are null. `cut` counts truncated timestamps."""
 
     array: pa.Array
     errors: dict[int, str]
@@ -54,7 +54,7 @@ class Texts:
 
 
 def column(column: Column, sent: pa.BinaryArray, where: str, *, base64: bool = False) -> Texts:
-    """The column of these texts, of each what the definition says; an error begins with `where` and the name."""
+    """Parse every text, including declined ones. Errors start with `where` and the column name."""
     found = vector(column.type, sent, base64=base64)
     if not len(found.declined):
         return Texts(found.array, {}, len(found.cut))
@@ -72,7 +72,7 @@ def column(column: Column, sent: pa.BinaryArray, where: str, *, base64: bool = F
 
 
 def _at_once(kind: Type, texts: pa.StringArray) -> Vector | None:
-    """The column, where Arrow reads its texts as the definition does; None where each is to be read by itself."""
+    """Convert with Arrow, or return None if its result could differ from that of `Cells`."""
     match kind:
         case String():
             return Vector(texts, _where(pc.match_substring(texts, "\x00")), _NONE)
@@ -102,7 +102,7 @@ def _at_once(kind: Type, texts: pa.StringArray) -> Vector | None:
 
 
 def _cast(texts: pa.StringArray, pattern: str, kind: pa.DataType) -> tuple[pa.Array, Rows]:
-    """(the numbers of the texts that are as the pattern says, the rows of the others)."""
+    """Cast the texts that match the pattern. Also return the indexes of the others."""
     usual = pc.match_substring_regex(texts, pattern)
     doubtful = _where(pc.invert(usual))
     if len(doubtful):
@@ -112,7 +112,7 @@ def _cast(texts: pa.StringArray, pattern: str, kind: pa.DataType) -> tuple[pa.Ar
 
 def _days(texts: pa.StringArray) -> Vector | None:
     try:
-        # Arrow knows a year 0.
+        # Arrow accepts year 0, which is out of range.
         return Vector(texts.cast(pa.date32()), _where(pc.starts_with(texts, "0000")), _NONE)
     except pa.ArrowInvalid:
         return None
@@ -135,5 +135,4 @@ def _each(kind: Type, sent: pa.BinaryArray, base64: bool) -> Vector:
 
 
 def _where(said: pa.BooleanArray) -> Rows:
-    """The rows of which it is true."""
     return np.flatnonzero(said.fill_null(False).to_numpy(zero_copy_only=False))

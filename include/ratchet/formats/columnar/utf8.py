@@ -1,6 +1,6 @@
-"""Texts within the bytes of values, compiled: whether they are UTF-8, and many of them one behind the other.
+"""Compiled UTF-8 validation and string copying.
 
-Importing it loads or compiles machine code.
+Importing this module loads or compiles machine code.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from ratchet.values.compiled import compiled
 types: Any = numba.types
 
 DATA = types.Array(types.uint8, 1, "C", readonly=True)
-"""The bytes of all values of a batch."""
+"""The Numba type of a batch's data buffer."""
 
 
 @compiled(types.boolean(DATA, types.int64, types.int64), inline="always")
 def is_text(data: Any, at: int, end: int) -> bool:
-    """Whether these bytes are UTF-8, without halves of surrogate pairs, and each character in its shortest form."""
+    """Return whether the bytes are valid UTF-8, with no surrogates or overlong encodings."""
     while at < end:
         first = data[at]
         at += 1
@@ -54,9 +54,7 @@ def is_text(data: Any, at: int, end: int) -> bool:
 
 @compiled(types.void(DATA, types.int64[::1], types.int64[::1], types.int32[::1], types.uint8[::1]))
 def gather(data: Any, starts: Any, lengths: Any, offsets: Any, into: Any) -> None:
-    """Put each `data[starts[i]:starts[i] + lengths[i]]` behind the one before, as Arrow has texts; it ends at
-    `offsets[i + 1]`.
-    """
+    """Concatenate each `data[starts[i]:starts[i] + lengths[i]]` into Arrow's data and offset buffers."""
     to = 0
     for i in range(len(starts)):
         for j in range(lengths[i]):

@@ -1,4 +1,4 @@
-"""The `KafkaConnect` format, as a spec declares it."""
+"""The `KafkaConnect` format declaration."""
 
 from __future__ import annotations
 

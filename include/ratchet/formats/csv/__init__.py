@@ -1,4 +1,4 @@
-"""CSV, as a spec declares it; `csv_decoder` says what a value means."""
+"""The `Csv` format declaration."""
 
 from __future__ import annotations
 
@@ -11,22 +11,26 @@ from ratchet.spec.columns import FieldPath
 
 
 class Csv(Format, frozen=True):
-    """Values are lines of CSV in UTF-8, as RFC 4180 has it. The columns are the fields in their order, or with `names`
-    or `header` those of their names."""
+    """Each value is CSV (RFC 4180) in UTF-8.
+
+    Columns are matched to fields by position, or by name if `names` or `header` is set.
+    """
 
     kind: Literal["csv"] = "csv"
     rows: Literal["line", "lines"] = "line"
-    """What a value is: one `"line"`, which gives one row, or any number of `"lines"`, each of which gives a row,
-    numbered in `_n`."""
+    """With `"line"`, each value is one line and produces one row. With `"lines"`, a value has any number of lines, and
+    each produces a row numbered in `_n`.
+    """
     names: str | None = None
-    """The names of all fields of a line in their order, as `"id,customer,amount"`: a column takes the field of its
-    name, or the one behind `from`, and fields that no column takes are ignored."""
+    """The names of all fields in order, such as `"id,customer,amount"`. A column reads the field with its own name, or
+    the one named after `from`. Other fields are ignored.
+    """
     header: bool = False
-    """With `rows="lines"`: the first line of each value is the names of its fields."""
+    """Whether the first line of each value holds the field names. Requires `rows="lines"`."""
     separator: str = Field(default=",", pattern=r"^[\t -!#-~]\z")
     """The character between fields, such as `";"` or a tab."""
     null: str | None = ""
-    """The text that is null where it stands without quotes; in quotes it is itself. With `None` no text is null."""
+    """The text that represents null in an unquoted field. Quoted fields are always literal. `None` disables this."""
 
     @field_validator("null")
     @classmethod
@@ -86,5 +90,5 @@ class Csv(Format, frozen=True):
 
 
 def split(names: str) -> tuple[str, ...]:
-    """The names of fields, as a spec lists them."""
+    """Split the `names` option into field names."""
     return tuple(name.strip() for name in names.split(","))

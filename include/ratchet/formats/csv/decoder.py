@@ -1,19 +1,19 @@
-"""CSV in UTF-8 by RFC 4180, with the unambiguous deviations of common tools.
+"""The CSV decoder: RFC 4180 in UTF-8, with the unambiguous deviations of common tools.
 
-`CsvDecoder.read` is the definition, of one value; `decode` reads by Arrow the values that are plainly so, and leaves to
-it what is in doubt.
+`CsvDecoder.read` is the reference implementation for one value. `decode` parses regular values with Arrow and falls
+back to `read` for the rest.
 
-- A field in quotes may have separators, line ends and doubled quotes in it; one without has none of these, and spaces
-  belong to it. Lines end in CRLF or LF, the last one with or without.
-- A line has as many fields as are declared. An empty line is skipped, unless lines have only one field.
+- Only quoted fields may contain separators, line breaks and doubled quotes. Spaces are part of a field.
+- Lines end with CRLF or LF, which is optional after the last line.
+- A line must have the declared number of fields. Empty lines are skipped unless that number is one.
 - A leading byte-order mark, and carriage returns at the end of a line, are ignored.
-- Refused: a quote that is not closed, anything behind a closing quote (so a quote that is written `\\"`), a quote
-  within a field without, a carriage return within a line, and what is not UTF-8.
-- A field is read as a key or a header is, binary as base64; null is one text, and only without quotes. Numbers have a
-  point and nothing between their digits.
+- These are errors: an unclosed quote, text after a closing quote (including backslash-escaped quotes), a quote or
+  carriage return inside an unquoted field, and invalid UTF-8.
+- Fields are parsed like keys and headers, except that binary is base64. The null text applies only when unquoted.
+  Numbers use a decimal point and no digit grouping.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -42,20 +42,20 @@ from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
 Usual = np.ndarray[Any, np.dtype[np.bool_]]
-"""Which values are plainly CSV."""
+"""Marks the values that Arrow can parse."""
 
 MARK = "\ufeff"
 _BLANK = [("", False)]
 _QUOTED = r'"[^"]*(?:""[^"]*)*"'
 _MOST = 200
-"""Lines of more fields are read one by one: RE2 would need too much for their pattern."""
+"""Wider lines are parsed individually, because their pattern would be too large for RE2."""
 _NONE: Rows = np.empty(0, np.int64)
 _NAMES = 100
-"""So many names of fields are told."""
+"""Maximum number of field names reported."""
 
 
 class CsvDecoder:
-    """Values that are one line each, or lines, a row for each."""
+    """Decodes one row from each line."""
 
     def __init__(self, declared: Csv):
         self.columns = declared.written
@@ -71,7 +71,7 @@ class CsvDecoder:
         self._syntax = _Syntax(declared.separator)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        """What these values say; of every one of them what `read` says of it."""
+        """Decode a batch, with the same result for each value as `read`."""
         places: list[int | None] = [*self._places]
         sent, count, named = values, self._count, dict[int, tuple[str, ...]]()
         if self._header:
@@ -101,7 +101,7 @@ class CsvDecoder:
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
     def read(self, value: bytes) -> tuple[Reading, tuple[str, ...]]:
-        """(what one value says, the names in its first line if it has any there); NoRow where it says nothing."""
+        """Return the rows of one value and its header names, if any. Raises NoRow."""
         lines = self._lines_of(value)
         places: list[int | None] = [*self._places]
         count, names = self._count, ()
@@ -123,7 +123,7 @@ class CsvDecoder:
         return Reading(rows, reader.cut), names
 
     def _lines_of(self, value: bytes) -> list[list[tuple[str, bool]]]:
-        """The lines, each of fields with whether they stood in quotes."""
+        """Split a value into lines of (field, was quoted) pairs."""
         try:
             text = value.decode()
         except UnicodeDecodeError as error:
@@ -133,7 +133,7 @@ class CsvDecoder:
             return []
         lines, broken = self._syntax.lines(text)
         if broken is not None:
-            # The names in front are no row.
+            # The header does not count as a row.
             number = len(lines) - self._header
             where = f"row {number}" if self._lines and number >= 0 else "the value"
             raise NoRow(f"{where}: found {broken}, wanted {self._wanted}")
@@ -157,10 +157,10 @@ class CsvDecoder:
     def _at_once(
         self, sent: pa.BinaryArray, usual: Usual, texts: pa.StringArray, count: int, places: list[int | None]
     ) -> tuple[list[Vector], Rows]:
-        """(the columns of the usual values as Arrow reads them, the number of the value of each row)."""
+        """Parse the regular values with Arrow. Returns the columns and each row's value index."""
         there = usual
         if self._lines:
-            # An empty text has no lines, and as one line it has one field.
+            # An empty value has no rows here, whereas with rows="line" it has one empty field.
             there = usual & pc.greater(pc.binary_length(sent), 0).to_numpy(zero_copy_only=False)
         rows = np.where(there, self._line_counts(texts) if self._lines else 1, 0)
         lines = texts.filter(pa.array(there)).to_pylist()
@@ -190,12 +190,12 @@ class CsvDecoder:
         return vectors, np.repeat(np.arange(len(sent)), rows)
 
     def _usual(self, sent: pa.BinaryArray, count: int) -> tuple[Usual, pa.StringArray]:
-        """(which values are plainly lines of so many fields, the texts of these without the end of their last line)."""
+        """Return a mask of the well-formed values with `count` fields, and the texts without their final newline."""
         pattern = self._syntax.pattern(count, self._lines)
         try:
             texts = None if pattern is None else sent.cast(pa.string())
         except pa.ArrowInvalid:
-            # Of all others it is found out which is no text.
+            # Decoding the values individually identifies the ones with invalid UTF-8.
             texts = None
         if texts is None:
             return np.zeros(len(sent), bool), pa.array([""] * len(sent), pa.string())
@@ -222,7 +222,7 @@ class CsvDecoder:
 
 @dataclass(frozen=True)
 class _Syntax:
-    """How lines are written with a separator."""
+    """The CSV grammar for one separator."""
 
     separator: str
     _field: re.Pattern[str] = field(init=False)
@@ -233,7 +233,7 @@ class _Syntax:
         object.__setattr__(self, "_field", re.compile(pattern))
 
     def pattern(self, count: int, lines: bool) -> str | None:
-        """What a value of lines of so many fields matches, in RE2's words; None where there is no such pattern."""
+        """Return an RE2 pattern for values with `count` fields per line, or None if `count` is unsupported."""
         if not 0 < count <= _MOST:
             return None
         between = f"\\x{ord(self.separator):02x}"
@@ -243,7 +243,7 @@ class _Syntax:
         return rf"^{line}{several}(?:\r?\n)?$"
 
     def lines(self, text: str) -> tuple[list[list[tuple[str, bool]]], str | None]:
-        """(the lines, each of fields with whether they stood in quotes; why they do not end where the text does)."""
+        """Return lines of (field, was quoted) pairs, and the syntax error that stopped parsing, if any."""
         lines: list[list[tuple[str, bool]]] = []
         line: list[tuple[str, bool]] = []
         at = 0
@@ -259,7 +259,7 @@ class _Syntax:
         return lines, self._broken(text, at)
 
     def _broken(self, text: str, at: int) -> str:
-        """Why no field begins here."""
+        """Describe the syntax error in the field at this offset."""
         if text[at] != '"':
             alone = re.compile(r'["\r]').search(text, at)
             return "a carriage return alone" if alone and alone[0] == "\r" else "a quote within a field without quotes"
@@ -270,14 +270,13 @@ class _Syntax:
 
 
 def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:
-    """The name of the field of each column."""
     return tuple(column.source.names[0] for column in columns if isinstance(column.source, FieldPath))
 
 
 def _usual_names(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArray, tuple[str, ...], list[int]]:
-    """(the values without their first line, the names that most of them have there, the numbers of these).
+    """Return the values without their first line, the most common header, and the indexes of the values that have it.
 
-    No names where they are not plainly so.
+    The header is empty unless it consists of distinct, unquoted ASCII names.
     """
     parts = [value.partition(b"\n") for value in values.to_pylist()]
     firsts = [first.removesuffix(b"\r") if end else first for first, end, _ in parts]

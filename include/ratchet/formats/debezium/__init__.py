@@ -1,4 +1,4 @@
-"""Change events of Debezium, as a spec declares them; `debezium_decoder` says what they mean."""
+"""The `Debezium` format declaration."""
 
 from __future__ import annotations
 
@@ -13,25 +13,26 @@ from ratchet.spec.declaration import column_list
 
 
 class Debezium(Format, frozen=True):
-    """Values are change events of Debezium: in JSON, with their schema in them or without, or in Avro by a registry.
+    """Each value is a Debezium change event: JSON with or without an embedded schema, or Avro with a schema registry.
 
-    An insert, an update and a record of a snapshot give the row after it; a deletion deletes the row before it.
-    Tombstones and messages give no row, a truncation is a dead letter.
+    Inserts, updates and snapshot reads produce the `after` row. A delete event deletes the `before` row. Tombstones and
+    message events produce no row. A truncate event becomes a dead letter.
     """
 
     kind: Literal["debezium"] = "debezium"
     envelope: str = ""
-    """Columns of the event besides those of the source's row, as `"lsn bigint from source.lsn not null"`. `_binlog` is
-    the place in the binary log of MySQL or MariaDB as a number, `"place decimal(38,0) from _binlog not null"`."""
+    """Additional columns read from the event envelope, such as `"lsn bigint from source.lsn not null"`. `_binlog` is
+    the MySQL or MariaDB binary log position as one number: `"place decimal(38,0) from _binlog not null"`.
+    """
     registry: str | None = None
-    """The id of the connection of the registry by whose ids values name their schemas of Avro."""
+    """The connection id of the schema registry, if the events are Avro."""
     decimals: Decimals = "precise"
-    """The connector's `decimal.handling.mode`, where events have no schema in them."""
+    """The connector's `decimal.handling.mode`, for events without a schema."""
     scales: dict[str, int] = {}
-    """{column: its scale in the source} of precise decimals, where events have no schema in them and it is another one
-    than the declared type's."""
+    """The source scale of each precise decimal column, for events without a schema. The default is the declared scale.
+    """
     times: Times | None = None
-    """The unit of times of day, where events have no schema in them."""
+    """The unit of `time` columns, for events without a schema."""
     binaries: Binaries = "bytes"
     """The connector's `binary.handling.mode`."""
     infinity: Infinity = "dead_letter"
@@ -64,12 +65,12 @@ class Debezium(Format, frozen=True):
 
     @property
     def changing(self) -> tuple[Column, ...]:
-        """The columns of the source's row."""
+        """The columns read from the source table's row."""
         return tuple(c for c in parse_columns(self.columns) if isinstance(c.source, FieldPath))
 
     @property
     def enveloping(self) -> tuple[Column, ...]:
-        """The columns of the event."""
+        """The columns read from the event envelope."""
         return parse_columns(self.envelope) if self.envelope else ()
 
     @property

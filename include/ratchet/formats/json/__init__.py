@@ -1,4 +1,4 @@
-"""JSON in UTF-8, as a spec declares it; `json_decoder` says what a value means."""
+"""The `Json` format declaration."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ from ratchet.formats.port import Decoder, Format, Use
 
 
 class Json(Format, frozen=True):
-    """Values are JSON in UTF-8 with these columns; other fields are ignored."""
+    """Each value is JSON in UTF-8. Undeclared fields are ignored."""
 
     kind: Literal["json"] = "json"
     rows: Literal["object", "array"] = "object"
-    """What a value is: `"object"`, which gives one row, or `"array"` of objects, each of which gives a row, numbered in
-    `_n`."""
+    """With `"object"`, each value is one object and produces one row. With `"array"`, each value is an array of
+    objects, and each object produces a row numbered in `_n`.
+    """
 
     registry: str | None = None
-    """The id of the connection of the registry by whose ids values name their JSON Schema, in front of the JSON or in a
-    header. The id must be there; the columns say what a value means."""
+    """The connection id of the schema registry, if records carry a JSON Schema id in a prefix or a header. The id must
+    exist in the registry, but only the declared columns determine how a value is decoded.
+    """
     quoted_numbers: bool = False
     """Whether integers, floats and numeric timestamps may also be sent as strings, such as `"42"`."""
 

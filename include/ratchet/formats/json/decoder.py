@@ -1,15 +1,16 @@
-"""JSON in UTF-8: one object a value, or one array of objects, as exactly as msgspec reads it.
+"""The JSON decoder, based on msgspec.
 
-`JsonDecoder.read` is the definition, of one value; `decode` reads many in one call and leaves to it what is in doubt.
+`JsonDecoder.read` is the reference implementation for one value. `decode` parses many values in one call and falls back
+to `read` for uncertain ones.
 
-- Names are matched exactly as they are sent; of doubled ones the last counts; what is not declared is skipped.
-- Numbers must fit and are never rounded, save to the nearest float; a decimal may be sent as a string too.
-- A string column has the characters of a string, and of every other value the bytes that were sent.
-- Text behind the value, a byte-order mark, NaN, invalid UTF-8, halves of surrogate pairs, and more than 500 brackets
-  within each other are errors of the value, wherever they stand; U+0000 is one of the column.
+- Keys are matched exactly, the last duplicate wins, and undeclared keys are skipped.
+- Numbers must fit their type and are never rounded, except to the nearest float. Decimals may also be strings.
+- A string column receives the content of a JSON string, or the raw text of any other value.
+- Trailing text, a byte-order mark, NaN, invalid UTF-8, unpaired surrogates and more than 500 nesting levels invalidate
+  the whole value, even in undeclared fields. U+0000 is an error only in a declared column.
 """
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
 DEEPEST = 500
-"""So many brackets may be within each other."""
+"""Maximum nesting of arrays and objects."""
 CHUNK = 2048
-"""So many values are read in one call; where one of them is wrong, they are read one by one."""
+"""Number of values parsed in one call. If one is invalid, the chunk is parsed value by value."""
 
 _HALF = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F][0-9a-fA-F]{2})"
@@ -50,7 +51,7 @@ _BRACKET = re.compile(rb"[\[\]{}]")
 
 
 class JsonDecoder:
-    """Values that are one JSON object, a row each, or with `rows="array"` one array of objects, a row for each."""
+    """Decodes one row from each value, or with `rows="array"` from each array element."""
 
     def __init__(self, columns: tuple[Column, ...], rows: RowsOf = "object", quoted_numbers: bool = False):
         self.columns = columns
@@ -62,14 +63,14 @@ class JsonDecoder:
         self._missing = Missing(columns, rows)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        """What these values say; of every one of them what `read` says of it."""
+        """Decode a batch, with the same result for each value as `read`."""
         parts = [self._part(values.slice(begin, CHUNK)) for begin in range(0, max(len(values), 1), CHUNK)]
         decoded = parts[0] if len(parts) == 1 else _one_behind_the_other(parts)
         found, beside = self._missing.of(decoded, values)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
     def read(self, value: bytes) -> Reading:
-        """What one value says; NoRow with the reason where it says nothing."""
+        """Decode one value. Raises NoRow if it is invalid."""
         reader = _JsonCells(self._quoted_numbers)
         rows: list[Row] = []
         for number, raw in enumerate(self._objects(value)):
@@ -79,7 +80,7 @@ class JsonDecoder:
         return Reading(rows, reader.cut)
 
     def _objects(self, value: bytes) -> list[bytes]:
-        """The objects of a value, which is JSON through and through."""
+        """Validate the whole value and return the raw JSON of its row objects."""
         wanted = "one JSON object" if self._rows == "object" else "one JSON array of objects"
         if value[:1] == b"\0" and len(value) > 5:
             number = int.from_bytes(value[1:5], "big")
@@ -115,9 +116,9 @@ class JsonDecoder:
         return decided(len(values), self._schema, vectors, parents, doubtful, lambda i: self.read(values[i].as_py()))
 
     def _by_wire(self, values: pa.BinaryArray, held: bytes, doubtful: set[int]) -> tuple[Wire, list[Any], Rows]:
-        """The objects of all values, `held` when joined, that can be read in one call, each with its value's number.
+        """Parse the values not in `doubtful`, and add those that fail to it.
 
-        Adds the others to `doubtful`, those that are there already are left out.
+        `buffer` is `join_values(values)`. Returns the parser used, the objects and each object's value index.
         """
         numbers = [i for i in range(len(values)) if i not in doubtful]
         part = values
@@ -162,7 +163,7 @@ class _JsonCells(Cells):
 
 
 def is_too_deep(value: bytes) -> bool:
-    """Whether more than DEEPEST brackets are within each other, in a value that may be no JSON at all."""
+    """Return whether brackets nest deeper than MAX_DEPTH. The value need not be valid JSON."""
     if len(value) <= DEEPEST or value.count(b"[") + value.count(b"{") <= DEEPEST:
         return False
     depth = 0
@@ -174,7 +175,7 @@ def is_too_deep(value: bytes) -> bool:
 
 
 def _suspects(values: pa.BinaryArray, held: bytes) -> set[int]:
-    """The values in which msgspec does not look at everything: those with invalid UTF-8, and those too deep for it."""
+    """Find invalid UTF-8 and excessive nesting, which msgspec does not check everywhere."""
     found: set[int] = set()
     if not held.isascii():
         try:
@@ -199,7 +200,7 @@ def _is_text(value: bytes) -> bool:
 
 
 def _cell(reader: Cells, column: Column, path: tuple[str, ...], members: dict[str, Raw], where: str) -> Cell:
-    """The value of a column in an object; NoRow where it has none that fits."""
+    """Read one column from an object. Raises NoRow if the field does not fit."""
     try:
         found = at(bytes(members[path[0]]), path[1:]) if path[0] in members else None
         cell = None if found is None else reader.of_json(column.type, found)

@@ -1,4 +1,4 @@
-"""JSON in the framing of a registry: the schema that a value names must be there; the value itself is read as any."""
+"""JSON with schema registry framing. The schema must exist, but does not affect decoding."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ratchet.values.unfit import excerpt
 
 
 class RegisteredJson:
-    """Takes the framing off and gives the rest to a decoder of JSON."""
+    """Strips the framing and passes the payload to a JSON decoder."""
 
     def __init__(self, decoder: Decoder, registry: Registry, framing: Framing):
         self._decoder, self._registry, self._framing = decoder, registry, framing
@@ -25,7 +25,7 @@ class RegisteredJson:
         return self._decoder.columns
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        """As the decoder does; a value whose schema is not there, or is none of JSON Schema, is an error."""
+        """Decode the payloads. A value is rejected if its schema is unknown or is not a JSON Schema."""
         errors: list[str | None] = [None] * len(values)
         kept: list[bytes] = []
         numbers: list[int] = []
@@ -46,7 +46,7 @@ class RegisteredJson:
         return replace(decoded, parents=parents, errors=pa.array(errors, pa.string()))
 
     def _why_not(self, number: SchemaId, wrong: dict[SchemaId, str | None]) -> str | None:
-        """Why no value may name this schema, as the registry has said once for this batch; None where it may."""
+        """Return the error for a schema id, if any, querying the registry at most once per batch."""
         if number not in wrong:
             try:
                 kind = self._registry.schema(number).kind

@@ -1,6 +1,6 @@
 """Checks around the JSON decoder, for values that are more than plain JSON."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations

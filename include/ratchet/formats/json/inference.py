@@ -1,4 +1,4 @@
-"""What a JSON Schema offers to columns; where it leaves open what a value is, a column of JSON keeps whatever it is."""
+"""Column type inference from JSON Schema. Fields without a definite type become `json`."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ from ratchet.spec.types import (
 _MOST_DIGITS, _MOST_SCALE = 38, 18
 _ANYTHING: tuple[type[Type], ...] = cast("tuple[type[Type], ...]", (object,))
 _DEEPEST = 50
-"""So many references may lead to one another."""
+"""Maximum length of a chain of references."""
 
 Node = Mapping[str, Any]
 
 
 def offer_of(text: str, references: Mapping[str, str]) -> Offer:
-    """The offer of a JSON Schema, which refers to others by their names; Unkept where its values are no objects."""
+    """Infer types from a schema and its named references. Raises UnsupportedType unless it describes objects."""
     try:
         root, *others = (json.loads(each, parse_float=Exact) for each in (text, *references.values()))
     except (ValueError, RecursionError):
@@ -47,7 +47,7 @@ class _Reading:
     def __init__(self, root: Any, known: Mapping[str, Any]):
         self._root, self._known, self._offering = root, known, Offering()
         self._around: list[int] = []
-        """The objects around the field that is looked at, by identity."""
+        """Identities of the enclosing objects, for detecting recursion."""
 
     def offer(self) -> Offer:
         root, _ = self._meant(self._root, self._root)
@@ -86,7 +86,7 @@ class _Reading:
         return self._of(str(others[0]), node, document, path), len(others) < len(kinds)
 
     def _open(self, path: Path) -> Offered:
-        """The type of what may be anything, null too."""
+        """Return the type for an unconstrained, nullable field."""
         self._offering.also(path, *_ANYTHING)
         return JSON, True
 
@@ -126,7 +126,7 @@ class _Reading:
                 return STRING
 
     def _number(self, node: Node, path: Path) -> Type:
-        """A number whose steps are said has a scale; of any other one only JSON keeps all digits."""
+        """Derive a decimal's scale from `multipleOf`. Without it, only `json` preserves every digit."""
         step = node.get("multipleOf")
         if isinstance(step, int | Exact) and not isinstance(step, bool) and step > 0:
             scale = max(0, -int(Exact(step).normalize().as_tuple().exponent))
@@ -153,7 +153,7 @@ class _Reading:
         return self._open(path)[0]
 
     def _meant(self, node: Any, document: Any) -> tuple[Node, Any]:
-        """(what a schema, or its reference, says, the document in which its own references lead)."""
+        """Follow `$ref`. Returns the target and the document in which its own references are resolved."""
         for _ in range(_DEEPEST):
             if not isinstance(node, dict):
                 return {}, document
@@ -173,7 +173,7 @@ def _is_null(node: Any) -> bool:
 
 
 def _at(document: Any, pointer: str) -> Any:
-    """What a JSON pointer leads to; Unkept where there is nothing."""
+    """Resolve a JSON pointer. Raises UnsupportedType if the target is missing."""
     for step in pointer.split("/")[1:]:
         name = unquote(step).replace("~1", "/").replace("~0", "~")
         if not isinstance(document, dict) or name not in document:

@@ -1,6 +1,6 @@
-"""How msgspec is told to read the declared fields of an object: types made for a list of columns."""
+"""Generation of msgspec struct types from declared columns."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -23,18 +23,18 @@ from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.unfit import Unfit, excerpt
 
 Reading = Literal["exact", "lenient", "raw"]
-"""By the declared types; by wider ones, where the declared ones do not fit; or all as the bytes that were sent."""
+"""Parse fields as their declared types, as more permissive types, or as raw bytes."""
 RowsOf = Literal["object", "array"]
 
 _ODD = re.compile(r'[\\"\x00-\x1f]')
 _MARK = str(secrets.randbits(62)).encode()
 _BETWEEN = b"," + _MARK + b","
-"""Stands between values, so that no value can close, open or add one: nobody can know it."""
+"""Separates joined values. It is unpredictable, so no value can forge a boundary."""
 
 
 @dataclass
 class _Node:
-    """A name within an object: the columns that are there, and the names below."""
+    """An object key, with the columns that read it and its nested keys."""
 
     attribute: str
     columns: list[int] = field(default_factory=list[int])
@@ -47,7 +47,7 @@ class _Node:
 
 @dataclass(frozen=True)
 class Taken:
-    """Where a column's cells are in what was read: attributes from the object inwards, and names in the last one."""
+    """The location of a column in a parsed struct: an attribute path, then any keys inside the raw JSON there."""
 
     column: Column
     attributes: tuple[str, ...]
@@ -56,14 +56,14 @@ class Taken:
 
 
 class Wire:
-    """One way to read values, and to take the columns out of what was read."""
+    """Parses values in one mode and extracts their columns."""
 
     def __init__(self, columns: tuple[Column, ...], rows: RowsOf, reading: Reading):
         self._reading: Reading = reading
         self._columns = columns
         self._taken: dict[int, Taken] = {}
         self._rows: RowsOf = rows
-        # msgspec takes no such name; then each value is read by itself.
+        # msgspec does not support such field names, so these specs decode values individually.
         self.usable = not any(_ODD.search(name) for column in columns for name in path_of(column))
         kind: Any = self._struct(_tree(columns), (), ())
         whole: Any = list[kind] if rows == "array" else kind
@@ -71,9 +71,9 @@ class Wire:
         self._one: Callable[[bytes], Any] = msgspec.json.Decoder(whole).decode
 
     def read(self, held: bytes, count: int) -> list[list[Any]] | list[Any] | None:
-        """What each of `count` values is, which are `joined`, by one call; None if one of them cannot be read so."""
-        # However a value ends, or what it holds behind its end, it cannot stand for another one's begin or end: the
-        # mark would be missing, or stand where it may not.
+        """Parse `count` values from `join_values` in one call. Returns None if any of them fails."""
+        # A truncated value or trailing text cannot merge with a neighbor unnoticed, because a marker would be missing
+        # or misplaced.
         if not self.usable and count:
             return None
         try:
@@ -81,12 +81,12 @@ class Wire:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return None
         objects, marks = found[::2], found[1::2]
-        # A value that is a number would be read too, as the marks are.
+        # Markers are integers, so a value that is a bare integer parses too and must be rejected.
         is_whole = len(found) == 2 * count and marks == [int(_MARK)] * count and int not in map(type, objects)
         return objects if is_whole else None
 
     def read_one(self, value: bytes) -> Any:
-        """What a value is; None if it cannot be read so."""
+        """Parse one value, or return None on failure."""
         if not self.usable:
             return None
         try:
@@ -95,11 +95,11 @@ class Wire:
             return None
 
     def vectors(self, objects: list[Any], escapes: bool) -> list[Vector]:
-        """The columns of these objects; `escapes` says that texts may hold U+0000."""
+        """Extract the columns. `escapes` means that strings may contain U+0000."""
         return [self._vector(self._taken[i], objects, escapes) for i in range(len(self._columns))]
 
     def has(self, number: int, objects: list[Any]) -> bool:
-        """Whether the column's field is in one of the objects, for a raw reading."""
+        """Return whether any object has the column's field. Requires raw mode."""
         taken = self._taken[number]
         cells = _cells(taken, objects)
         if not taken.rest:
@@ -142,13 +142,13 @@ class Wire:
 
 
 def path_of(column: Column) -> tuple[str, ...]:
-    """The names that lead to a column's field."""
+    """Return the path of a column's field."""
     assert isinstance(column.source, FieldPath), f"{column} is not a field of the message"
     return column.source.names
 
 
 def at(raw: bytes, names: tuple[str, ...]) -> bytes | None:
-    """The bytes of the field that the names lead to; None where one is missing, or where an outer one is null."""
+    """Return the raw JSON at a path, or None if a key is missing or a parent is null."""
     for depth, name in enumerate(names):
         if raw == NULL:
             return None
@@ -162,7 +162,7 @@ def at(raw: bytes, names: tuple[str, ...]) -> bytes | None:
 
 
 def joined(values: pa.BinaryArray) -> bytes:
-    """All values, one behind the other, with something between them that is no bracket, quote or escape."""
+    """Join the values with a separator that contains no bracket, quote or escape."""
     whole = pa.ListArray.from_arrays(pa.array([0, len(values)], pa.int32()), values)
     return pc.binary_join(whole, _BETWEEN)[0].as_py()
 
@@ -180,7 +180,6 @@ def _tree(columns: tuple[Column, ...]) -> dict[str, _Node]:
 
 
 def _all(node: _Node) -> list[int]:
-    """The columns at a node and below it."""
     return [*node.columns, *(number for inner in node.below.values() for number in _all(inner))]
 
 

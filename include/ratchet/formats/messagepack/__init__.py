@@ -1,10 +1,9 @@
-"""MessagePack, as a spec declares it; `objects` says what its values mean as columns.
+"""The MessagePack decoder. `formats.objects` converts the parsed fields to columns.
 
-- A value is one map and nothing behind it; of its names that are texts of UTF-8 the last of doubled ones counts, and
-  all others name no field.
-- Binary is bytes and no text, a text is no bytes.
-- The extension for moments is a moment in UTC with all its digits; a field with one that no calendar has, or with any
-  other extension, is none of any type, and harms nothing where no column takes it.
+- A value is exactly one map. Only UTF-8 string keys name fields, and the last duplicate wins.
+- Binary and string values are not interchangeable.
+- The timestamp extension is read as UTC at full precision. Out-of-range timestamps and other extensions fit no column
+  type, but are allowed in undeclared fields.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ _MOMENT = re.compile(
     rb"|(?:\xc7\x0c|\xc8\x00\x0c|\xc9\x00\x00\x00\x0c)\xff(?=(.{4}))",
     re.DOTALL,
 )
-"""Where a moment with nanoseconds may be; the same bytes may be a part of something else."""
+"""Matches timestamp extensions that have a nanosecond field. False positives are possible."""
 _MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
 _ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
 _EXTENSIONS = {*range(0xD4, 0xD9), 0xC7, 0xC8, 0xC9}
 
 
 class MessagePack(Format, frozen=True):
-    """Values are one MessagePack map each, whose names are texts; other fields are ignored."""
+    """Each value is one MessagePack map with string keys. Undeclared fields are ignored."""
 
     kind: Literal["messagepack"] = "messagepack"
 
@@ -47,7 +46,7 @@ class MessagePack(Format, frozen=True):
 
 @dataclass(frozen=True)
 class Extension:
-    """Stands where a value has an extension that means nothing here."""
+    """A placeholder for an unsupported extension value."""
 
     said: str
 
@@ -56,7 +55,7 @@ class Extension:
 
 
 class MessagePackDecoder:
-    """Reads maps by msgspec, and by parts those in which it would round a moment or find that it has none."""
+    """Parses with msgspec, element by element if it would round or reject a timestamp."""
 
     def __init__(self, columns: tuple[Column, ...]):
         from msgspec import Raw, msgpack
@@ -81,7 +80,7 @@ class MessagePackDecoder:
             try:
                 return self._read(value)
             except refused:
-                # One of its moments may be what is wrong.
+                # The cause may be an invalid timestamp in an undeclared field.
                 pass
         try:
             return self._by_parts(value)
@@ -89,7 +88,7 @@ class MessagePackDecoder:
             return NoRow(f"the value: found {len(value)} bytes that are none ({error}), wanted {WANTED}")
 
     def _by_parts(self, sent: Any) -> object:
-        """What `sent`, bytes or a msgspec.Raw, is; raises what msgspec raises where it is no MessagePack."""
+        """Parse bytes or a msgspec.Raw recursively. msgspec's errors propagate."""
         from ratchet.formats.nanoseconds import FineMoment
 
         begins = memoryview(sent)[0] if len(memoryview(sent)) else None
@@ -113,7 +112,7 @@ def _extension(code: int, data: memoryview) -> Extension:
 
 
 def _may_have_nanoseconds(value: bytes) -> bool:
-    """Whether there may be a moment with digits beyond microseconds, which msgspec would round."""
+    """Return whether the value may have a sub-microsecond timestamp, which msgspec would round."""
     if b"\xff" not in value:
         return False
     # In the shorter form the nanoseconds are the upper 30 of the 32 bits.
@@ -124,7 +123,7 @@ def _may_have_nanoseconds(value: bytes) -> bool:
 
 
 def _seconds_and_nanos(data: bytes) -> tuple[int, int]:
-    """(seconds since 1970, nanoseconds) of the extension for moments; ValueError where it is none."""
+    """Return the epoch seconds and nanoseconds of a timestamp extension. Raises ValueError for an invalid length."""
     match len(data):
         case 4:
             return int.from_bytes(data), 0

@@ -1,4 +1,4 @@
-"""Protobuf, as a spec declares it; `protobuf_objects` says what the fields of a message mean."""
+"""The `Protobuf` format declaration."""
 
 from __future__ import annotations
 
@@ -18,28 +18,31 @@ from ratchet.spec.project import schema_file
 _FILES = (".proto", ".desc", ".binpb")
 _NO_NAME = re.compile(r"[;{\s]")
 
-# pydantic's own `schema` is deprecated, and nothing here uses it.
+# The field shadows pydantic's deprecated `schema` method, which ratchet does not use.
 warnings.filterwarnings("ignore", 'Field name "schema" in "Protobuf" shadows', UserWarning)
 
 
 class Protobuf(Format, frozen=True):
-    """Values are one Protobuf message each; other fields of it are ignored, known to its type or not."""
+    """Each value is one Protobuf message. Undeclared and unknown fields are ignored."""
 
     ratchet_extra: ClassVar[str | None] = "protobuf"
     kind: Literal["protobuf"] = "protobuf"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
-    """The text of a .proto file, or the name of a file beside the specs: `"orders.proto"`, which may import
-    others there, or `"orders.desc"`, a set that protoc has compiled. A spec keeps the set, in base64."""
+    """The text of a .proto file, or the name of a file in the spec package: either a source file such as
+    `"orders.proto"`, which may import other files there, or a descriptor set compiled by protoc, such as
+    `"orders.desc"`. The spec stores the descriptor set in base64.
+    """
     message: str | None = None
-    """The full name of the message type, `"orders.v1.Order"`; beside a registry the only type that is taken, and all
-    others are dead letters."""
+    """The full name of the message type, such as `"orders.v1.Order"`. Required with `schema`. If set with `registry`,
+    messages of any other type become dead letters.
+    """
     registry: str | None = None
-    """The id of the connection of the registry by whose ids values name their schemas."""
+    """The connection id of the schema registry that resolves the schema id in each record."""
 
     @field_validator("schema")
     @classmethod
     def _as_files(cls, said: str | None) -> str | None:
-        """The compiled files, so that the spec's hash has what they say, and workers need no protoc for them."""
+        """Compile the schema, so that the spec hash covers its content and workers do not need protoc for it."""
         if said is None:
             return None
         try:
@@ -97,5 +100,5 @@ class Protobuf(Format, frozen=True):
 
 
 def _of_file(name: str) -> str:
-    """A file of the package of specs, as such a spec keeps it."""
+    """Load a file from the spec package as a base64 descriptor set."""
     return of_file(*schema_file(name))

@@ -1,6 +1,6 @@
-"""Columns of Protobuf at once: fields that a walk has found become Arrow arrays, as `protobuf_objects` has them."""
+"""Vectorized conversion of scanned Protobuf fields to Arrow. Results must match `protobuf.objects`."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ Truths = NDArray[np.bool_]
 
 
 class Plain:
-    """The column of a field that each message has once at most."""
+    """Builds the column of a singular scalar field. Values that failed the scan give nulls."""
 
     def __init__(self, kind: Type, program: Program, route: tuple[FieldDescriptor, ...]):
         self._kind, self._leaf = kind, program.leaf(route)
@@ -40,10 +40,9 @@ class Plain:
         self._numbers = None if enum is None or isinstance(kind, Integer) else names_of(enum)
 
     def vector(self, walked: Walked, data: NDArray[np.uint8]) -> Vector:
-        """The column; values with a fault have nothing."""
         sent = walked.there[self._leaf.slot].astype(bool)
         there = _there(self._leaf, walked) & (walked.faults[:, 0] == 0)
-        # What was sent for a message that another one of its oneof has replaced is still in its slot.
+        # A slot still holds the old value after another member of a oneof has replaced its message.
         numbers = np.where(sent & there, walked.values[self._leaf.slot], 0)
         if self._numbers is not None:
             return self._named(self._numbers, numbers, there)
@@ -71,7 +70,7 @@ class Plain:
                 return pa.array(numbers, mask=missing)
 
     def _named(self, names: dict[int, str], numbers: NDArray[np.int64], there: Truths) -> Vector:
-        """The names of an enum's numbers; declined where a number has none."""
+        """Map enum numbers to names, declining numbers that have none."""
         known = np.array(sorted(names), np.int64)
         at = np.minimum(np.searchsorted(known, numbers), len(known) - 1)
         nameless = there & (known[at] != numbers)
@@ -81,7 +80,7 @@ class Plain:
 
 
 class Moments:
-    """The column of a Timestamp."""
+    """Builds the column of a Timestamp field. Values that failed the scan give nulls."""
 
     def __init__(self, kind: Timestamp, program: Program, route: tuple[FieldDescriptor, ...], moment: Descriptor):
         self._kind = kind
@@ -91,7 +90,6 @@ class Moments:
         self._slot = within
 
     def vector(self, walked: Walked, data: NDArray[np.uint8]) -> Vector:
-        """The column; values with a fault have nothing."""
         there = walked.there[self._slot].astype(bool) & (walked.faults[:, 0] == 0)
         seconds, nanos = (
             np.where(walked.there[leaf.slot].astype(bool), walked.values[leaf.slot], 0) for leaf in self._parts
@@ -106,12 +104,12 @@ class Moments:
 
 
 def nothing(kind: Type, count: int) -> Vector:
-    """The column of a field that the message type does not have."""
+    """Return the column for a field that the message type lacks."""
     return Vector(pa.nulls(count, arrow_type(kind)), _NONE, _NONE)
 
 
 def at_once(kind: Type, program: Program, route: Route) -> Plain | Moments | None:
-    """The column of a field, where it is one that is read at once; None where it is not."""
+    """Return a column builder for the field, or None if it cannot be vectorized."""
     *_, last = route.fields
     if route.rest or any(each.is_repeated for each in route.fields):
         return None
@@ -126,7 +124,7 @@ def at_once(kind: Type, program: Program, route: Route) -> Plain | Moments | Non
 
 
 def _there(leaf: Leaf, walked: Walked) -> Truths:
-    """Whether a value has the field, or the default of one whose presence is not told, in a message that is there."""
+    """Return a presence mask. A field with implicit presence is present whenever its parent message is."""
     if leaf.field.has_presence:
         return walked.there[leaf.slot].astype(bool)
     return np.ones(len(walked.faults), bool) if leaf.within is None else walked.there[leaf.within].astype(bool)

@@ -1,5 +1,7 @@
-"""What a value of Protobuf means: once it was walked over, columns at once where that can be, else the messages that
-Google's library makes of it, as `protobuf_objects` says.
+"""The Protobuf decoder.
+
+Every value is scanned first. Columns are built from the scan where possible, and otherwise by `protobuf.objects` from
+messages that Google's library has parsed.
 """
 
 from __future__ import annotations
@@ -38,11 +40,10 @@ if TYPE_CHECKING:
 
 WANTED = "one Protobuf message"
 _SHOWN = 100
-"""An error shows so many characters of the name of a message type."""
 
 
 class Written:
-    """Values that are messages of one type. `said` names the type in errors."""
+    """Reads messages of one type. `label` names the type in errors."""
 
     def __init__(self, message: Descriptor, columns: tuple[Column, ...], said: str | None = None):
         self._said = said or excerpt(message.full_name)[:_SHOWN]
@@ -55,14 +56,12 @@ class Written:
             _Field(column, route_of(message, path_of(column)), readers, self._program) for column in columns
         ]
         self.names = {each.name: each.beside for each in self._columns if each.beside is not None}
-        """Of each column whose field the type does not have the names that are beside its place."""
+        """For each column whose field the type lacks, the field names available at that level."""
 
     def walked(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> Walked:
-        """The walk over values that lie one at `data[starts[i]:ends[i]]`."""
         return self._program.walked(data, starts, ends)
 
     def vectors(self, walked: Walked, data: NDArray[np.uint8]) -> list[Vector] | None:
-        """The columns of values that were walked over; those with a fault have nothing."""
         if self._needs:
             return None
         messages, failed = self._messages(walked, data) if any(each.is_slow for each in self._columns) else ([], [])
@@ -73,7 +72,7 @@ class Written:
         return vectors
 
     def _messages(self, walked: Walked, data: NDArray[np.uint8]) -> tuple[list[Any], list[int]]:
-        """(the messages, None where there is none; the values of which the library alone makes none)."""
+        """Return the messages (None if invalid), and the indexes that passed the scan but failed to parse."""
         found: list[Any] = []
         failed: list[int] = []
         read, whole, first = self._read, data.tobytes(), walked.faults[:, 0].tolist()
@@ -88,11 +87,10 @@ class Written:
         return found, failed
 
     def fault(self, walked: Walked, i: int, size: int) -> NoRow:
-        """What is wrong with a value of so many bytes, in which the walk has found a fault."""
         return self._none(size, self._program.said(walked.faults[i]))
 
     def value(self, data: bytes) -> object:
-        """What the columns take of a value without a fault, by their names."""
+        """Parse a value that passed the scan into fields keyed by column name, or return NoRow."""
         try:
             message = self._read(data)
         except DecodeError as error:
@@ -104,7 +102,7 @@ class Written:
         return Fields(self, fields | self._closed_enums(data, fields))
 
     def _closed_enums(self, data: bytes, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Take from the walk the enums for which the library has set an unnamed number aside as an unknown field."""
+        """Take from the scan the enums for which the library has set an unnamed number aside as an unknown field."""
         unnamed = [each for each in self._columns if each.is_enum and isinstance(fields[each.name], Odd)]
         if not unnamed:
             return {}
@@ -123,7 +121,7 @@ class Written:
 
 
 class _Field:
-    """The field of a column in messages of one type: read at once, of messages, or not there, with names beside it."""
+    """Reads one column from the scan or from parsed messages, or as nulls if the type lacks the field."""
 
     def __init__(self, column: Column, route: Route | Astray, readers: Readers, program: Program):
         self.name, self._kind = column.name, column.type
@@ -136,7 +134,7 @@ class _Field:
 
     @property
     def is_slow(self) -> bool:
-        """Whether messages are needed for it."""
+        """Whether the column needs parsed messages."""
         return self.read is not None and self._at_once is None
 
     def vector(self, walked: Walked, data: NDArray[np.uint8], messages: list[Any]) -> Vector:
@@ -148,7 +146,7 @@ class _Field:
 
 
 class Fields(dict[str, Any]):
-    """The fields of a message that columns take, by the names of the columns, and how it was written."""
+    """A message's fields keyed by column name, with the reader that produced them."""
 
     def __init__(self, written: Written, fields: Mapping[str, Any]):
         super().__init__(fields)
@@ -156,10 +154,10 @@ class Fields(dict[str, Any]):
 
 
 class MessageColumns(ObjectColumns):
-    """Turns Fields into columns; a message type says by itself which fields it has."""
+    """Converts Fields to columns. Missing fields are determined from the message type."""
 
     def __init__(self, columns: tuple[Column, ...]):
-        # Each field is found already.
+        # The reader has already resolved the field paths.
         super().__init__(tuple(replace(column, origin=FieldPath((column.name,))) for column in columns), WANTED)
         self._all = columns
 
@@ -182,14 +180,12 @@ class MessageColumns(ObjectColumns):
 
 
 class RegisteredMessages:
-    """Values name their schemas by a registry's ids, and their message types by indexes; `wanted` is the only type that
-    is taken, if it is given.
-    """
+    """Looks up each value's schema and message type in the schema registry. `wanted` restricts the type, if set."""
 
     def __init__(self, registry: Registry, framing: MessageFraming, wanted: str | None, columns: tuple[Column, ...]):
         self._registry, self._framing, self._wanted, self._columns = registry, framing, wanted, columns
         self._schemas: dict[SchemaId, Schema | NoRow] = {}
-        """A schema that cannot be used never can; one that is not there may be at the next batch."""
+        """Invalid schemas are cached too. Unknown ids are not, because they may exist by the next batch."""
         self._known: dict[tuple[SchemaId, tuple[int, ...] | str], Written | NoRow] = {}
 
     def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[tuple[Written, int] | NoRow]:
@@ -233,8 +229,6 @@ class RegisteredMessages:
 
 
 class ProtobufDecoder(WalkedDecoder):
-    """Reads values whose message types `schemas` knows."""
-
     def __init__(self, columns: tuple[Column, ...], schemas: Schemas[WrittenSo]):
         super().__init__(columns, schemas, MessageColumns(columns))
 
@@ -249,7 +243,7 @@ def _parsed(number: SchemaId, registered: Registered) -> Schema | NoRow:
 
 
 def _has_required(message: Descriptor) -> bool:
-    """Whether it, or a message within it, has a field that must be there."""
+    """Return whether the type or any nested type has a required field."""
     left, seen = [message], {message.full_name}
     while left:
         for field in left.pop().fields:

@@ -1,6 +1,6 @@
-"""The framing of registries for Protobuf: behind the id of a schema stands which of its message types a value is."""
+"""Schema registry framing for Protobuf, which identifies a message type after the schema id."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -17,16 +17,14 @@ from ratchet.values.unfit import excerpt
 
 _FIRST = (0,)
 _DEEPEST = 100
-"""So many message types may be within each other."""
+"""Maximum nesting of message type declarations."""
 _LONGEST = 5
-"""An index has so many bytes at most."""
+"""Maximum size of an encoded index in bytes."""
 
 
 @dataclass(frozen=True)
 class FramedMessage:
-    """The id of the schema, or its GUID, the message type in its file by indexes or short name, and where the message
-    begins.
-    """
+    """A schema id or GUID, the message type as indexes or a short name, and the payload offset."""
 
     schema: SchemaId
     message: tuple[int, ...] | str
@@ -34,18 +32,17 @@ class FramedMessage:
 
 
 class MessageFraming:
-    """Finds the schemas and message types of values, or of keys.
+    """Extracts the schema id and message type of values or keys.
 
-    Confluent's serializers write how many indexes there are, and each of them, as zigzag numbers; a single 0 stands for
-    the first message type. Apicurio's name the type in a header beside that of its content id, and some in front of the
-    message as well.
+    Confluent's serializers write an index count and the indexes as zigzag varints, or a single 0 for the first message
+    type. Apicurio's put the type name in a header next to the content id, and sometimes also before the message.
     """
 
     def __init__(self, part: Literal["value", "key"]):
         self._framing = Framing(part, "BINARY", messages=True)
 
     def framed(self, sent: pa.BinaryArray, headers: pa.ListArray | None) -> list[FramedMessage | NoRow]:
-        """What each value says of its schema and message type."""
+        """Return the framing of each value, or NoRow if it is invalid."""
         pairs = zip(sent.to_pylist(), self._framing.framed(sent, headers), strict=True)
         return [of if isinstance(of, NoRow) else _message(value, of) for value, of in pairs]
 
@@ -68,7 +65,7 @@ def _message(value: bytes, of: Framed) -> FramedMessage | NoRow:
 
 
 def _indexes(said: bytes, at: int) -> tuple[tuple[int, ...], int]:
-    """(the indexes that begin there, where they end); ValueError or IndexError where there are none."""
+    """Return the message indexes and their end offset. Raises ValueError or IndexError if they are malformed."""
     count, at = _number(said, at)
     if not 0 <= count <= _DEEPEST:
         raise ValueError(count)
@@ -90,6 +87,6 @@ def _number(said: bytes, at: int) -> tuple[int, int]:
 
 
 def _behind_name(value: bytes, name: bytes) -> int:
-    """Where the message begins: behind a message in front of it with nothing but this name, if there is one."""
+    """Return the payload offset, skipping a leading message that holds only the type name."""
     front = bytes([len(name) + 2, 0x0A, len(name), *name]) if len(name) < 126 else b""
     return len(front) if front and value.startswith(front) else 0

@@ -1,4 +1,4 @@
-"""What a message type of Protobuf offers to columns."""
+"""Column type inference from Protobuf message types."""
 
 from __future__ import annotations
 
@@ -54,7 +54,6 @@ _KNOWN: dict[str, Type] = {
 
 
 def offer_of(message: Descriptor) -> Offer:
-    """The offer of a message type."""
     return _Reading().offer(message)
 
 
@@ -62,7 +61,7 @@ class _Reading:
     def __init__(self) -> None:
         self._offering = Offering()
         self._around: list[str] = []
-        """The message types around the field that is looked at, by name."""
+        """Names of the enclosing message types, for detecting recursion."""
 
     def offer(self, message: Descriptor) -> Offer:
         return self._offering.made(self._offering.members((), self._fields(message)))
@@ -74,7 +73,7 @@ class _Reading:
         self._around.pop()
 
     def _field(self, field: FieldDescriptor, path: Path) -> Offered:
-        # A schema of before may lack any field, which then is null.
+        # An earlier schema version may lack any field, which is then null.
         if not field.has_presence:
             self._offering.later(path)
         entry = entry_of(field)

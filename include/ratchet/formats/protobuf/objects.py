@@ -1,11 +1,11 @@
-"""What the fields of messages of Protobuf mean: as Python has them, for `objects`; Google's library reads messages.
+"""Conversion of parsed Protobuf messages to the Python values that `formats.objects` accepts.
 
-- A field that is not there, and whose presence is told, is null; within a message it is left out. Of one whose presence
-  is not told it is the default of its type.
-- An enum is the name of its number. A number without a name fits nothing, in a closed enum too, where Protobuf's
-  libraries take the field for an unknown one.
-- Maps have texts as names, in the order of their keys: on the wire they have none.
-- Of messages that everybody knows, the meaning counts: moments, numbers, JSON.
+- An unset field with explicit presence is null, or omitted within a nested message. With implicit presence it has its
+  type's default.
+- An enum becomes its name. An unnamed number fits no type, even in a closed enum, where Protobuf libraries treat it as
+  an unknown field.
+- Maps get string keys and are sorted by key, because the wire order is undefined.
+- Well-known types become the timestamps, numbers or JSON that they represent.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ Read = Callable[[Any], Any]
 
 
 def library() -> Any:
-    """The class whose methods all messages have.
+    """Return the base class of all messages.
 
-    A method is called by it, as `library().HasField(message, name)`: a message may have a field of that name.
+    Call methods through it, as in `message_base().HasField(message, name)`, because a field may shadow a method.
     """
     from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
@@ -36,14 +36,14 @@ def library() -> Any:
 
 
 class _Absent:
-    """Stands where a field is not there."""
+    """A sentinel for a missing field."""
 
 
 _ABSENT = _Absent()
 
 
 def names_of(enum: EnumDescriptor) -> dict[int, str]:
-    """The name of each number, of several the first."""
+    """Map each enum number to its first name."""
     found: dict[int, str] = {}
     for value in enum.values:
         found.setdefault(value.number, value.name)
@@ -51,14 +51,14 @@ def names_of(enum: EnumDescriptor) -> dict[int, str]:
 
 
 class Readers:
-    """Makes what reads fields of the messages of one pool."""
+    """Builds field accessors for the messages of one descriptor pool."""
 
     def __init__(self) -> None:
         self._has: Callable[[Any, str], bool] = library().HasField
         self._messages: dict[str, Read] = {}
 
     def column(self, kind: Type, route: Route) -> Read:
-        """What reads the field of a column from the outermost message: None where one on the way is not there."""
+        """Return an accessor for a column, given the top-level message. It returns None if a parent is unset."""
         has = self._has
         *outer, last = route.fields
         is_number = isinstance(kind, Integer) and last.type == ENUM and not last.is_repeated
@@ -81,7 +81,7 @@ class Readers:
         return found
 
     def _field(self, field: FieldDescriptor, is_number: bool = False) -> Read:
-        """What reads a field from the message that has it; `is_number` leaves an enum the number that it is."""
+        """Return an accessor for a field, given its message. `is_number` keeps an enum numeric."""
         name, lost, has = field.name, _lost(field), self._has
         entry = entry_of(field)
         if entry is not None:
@@ -112,7 +112,7 @@ class Readers:
         return read if lost is None else lambda message: lost(message) or read(message)
 
     def _one(self, field: FieldDescriptor) -> Read:
-        """What reads one value of a field."""
+        """Return a converter for a single value of the field."""
         if field.enum_type is not None:
             names, said = names_of(field.enum_type), field.enum_type.full_name
             return lambda number: names.get(number) or Odd(f"the number {number}, which {said} has no name for")
@@ -129,14 +129,14 @@ class Readers:
                 cells = ((each, of(value)) for each, of in fields)
                 return {each: cell for each, cell in cells if cell is not _ABSENT}
 
-            # Before its fields, one of which may be of its own type.
+            # Register the reader before visiting the fields, since the type may be recursive.
             self._messages[name] = read
             fields += [(each.name, self._field(each)) for each in message.fields]
         return self._messages[name]
 
 
 def _lost(field: FieldDescriptor) -> Read | None:
-    """What finds a number that a closed enum lacks, where the library has put it among unknown fields."""
+    """Return a function that finds a closed enum's unnamed number among a message's unknown fields."""
     entry = entry_of(field)
     enum = (field if entry is None else entry.fields_by_name["value"]).enum_type
     if enum is None or not enum.is_closed:

@@ -1,4 +1,4 @@
-"""The program of a message type, by which its values are walked over, and where in it the fields of columns are."""
+"""Compilation of a Protobuf message type into the tables that drive the scanner."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ _KINDS: dict[int, tuple[int, tuple[int, int]]] = {
 
 @dataclass(frozen=True)
 class Leaf:
-    """A field that is kept: its slot, that of the message that it is in, if this is not the outermost one."""
+    """A captured field. `within` is the slot of its parent message, or None at the top level."""
 
     slot: int
     field: FieldDescriptor
@@ -81,7 +81,7 @@ class Leaf:
 
 @dataclass
 class _Place:
-    """A message on the way to fields that are kept, apart from others of its type; `slot` says whether it is there."""
+    """One occurrence of a message type on the path to captured fields. `slot` records its presence."""
 
     type: Descriptor
     slot: int = -1
@@ -89,7 +89,7 @@ class _Place:
     below: dict[int, _Place] = field(default_factory=dict[int, "_Place"])
 
     def slots(self, number: int) -> Iterator[int]:
-        """Those of a field and of all that is kept below it."""
+        """Yield the slots of a field and its captured descendants."""
         if number in self.leaves:
             yield self.leaves[number].slot
         if number in self.below:
@@ -100,7 +100,7 @@ class _Place:
 
 
 class Program:
-    """The program of a message type."""
+    """The scanner tables for one message type."""
 
     def __init__(self, message: Descriptor):
         self._root = _Place(message)
@@ -109,7 +109,7 @@ class Program:
         self._fields: list[FieldDescriptor] = []
 
     def leaf(self, route: tuple[FieldDescriptor, ...]) -> Leaf:
-        """The field to which a way leads that no repeated field is on; from now on it is kept."""
+        """Assign a scanner slot to the last field of a route, which must have no repeated field."""
         place = self._root
         for step in route[:-1]:
             assert step.message_type is not None, "a way leads through messages"
@@ -123,7 +123,7 @@ class Program:
         return place.leaves[last.number]
 
     def walked(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> Walked:
-        """The walk over values that lie one at `data[starts[i]:ends[i]]`."""
+        """Scan each value `data[starts[i]:ends[i]]`."""
         if self._table is None:
             self._table = self._made()
         found = Walked.of(self._slots, starts, ends)
@@ -131,7 +131,7 @@ class Program:
         return found
 
     def said(self, fault: NDArray[np.int64]) -> str:
-        """What is wrong with a value, by its row of `faults`."""
+        """Return the error text for one row of `faults`."""
         kind, row, at = fault.tolist()
         return f"{FAULTS[kind].format(self._fields[row].full_name)}, at byte {at}"
 
@@ -141,7 +141,7 @@ class Program:
         return self._slots - 1
 
     def _made(self) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]:
-        """(messages, fields, clears) as the walk takes them."""
+        """Build the scanner's `messages`, `fields` and `clears` tables."""
         messages: list[list[int]] = []
         rows: list[list[int]] = []
         clears: list[int] = []
@@ -161,7 +161,7 @@ class Program:
                 left.append((_Place(of.message_type), shared[name]))
             return shared[name]
 
-        # Not by recursion: types refer to one another as deep as their author likes.
+        # Iterate instead of recursing, because type references can be arbitrarily deep.
         while left:
             place, number = left.pop()
             begin = len(rows)

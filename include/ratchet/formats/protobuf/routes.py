@@ -1,4 +1,4 @@
-"""Ways through the messages of a type to the fields of columns, by the names in the .proto file."""
+"""Resolution of column paths to Protobuf fields, using the names in the .proto file."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ if TYPE_CHECKING:
     from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
 DOCUMENTS = ("google.protobuf.Struct", "google.protobuf.Value")
-"""Messages that are JSON: what is within them has names of its own."""
+"""Message types that represent JSON, whose keys are not part of the schema."""
 
 
 @dataclass(frozen=True)
 class Route:
-    """The fields on the way, each of the message before it, and the names within the last one, a map or a document."""
+    """A chain of nested fields. `rest` is the remaining path inside a final map or JSON document."""
 
     fields: tuple[FieldDescriptor, ...]
     rest: tuple[str, ...] = ()
@@ -23,7 +23,7 @@ class Route:
 
 @dataclass(frozen=True)
 class Astray:
-    """A message on the way has no field of a name; `names` are those that it has."""
+    """A path that cannot be resolved. `names` lists the fields available where resolution failed."""
 
     said: str
     names: tuple[str, ...]
@@ -33,7 +33,7 @@ class Astray:
 
 
 def route_of(message: Descriptor, path: tuple[str, ...]) -> Route | Astray:
-    """The way that a path leads."""
+    """Resolve a column path against a message type."""
     fields: list[FieldDescriptor] = []
     at: Descriptor | None = message
     for depth, name in enumerate(path):
@@ -52,7 +52,7 @@ def route_of(message: Descriptor, path: tuple[str, ...]) -> Route | Astray:
 
 
 def entry_of(field: FieldDescriptor) -> Descriptor | None:
-    """The message that an entry of a map is; None of a field that is none."""
+    """Return the entry type of a map field, or None for other fields."""
     of = field.message_type
     return of if of is not None and of.GetOptions().map_entry else None
 

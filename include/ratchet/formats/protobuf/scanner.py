@@ -1,10 +1,9 @@
-"""Compiled walk over Protobuf's wire format: whether a value is a message of its type to the last byte, and where what
-is.
+"""A compiled scanner that validates the Protobuf wire format and locates fields.
 
-Libraries of Protobuf take a field in another wire type for an unknown one, and cut numbers to the size of their type;
-so nothing is given to one that has not been walked over.
-The program of a message type has a row for each field of each of its messages, and a row for each message.
-Importing it loads or compiles machine code.
+Protobuf libraries treat a field with the wrong wire type as unknown, and truncate oversized integers. Every value is
+therefore scanned before a library sees it.
+
+A program has one table of messages and one of fields. Importing this module loads or compiles machine code.
 """
 
 from __future__ import annotations
@@ -20,20 +19,19 @@ from ratchet.values.compiled import compiled
 types: Any = numba.types
 
 NUMBER, ZIGZAG, FIXED8, FIXED4, BYTES, TEXT, MESSAGE, GROUP = range(8)
-"""What a field is written as."""
+"""Field encodings."""
 _VARINT, _EIGHT, _SIZED, _START, _END, _FOUR = range(6)
 """Wire types."""
 _WIRES = np.array([_VARINT, _VARINT, _EIGHT, _FOUR, _SIZED, _SIZED, _SIZED, _START], np.int64)
 TAG, KIND, LOW, HIGH, PACKED, CHILD, SLOT, CLEARS, COUNT = range(9)
-"""Columns of the program's fields.
+"""Columns of the field table.
 
-TAG is the field's number. A NUMBER, or what a ZIGZAG stands for, is from LOW to HIGH. PACKED says that several may
-stand in one piece. CHILD is the message that a MESSAGE or GROUP is, SLOT where the place of its value is kept, or -1.
-CLEARS is where, in the list of slots to clear, those begin that this field of a oneof takes the place of, COUNT how
-many.
+TAG is the field number. LOW and HIGH bound a NUMBER or a decoded ZIGZAG. PACKED allows packed encoding. CHILD is the
+message row of a MESSAGE or GROUP. SLOT is the output slot, or -1. CLEARS and COUNT delimit the part of `clears` that
+lists the slots which this oneof member resets.
 """
 DEEPEST = 100
-"""So many messages may be within each other, as in Protobuf's own libraries."""
+"""Maximum message nesting, the same as in the Protobuf libraries."""
 _LONGEST_TAG = _LONGEST_LENGTH = 5
 
 FAULTS = {
@@ -53,7 +51,7 @@ _I64, _TABLE, _U8 = types.int64[::1], types.Array(types.int64, 2, "C"), types.Ar
 
 @compiled(types.Tuple((types.uint64, types.int64))(DATA, types.int64, types.int64), inline="always")
 def _varint(data: Any, at: int, end: int) -> Any:
-    """(a number, where it ends); of a broken one minus its fault in place of the end."""
+    """Return a varint and its end offset. On error the offset is the negated fault code."""
     found, shift = np.uint64(0), np.uint64(0)
     while at < end:
         byte = np.uint64(data[at])
@@ -69,7 +67,7 @@ def _varint(data: Any, at: int, end: int) -> Any:
 
 @compiled(types.UniTuple(types.int64, 2)(DATA, types.int64, types.int64, types.int64), inline="always")
 def _scalar(data: Any, at: int, end: int, kind: int) -> Any:
-    """(a number, or the bits of a fixed one, where it ends); of a broken one minus its fault in place of the end."""
+    """Return an integer or fixed-width bits, and the end offset. On error the offset is the negated fault code."""
     if kind == NUMBER or kind == ZIGZAG:
         raw, at = _varint(data, at, end)
         if kind == ZIGZAG and at >= 0:
@@ -97,19 +95,19 @@ def walk(
     lengths: Any,
     there: Any,
 ) -> None:
-    """Walk over each value `data[starts[i]:ends[i]]`, which is a message of `messages[0]`.
+    """Scan each value `data[starts[i]:ends[i]]` as a message of type `messages[0]`.
 
-    A row of `messages` says where its fields begin in `fields`, and how many there are; they ascend by number.
-    `faults[i]` becomes (0, 0, 0), or a fault, the row of its field or -1, and its byte, counted from the start. For a
-    field with a slot, `there[slot, i]` becomes 1 and `values[slot, i]` its last number, or its bits; of one with a size
-    where its bytes begin, and `lengths[slot, i]` how many there are.
+    A row of `messages` holds the start and count of its rows in `fields`, which are sorted by field number. `faults[i]`
+    is set to (fault code, field row or -1, offset within the value), or to zeros for a valid value. For a field with a
+    slot, `present[slot, i]` is set to 1 and `values[slot, i]` receives the last integer or bit pattern. For a
+    length-delimited field it receives the offset, and the length goes to `lengths[slot, i]`.
     """
     outer, ending, groups = np.empty(DEEPEST, np.int64), np.empty(DEEPEST, np.int64), np.empty(DEEPEST, np.int64)
     for i in range(len(starts)):
         at, end, message, group = starts[i], ends[i], np.int64(0), np.int64(0)
         depth, fault, row, begin, hint = 0, np.int64(0), np.int64(-1), starts[i], np.int64(0)
         while True:
-            # Step 1: the end of a message, which for the outermost one is the end of the value.
+            # Step 1: leave a finished message. The top-level message ends with the value.
             row, begin = np.int64(-1), at
             if at == end and group == 0:
                 if depth == 0:
@@ -117,7 +115,7 @@ def walk(
                 depth -= 1
                 message, end, group = outer[depth], ending[depth], groups[depth]
                 continue
-            # Step 2: the tag of a field.
+            # Step 2: read the tag.
             tag, at = _varint(data, at, end)
             if at < 0:
                 fault = -at
@@ -133,7 +131,7 @@ def walk(
                 depth -= 1
                 message, end, group = outer[depth], ending[depth], groups[depth]
                 continue
-            # Step 3: the row of the field. Mostly it is the one behind the last, or the same again.
+            # Step 3: find the field's row, which is usually the next one or the same one.
             if message >= 0:
                 low, high = messages[message, 0], messages[message, 0] + messages[message, 1]
                 if low <= hint < high and fields[hint, TAG] == number:
@@ -157,7 +155,7 @@ def walk(
                     if not is_packed:
                         fault = np.int64(3)
                         break
-            # Step 4: its value.
+            # Step 4: read the value.
             found, length = np.int64(0), np.int64(0)
             if wire == _SIZED:
                 size_at = at
@@ -210,7 +208,7 @@ def walk(
                 slot = fields[row, SLOT]
                 if slot >= 0:
                     values[slot, i], lengths[slot, i], there[slot, i] = found, length, 1
-            # Step 5: a message within it.
+            # Step 5: enter a nested message.
             if kind == MESSAGE or wire == _START:
                 if depth == DEEPEST:
                     fault = np.int64(6)

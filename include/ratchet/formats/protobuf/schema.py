@@ -1,7 +1,7 @@
-"""Schemas of Protobuf: what protoc makes of the text of .proto files, each set of files in a pool of its own.
+"""Compilation and loading of Protobuf schemas.
 
-Nothing is generated, and nothing is put into the pool of the process: two schemas may have messages of one name.
-protoc runs as a process of its own, since the text may be anybody's, and writes into a temporary directory.
+No code is generated. Each schema has its own descriptor pool, because schemas may share message names. Schema text is
+untrusted, so protoc runs in a subprocess and writes to a temporary directory.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
     from google.protobuf.descriptor_pb2 import DescriptorProto, FileDescriptorProto, FileDescriptorSet
 
 MAIN = "(schema).proto"
-"""The name of the file that was said, whatever it was called: no other file can import it."""
+"""The name given to the main file, chosen so that it cannot collide with an imported file."""
 SECONDS = 30
-"""protoc is given so long."""
+"""Timeout for protoc."""
 _NAME = re.compile(r"(?!/)(?:(?!\.{1,2}/)[A-Za-z0-9_.@+~ -]+/)*[A-Za-z0-9_.@+~ -]+\.proto", re.ASCII)
-"""A name under which a file can be imported, and that leads nowhere out of a folder."""
+"""An import path that cannot escape its directory."""
 _LONGEST_NAME = 500
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+={0,2}", re.ASCII)
 _COMPLAINT = re.compile(r"\S+\.proto:")
@@ -49,11 +49,11 @@ _DECIMAL = """syntax = "proto3"; package confluent.type;
 message Decimal { bytes value = 1; uint32 precision = 2; int32 scale = 3; }
 """
 _KNOWN = {"confluent/meta.proto": _META, "confluent/type/decimal.proto": _DECIMAL}
-"""What Confluent's registry takes for known to everybody, besides what protoc and Google ship."""
+"""Imports built into Confluent's registry, in addition to those shipped by protoc and Google."""
 
 
 class Schema:
-    """Files that belong together; the last one is that which was said. Raises Unreadable."""
+    """A descriptor set whose last file is the main file. Raises InvalidSchema."""
 
     def __init__(self, files: FileDescriptorSet):
         from google.protobuf.descriptor_pool import DescriptorPool
@@ -73,19 +73,19 @@ class Schema:
 
     @property
     def own(self) -> tuple[str, ...]:
-        """The full names of the message types of the file that was said, those within others among them."""
+        """The full names of the main file's message types, including nested ones."""
         return tuple(_messages(self._main.package, self._main.message_type))
 
     def message(self, name: str) -> Descriptor:
-        """The message type of a full name."""
+        """Look up a message type by its full name."""
         if name not in self._names:
             raise Unreadable(f"it has no message {excerpt(name)!r}; it has {excerpt(', '.join(self.own)) or 'none'}")
         return self._pool.FindMessageTypeByName(name)
 
     def at(self, indexes: Sequence[int]) -> Descriptor:
-        """The message type that indexes lead to in the file that was said, each among those of the one before.
+        """Look up a message type in the main file by its index at each nesting level.
 
-        Entries of maps, which are messages too, are not counted, as Confluent's own serializers have it.
+        Map entry types are not counted, which matches Confluent's serializers.
         """
         types: Sequence[DescriptorProto] = self._main.message_type
         names = [self._main.package] if self._main.package else []
@@ -98,12 +98,12 @@ class Schema:
         return self._pool.FindMessageTypeByName(".".join(names))
 
     def named(self, name: str) -> Descriptor:
-        """The message type of a short name, beside all others in the file that was said."""
+        """Look up a message type by its name within the main file's package."""
         return self.message(f"{self._main.package}.{name}" if self._main.package else name)
 
 
 def of_text(text: str) -> str:
-    """The text of a .proto file, or a set of compiled files in base64, as such a set; raises Unreadable."""
+    """Convert .proto text or a base64 descriptor set to the form that a spec stores. Raises InvalidSchema."""
     if _BASE64.fullmatch(text):
         try:
             return of_bytes(b64decode(text, validate=True))
@@ -113,7 +113,7 @@ def of_text(text: str) -> str:
 
 
 def of_file(path: Path, folders: Sequence[Path]) -> str:
-    """A .proto file that may import others of these folders, or a file with a set of compiled ones, as such a set."""
+    """Convert a .proto or descriptor set file to the form that a spec stores. `folders` is the import path."""
     if path.suffix != ".proto":
         return of_bytes(path.read_bytes())
     try:
@@ -123,7 +123,7 @@ def of_file(path: Path, folders: Sequence[Path]) -> str:
 
 
 def of_bytes(sent: bytes) -> str:
-    """A set of compiled files, as protoc writes it, in the form in which a spec keeps it."""
+    """Validate a serialized descriptor set and return it in base64, the form that a spec stores."""
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
     from google.protobuf.message import DecodeError
 
@@ -137,14 +137,14 @@ def of_bytes(sent: bytes) -> str:
 
 @lru_cache(64)
 def schema_of(said: str) -> Schema:
-    """The schema in the form in which a spec keeps it."""
+    """Load a base64 descriptor set."""
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
     return Schema(FileDescriptorSet.FromString(b64decode(said)))
 
 
 def registered(text: str, references: Mapping[str, str]) -> Schema:
-    """A schema as a registry has it: text, or one compiled file in base64; so are those that it imports, by name."""
+    """Load a registry's schema and its named references, given as text or as base64 file descriptors."""
     if _BASE64.fullmatch(text):
         return Schema(_of_compiled(text, references))
     return Schema(compiled(text, tuple(references.items()), ()))
@@ -152,9 +152,9 @@ def registered(text: str, references: Mapping[str, str]) -> Schema:
 
 @lru_cache(64)
 def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str, ...]) -> FileDescriptorSet:
-    """What protoc makes of a file, which may import `others` by their names, and files of `folders`.
+    """Run protoc on a file that may import the (name, text) pairs in `others` and the files in `folders`.
 
-    Raises Unreadable with what protoc says.
+    Raises InvalidSchema with protoc's diagnostics.
     """
     # A missing protoc must not look like an invalid schema, whose records become dead letters.
     require("protobuf", "Compiling a Protobuf schema")
@@ -169,7 +169,7 @@ def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str,
         (known / "google").mkdir()
         (known / "google" / "type").symlink_to(_google_types())
         paths = [f"-I{folder}" for folder in (own, *folders, known)]
-        # Not from the working directory, where a file might be named as a module of Python.
+        # -P prevents files in the working directory from shadowing Python modules.
         command = [sys.executable, "-P", "-m", "grpc_tools.protoc", *paths, "--include_imports"]
         try:
             ended = subprocess.run(
@@ -181,7 +181,7 @@ def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str,
         except subprocess.TimeoutExpired:
             raise IncompleteRead(f"protoc has not read a schema within {SECONDS} s; the slice is tried again") from None
         if ended.returncode < 0:
-            # Of memory there was too little, say: the schema is not to blame.
+            # A signal, for example from the OOM killer, does not mean that the schema is invalid.
             raise IncompleteRead(f"protoc was ended by signal {-ended.returncode}; the slice is tried again")
         if ended.returncode or not out.is_file():
             raise Unreadable(f"protoc refuses it: {_complaint(ended, own)}")
@@ -202,21 +202,21 @@ def _put(folder: Path, name: str, content: str) -> None:
 
 
 def _complaint(ended: subprocess.CompletedProcess[bytes], own: Path) -> str:
-    # The same of the same text, wherever it was put.
+    # Remove the temporary path so that the message is deterministic.
     lines = ended.stderr.decode(errors="replace").replace(f"{own}/", "").splitlines()
     errors = [line for line in lines if _COMPLAINT.match(line) and ": warning:" not in line]
     return excerpt("; ".join(errors)) or f"it ends with {ended.returncode}"
 
 
 def _google_types() -> Path:
-    """The folder of googleapis-common-protos with Google's common types."""
+    """Return the `google/type` directory of googleapis-common-protos."""
     found = find_spec("google.type")
     assert found is not None and found.submodule_search_locations, "it is installed beside ratchet"
     return Path(next(iter(found.submodule_search_locations)))
 
 
 def _of_compiled(text: str, references: Mapping[str, str]) -> FileDescriptorSet:
-    """A file that was registered compiled, with all that it imports."""
+    """Build a descriptor set from a base64 file descriptor and its imports."""
     from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
     from google.protobuf.message import DecodeError
 
@@ -232,12 +232,11 @@ def _of_compiled(text: str, references: Mapping[str, str]) -> FileDescriptorSet:
     missing = [name for file in found.values() for name in file.dependency if name not in found]
     lines = "".join(f'import "{name}";\n' for name in dict.fromkeys(missing) if _NAME.fullmatch(name))
     shipped = compiled(f'syntax = "proto3";\n{lines}', (), ()).file[:-1] if lines else []
-    # What is imported stands first: references come in that order.
+    # Imports must come first. The references are already in dependency order.
     return _bare(FileDescriptorSet(file=[*shipped, *found.values()]))
 
 
 def _bare(files: FileDescriptorSet) -> FileDescriptorSet:
-    """The same without comments and places in the text."""
     for file in files.file:
         file.ClearField("source_code_info")
     return files
@@ -248,7 +247,7 @@ def _said(files: FileDescriptorSet) -> str:
 
 
 def _messages(outer: str, types: Sequence[DescriptorProto]) -> list[str]:
-    """The full names of message types and of those within them."""
+    """Return the full names of the types and their nested types."""
     found: list[str] = []
     for each in types:
         if not each.options.map_entry:

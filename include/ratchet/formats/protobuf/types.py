@@ -1,4 +1,4 @@
-"""Types of fields, by the numbers that Protobuf's descriptors have for them."""
+"""The field type numbers of Protobuf descriptors."""
 
 DOUBLE, FLOAT, INT64, UINT64, INT32, FIXED64, FIXED32, BOOL, STRING, GROUPED, MESSAGES, BINARY, UINT32, ENUM = range(
     1, 15

@@ -1,4 +1,4 @@
-"""Messages that everybody knows: what they mean, where a schema has them as Google, or Confluent, has made them."""
+"""Conversion of Google's and Confluent's well-known message types."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _LONGEST_SECONDS = 315_576_000_000
 """A Duration is up to 10,000 years."""
 _SECOND = 1_000_000_000
 _MOST_DIGITS, _MOST_BYTES = 1_000, 128
-"""No decimal has a greater scale, or more bytes."""
+"""Limits on a decimal's scale and encoded size."""
 _G, _T = "google.protobuf.", "google.type."
 _WRAPPERS = {
     f"{_G}{name}Value": kind
@@ -67,12 +67,12 @@ _SHAPES: dict[str, dict[str, int | str]] = {
     f"{_T}Decimal": {"value": STRING},
     "confluent.type.Decimal": {"value": BINARY, "precision": UINT32, "scale": INT32},
 }
-"""What each of their fields is: its type or its message, behind `repeated`, `map` or the name of its oneof."""
+"""The expected type of each field, prefixed with `repeated`, `map` or the name of its oneof."""
 
 
 @dataclass(frozen=True)
 class Odd:
-    """Stands where a field means nothing; it fits no type."""
+    """A placeholder for an invalid field value. It fits no column type."""
 
     said: str
 
@@ -81,7 +81,7 @@ class Odd:
 
 
 def is_known(message: Descriptor) -> bool:
-    """Whether it is such a message, and not another one of that name; so are those within it."""
+    """Return whether a type and its nested types match a well-known type in both name and structure."""
     left, seen = [message], {message.full_name}
     while left:
         at = left.pop()
@@ -97,12 +97,11 @@ def is_known(message: Descriptor) -> bool:
 
 
 def is_moment(message: Descriptor) -> bool:
-    """Whether it is Google's Timestamp."""
     return message.full_name == f"{_G}Timestamp" and is_known(message)
 
 
 def is_wrapper(message: Descriptor) -> bool:
-    """Whether it is one of Google's wrappers, as Int64Value, which tells whether a value is there."""
+    """Return whether the type is one of Google's nullable wrappers, such as Int64Value."""
     return message.full_name in _WRAPPERS and is_known(message)
 
 
@@ -137,7 +136,7 @@ def _value(message: Any) -> Any:
             return None
         case "number_value":
             number = message.number_value
-            # JSON's 5 is sent as 5.0; beyond 2**53 a double does not say which whole number was meant.
+            # JSON's 5 arrives as 5.0. Above 2**53 a double no longer identifies one integer.
             return int(number) if number.is_integer() and abs(number) <= 2**53 else number
         case "string_value":
             return message.string_value
@@ -191,4 +190,4 @@ KNOWN: dict[str, Callable[[Any], Any]] = {
     f"{_T}Decimal": _own_value,
     "confluent.type.Decimal": _decimal,
 }
-"""What reads them, by their full names."""
+"""Converters by full type name."""

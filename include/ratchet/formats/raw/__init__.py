@@ -1,4 +1,4 @@
-"""Values that are one cell each: a text of its own, or bytes as they are."""
+"""The `Text` and `Bytes` format declarations, which read a whole value into one column."""
 
 from __future__ import annotations
 
@@ -17,8 +17,10 @@ if TYPE_CHECKING:
 
 
 class Text(Format, frozen=True):
-    """Each value is one text in UTF-8, and all of it is the one column, as `Text("line string")` or `Text("degrees
-    double")`."""
+    """Each value is UTF-8 text, parsed as a single column.
+
+    Examples are `Text("line string")` and `Text("degrees double")`.
+    """
 
     kind: Literal["text"] = "text"
 
@@ -38,7 +40,7 @@ class Text(Format, frozen=True):
 
 
 class Bytes(Format, frozen=True):
-    """Each value is the one column as it is, `Bytes("payload binary")`; none is an error."""
+    """Each value is copied unchanged to a single column, as in `Bytes("payload binary")`. Any bytes are valid."""
 
     kind: Literal["bytes"] = "bytes"
 
@@ -58,7 +60,7 @@ class Bytes(Format, frozen=True):
 
 
 def _whole(columns: str, example: str) -> Column:
-    """The one column of the value, beside those of other parts of the record."""
+    """Return the single column that reads the value. Other columns may read record metadata."""
     written = [column for column in parse_columns(columns) if isinstance(column.source, FieldPath)]
     if len(written) != 1 or written[0].origin is not None:
         raise ValueError(f"a value is one column, which comes from nothing within it, for example {example}")
@@ -66,7 +68,7 @@ def _whole(columns: str, example: str) -> Column:
 
 
 class WholeDecoder:
-    """Reads each value as one cell, as a key or a header is read."""
+    """Parses each value as one cell, by the rules for keys and headers."""
 
     def __init__(self, columns: tuple[Column, ...]):
         from ratchet.values.arrow import arrow_schema

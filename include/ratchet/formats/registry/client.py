@@ -1,7 +1,7 @@
-"""A registry of schemas, asked over Confluent's REST interface, which others than Confluent's answer as well.
+"""A client for schema registries that implement Confluent's REST API.
 
-An id means the same for ever, so a process keeps what it was once told. That an id is unknown may change, and is kept
-by nobody but the caller.
+Schema ids are immutable, so schemas are cached for the life of the process. Unknown ids are not cached here, because
+they may be registered later.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ from ratchet.values.unfit import excerpt
 
 CONNECT_SECONDS = 5
 ANSWER_SECONDS = 10
-"""How long the registry may send nothing."""
+"""Read timeout."""
 RETRY_SECONDS = 15
-"""For so long an answer that may change is asked for again."""
+"""How long transient failures are retried."""
 _DEEPEST = 50
-"""So many schemas may refer to one another in a row."""
+"""Maximum length of a chain of references."""
 _ACCEPTED = "application/vnd.schemaregistry.v1+json, application/json"
 _UNKNOWN = (40401, 40402, 40403)
-"""The registry's own codes: no such subject, version, schema."""
+"""Registry error codes for an unknown subject, version and schema."""
 _ALWAYS_THERE = "/schemas/types"
-"""Every registry has this page, and some have none for GUIDs."""
+"""An endpoint that every registry has, unlike the one for GUIDs."""
 
 SchemaId = int | UUID
-"""What a value names its schema by: the registry's own number, or a GUID, which is the same in each registry."""
+"""A registry-specific integer id, or a GUID that is the same in every registry."""
 
 
 @dataclass(frozen=True)
 class Registered:
-    """A schema as it was registered, and those that it refers to by name."""
+    """A registered schema with its references."""
 
     text: str
     kind: str
     """`"AVRO"`, `"JSON"` or `"PROTOBUF"`."""
     references: tuple[Registered, ...] = ()
     name: str = ""
-    """By this name the schema that refers to it does so."""
+    """The name under which the referring schema imports this one."""
 
     def behind(self) -> tuple[Registered, ...]:
-        """All that it refers to, directly or not, each once and behind what it refers to itself."""
+        """Return all transitive references once each, in dependency order."""
         found: dict[Registered, None] = {}
         for each in self.references:
             found |= dict.fromkeys((*each.behind(), each))
@@ -61,7 +61,7 @@ class Registered:
 
 @dataclass(frozen=True)
 class Version:
-    """A version of a subject: its number, the id of its schema, and that."""
+    """One version of a subject."""
 
     subject: str
     number: int
@@ -77,10 +77,10 @@ _known: dict[tuple[str, str, SchemaId], Registered] = {}
 
 
 class Registry:
-    """The registry that a connection leads to.
+    """The schema registry of one connection.
 
-    What does not answer, or says that it cannot at present, is RegistryUnreachable; what refuses the login or is no
-    registry is SettingsError, with the connection's name and what to correct.
+    Transient failures raise RegistryUnreachable. Rejected credentials, or a server that is not a registry, raise
+    SettingsError with the connection id and a remedy.
     """
 
     def __init__(self, connection: str, endpoint: Endpoint, subject: str = ""):
@@ -95,7 +95,7 @@ class Registry:
         elif endpoint.login is not None:
             pair = f"{endpoint.login}:{endpoint.password or ''}"
             self._session.auth = _Authorization(f"Basic {b64encode(pair.encode()).decode()}")
-        # Given with each request: of a session's own, requests thinks less than of an environment variable.
+        # Passed with each request, because requests lets environment variables override `Session.verify`.
         self._authority = True if authority is None else authority
         context = self._of_extra(endpoint, "context")
         self._context = f":.{context.strip(':').removeprefix('.')}:" if context else ""
@@ -110,7 +110,7 @@ class Registry:
         return cls(connection, use.endpoint(connection), f"{use.topic}-{use.part}" if use.topic else "")
 
     def schema(self, number: SchemaId) -> Registered:
-        """The schema of an id; NoRow, which names it, where the registry has none, or knows no GUIDs."""
+        """Fetch a schema. Raises NoRow if the id is unknown, or is a GUID and the registry does not support those."""
         known = _known.get((self._url, self._subject, number))
         if known is None:
             found = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
@@ -145,7 +145,7 @@ class Registry:
     def _by_guid(self, guid: UUID) -> dict[str, Any] | None:
         found = self._answered(f"/schemas/guids/{guid}")
         is_unknown_page = found.status_code == 404 and _code(_json(found)) not in _UNKNOWN
-        # Of a registry without that page the record asks too much; of any other server the connection is wrong.
+        # A registry without GUID support makes the record invalid. Any other server means a wrong connection.
         if is_unknown_page and isinstance(_json(self._answered(_ALWAYS_THERE)), list):
             raise NoRow(
                 f"the value: found schema {guid}, and the registry at {self._shown} knows no GUIDs; have producers "
@@ -154,7 +154,7 @@ class Registry:
         return self._read(found)
 
     def version(self, subject: str, number: int | None = None) -> Version:
-        """A version of a subject, the newest one if no number is given; SettingsError where there is none."""
+        """Fetch a version of a subject, by default the latest. Raises SettingsError if it does not exist."""
         qualified = _qualified(subject, self._context)
         path = f"/subjects/{quote(qualified, safe='')}/versions/{'latest' if number is None else number}"
         found = self._asked(path)
@@ -175,11 +175,9 @@ class Registry:
             raise SettingsError(f"connection {self._connection!r}: {str(reason).removeprefix('the value: ')}") from None
 
     def register(self, subject: str, schema: str) -> int:
-        """The id under which a subject has this schema of Avro, from now on if it had not; SettingsError where the
-        registry does not take it.
-        """
+        """Return the id of an Avro schema, registering it if needed. Raises SettingsError if it is rejected."""
         path, sent = f"/subjects/{quote(_qualified(subject, self._context), safe='')}", {"schema": schema}
-        # Who may only read can use what others have registered.
+        # Look it up first, so that read-only credentials can use an existing schema.
         found = self._taken(self._answered(path, sent), subject)
         if found is None:
             found = self._taken(self._answered(f"{path}/versions", sent), subject)
@@ -189,7 +187,7 @@ class Registry:
         return number
 
     def _taken(self, found: requests.Response, subject: str) -> dict[str, Any] | None:
-        """What the registry says of a schema that it was given; None where it does not have it."""
+        """Parse the response to a posted schema. Returns None if the schema is not registered."""
         if found.status_code in (409, 422):
             said = _json(found)
             why = cast("dict[str, Any]", said).get("message") if isinstance(said, dict) else found.text
@@ -222,18 +220,18 @@ class Registry:
         return Registered(text, str(said.get("schemaType") or "AVRO"), tuple(references))
 
     def _asked(self, path: str) -> dict[str, Any] | None:
-        """What the registry says; None where it says that there is no such thing."""
+        """Return a resource as JSON, or None if the registry reports that it does not exist."""
         return self._read(self._answered(path))
 
     def _answered(self, path: str, sent: dict[str, str] | None = None) -> requests.Response:
-        """The registry's answer, to what is sent if anything is; it may have given it only after some time."""
+        """Send a GET, or a POST if there is a body, retrying transient failures."""
         limits, authority = (CONNECT_SECONDS, ANSWER_SECONDS), self._authority
 
         def answer() -> requests.Response:
             if sent is None:
                 found = self._session.get(self._url + path, timeout=limits, verify=authority)
             else:
-                # Another address would be asked without what is sent.
+                # Following a redirect could drop the body.
                 found = self._session.post(
                     self._url + path, json=sent, timeout=limits, verify=authority, allow_redirects=False
                 )
@@ -268,7 +266,7 @@ class Registry:
         raise self._no_registry(f"it answers {found.status_code} {found.reason}: {excerpt(found.text)}")
 
     def _failed(self, error: Exception) -> RatchetError:
-        """The error to raise, by what went wrong on the way."""
+        """Translate a request failure into a ratchet error."""
         match error:
             case _NotNow():
                 why = f"it answers {error.answer.status_code} {error.answer.reason}"
@@ -282,7 +280,7 @@ class Registry:
             case requests.exceptions.ConnectionError() | requests.exceptions.ChunkedEncodingError():
                 why = _cause(error)
             case _:
-                # No URL, too many redirects, no file of an authority: asking again changes nothing.
+                # Retrying cannot fix an invalid URL, a redirect loop or a missing CA file.
                 return SettingsError(
                     f"connection {self._connection!r}: the registry at {self._shown} cannot be asked: {_cause(error)}; "
                     "correct the connection's host, or what its extra says"
@@ -306,7 +304,7 @@ class Registry:
 
 
 class _Authorization:
-    """Sends this; as the session's `auth` it goes before what the user's .netrc says."""
+    """Sets the Authorization header. As the session's `auth`, it takes precedence over .netrc."""
 
     def __init__(self, said: str):
         self._said = said
@@ -317,7 +315,7 @@ class _Authorization:
 
 
 class _NotNow(Exception):
-    """The registry says that it cannot answer at present."""
+    """The registry responded with 429 or a server error."""
 
     def __init__(self, answer: requests.Response):
         super().__init__()
@@ -331,7 +329,6 @@ def _qualified(subject: str, referrer: str) -> str:
 
 
 def _json(answer: requests.Response) -> object:
-    """What an answer says; None where that is no JSON."""
     try:
         return answer.json()
     except ValueError:
@@ -339,20 +336,19 @@ def _json(answer: requests.Response) -> object:
 
 
 def _code(said: object) -> object:
-    """The registry's own code of an error."""
     return cast("dict[str, Any]", said).get("error_code") if isinstance(said, dict) else None
 
 
 def _may_pass(error: BaseException) -> bool:
     if isinstance(error, requests.exceptions.SSLError):
-        # An end that is being restarted breaks off; a certificate that is not trusted stays so.
+        # A restarting server can interrupt the handshake, but an untrusted certificate is permanent.
         return not any(isinstance(each, ssl.SSLCertVerificationError) for each in _chain(error))
     transient = requests.exceptions.ConnectionError | requests.exceptions.Timeout
     return isinstance(error, transient | requests.exceptions.ChunkedEncodingError | _NotNow)
 
 
 def _chain(error: BaseException | None) -> Iterator[BaseException]:
-    """An error, what has led to it, and what it holds as its reason."""
+    """Yield an exception, its contexts and the exceptions that they wrap."""
     while error is not None:
         yield error
         held = [each for each in error.args if isinstance(each, BaseException)]
@@ -369,12 +365,12 @@ def _last(state: RetryCallState) -> requests.Response:
 
 
 def _cause(error: BaseException) -> str:
-    """The innermost words: those around it are urllib3's, with the addresses of objects."""
+    """Return the root cause's message, without urllib3's wrappers and object addresses."""
     while error.__context__ is not None:
         error = error.__context__
     return excerpt(re.sub(r"<[^>]* at 0x[0-9a-f]+>[,:]? ?", "", str(error))) or type(error).__name__
 
 
 def _hint(number: SchemaId) -> str:
-    """Apicurio's serializers of version 2 write eight bytes unless they are told otherwise; the first four are 0."""
+    """Explain id 0: Apicurio 2 serializers write eight-byte ids by default, whose first four bytes are zero."""
     return "; Apicurio's serializers write ids of 4 bytes by `apicurio.registry.as-confluent`" if number == 0 else ""

@@ -1,6 +1,6 @@
-"""The framing of registries: by which schema a value was written, as bytes in front of it or a header say."""
+"""Schema registry framing: the prefix or header that identifies a value's schema."""
 
-# pyarrow makes its functions when it is imported.
+# pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from ratchet.formats.registry.client import SchemaId
 from ratchet.values.unfit import excerpt
 
 _GREATEST = 2**31 - 1
-"""A registry has no greater id, and says of one that it has no such page."""
+"""For larger ids a registry responds as if the endpoint did not exist."""
 _BEHIND_ID, _BEHIND_GUID = 5, 17
 _WANTED = "a byte 0 and the 4 bytes of a schema's id in front of it"
 
 
 @dataclass(frozen=True)
 class Framed:
-    """The id of the schema, or its GUID, and the number of bytes in front of the datum.
+    """A schema id or GUID, and the payload offset.
 
-    `behind` is what stands behind the id in Confluent's header, `named` the name of a message type that Apicurio's
-    headers have; both are None where the id is in front.
+    `suffix` holds the bytes after the id in Confluent's header. `message_name` is the type from Apicurio's headers.
+    Both are None if the id is a prefix of the value.
     """
 
     schema: SchemaId
@@ -38,10 +38,10 @@ class Framed:
 
 
 class Framing:
-    """Finds the schemas of values, or of keys.
+    """Extracts the schema id of values or keys.
 
-    A header goes before what stands in front, as Confluent's deserializers have it. `encoding` is the only one of
-    Apicurio's encodings that the caller reads. Of a format with `messages` there is more behind an id.
+    A header takes precedence over a prefix, as in Confluent's deserializers. `encoding` is the Apicurio encoding that
+    the caller supports. `messages` allows message indexes after the id.
     """
 
     def __init__(self, part: Literal["value", "key"], encoding: str, messages: bool = False):
@@ -54,7 +54,7 @@ class Framing:
         self._read, self._messages = encoding, messages
 
     def framed(self, sent: pa.BinaryArray, headers: pa.ListArray | None) -> list[Framed | NoRow]:
-        """What each value says of its schema."""
+        """Return the framing of each value, or NoRow if it is invalid."""
         values = sent.to_pylist()
         if headers is None or not pc.sum(pc.list_value_length(headers)).as_py():
             return [_possible(_in_front(value)) for value in values]
@@ -68,7 +68,7 @@ class Framing:
         return found
 
     def _in_headers(self, headers: Mapping[str, bytes]) -> Framed | None:
-        """What the headers say; None if they say nothing. Of several of one name the last one counts."""
+        """Return the framing from the headers, if any. The last of duplicate headers wins."""
         encoding = headers.get(self._encoding)
         if encoding is not None and encoding != self._read.encode():
             raise NoRow(
@@ -102,7 +102,7 @@ class Framing:
 
 
 def _possible(found: Framed | NoRow) -> Framed | NoRow:
-    """The same; NoRow where no schema can have its id."""
+    """Replace a framing whose id is out of range with NoRow."""
     if isinstance(found, Framed) and isinstance(found.schema, int) and not 0 <= found.schema <= _GREATEST:
         return NoRow(f"the value: found schema {found.schema}, and ids are up to {_GREATEST:,}")
     return found

@@ -1,4 +1,4 @@
-"""What a schema offers to columns: of each field the type that holds it exactly, or the reason why there is none."""
+"""Type inference shared by the schema languages: a lossless column type for each field, or why none exists."""
 
 from __future__ import annotations
 
@@ -28,23 +28,23 @@ from ratchet.spec.types import (
 
 Path = tuple[str, ...]
 Offered = tuple[Type, bool]
-"""(the type that holds a field, whether it may be null)."""
+"""A field's type and whether it is nullable."""
 
 WITHIN = "[]"
-"""Stands in a path for an element of an array, or a value of a map."""
+"""The path step for an array element or a map value."""
 _INSTEAD = 'declare a column as: name type from "…"'
 OWN_KIND = "it is within one of its own kind; declare it as json"
 _DIGITS = {16: 5, 32: 10, 64: 19}
-"""So many digits has a whole number of so many bits."""
+"""Maximum decimal digits by integer width."""
 
 
 class Unkept(Exception):
-    """No type holds the field exactly; its text says why."""
+    """No column type holds the field without loss. The message gives the reason."""
 
 
 @dataclass(frozen=True)
 class Remark:
-    """What a person should know of a field before the columns are committed."""
+    """A note about a field, for the user to review before adopting the columns."""
 
     path: Path
     said: str
@@ -61,11 +61,10 @@ def _shown(name: str) -> str:
 
 @dataclass(frozen=True)
 class Offer:
-    """The fields of a schema's values.
+    """The fields inferred from a schema.
 
-    `also` has, by path, classes of further types that a person may choose. `later` has the fields that are null only in
-    what was written by a schema without them. Of values that are no record, `is_whole` is true and the only member is
-    the value.
+    `also` lists alternative type classes by path. `later` lists fields that are null only in records written before the
+    field was added. If the schema is not a record, `is_whole` is true and the only member is the whole value.
     """
 
     members: tuple[Member, ...]
@@ -76,7 +75,7 @@ class Offer:
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """The columns of a new spec, in the order of the fields."""
+        """The columns for a new spec, in field order."""
         named = {member.name: column_name(member.name) for member in self.members}
         return tuple(
             Column(name, member.type, member.nullable, None if name == member.name else FieldPath((member.name,)))
@@ -85,7 +84,7 @@ class Offer:
         )
 
     def at(self, path: Path) -> Member | None:
-        """The field that a path leads to, None where there is none; what is within JSON may be anything."""
+        """Return the field at a path, or None. Any path inside a JSON field is valid."""
         first, *rest = (self.members[0].name,) if self.is_whole and len(path) == 1 else path
         found = next((member for member in self.members if member.name == first), None)
         for name in rest:
@@ -101,23 +100,23 @@ class Offer:
         return found
 
     def within(self, path: Path) -> list[Path]:
-        """The fields of the record that a path leads to, `()` to the value itself; those with a type come first."""
+        """Return the paths of a record's fields, with omitted fields last. `()` is the top level."""
         of = self.at(path) if path else None
         members = self.members if not path else of.type.members if of and isinstance(of.type, Struct) else ()
         lost = [of.path for of in self.remarks if of.left_out and of.path[:-1] == path]
         return [*((*path, member.name) for member in members), *lost]
 
     def leaves_out(self, path: Path) -> bool:
-        """Whether the field is there, or what it is within, and is left out."""
+        """Return whether the field or one of its parents exists but was omitted."""
         return any(of.left_out and of.path == path[: len(of.path)] for of in self.remarks)
 
     def fits(self, path: Path, kind: Type, offered: Type) -> bool:
-        """Whether a column of this type keeps what the field at the path offers."""
+        """Return whether `kind` is an acceptable column type for the field at `path`."""
         return holds(kind, offered) or isinstance(kind, self.also.get(path, ()))
 
 
 class Offering:
-    """Gathers what there is to say of the fields of a schema, while a caller goes through them."""
+    """Collects remarks and alternative types while a schema is traversed."""
 
     def __init__(self) -> None:
         self._remarks: list[Remark] = []
@@ -125,7 +124,7 @@ class Offering:
         self._later: set[Path] = set()
 
     def later(self, path: Path) -> None:
-        """Note that the schema has a value for the field always, and one before it may have lacked the field."""
+        """Record that a field always has a value in this schema, but may be missing from earlier versions."""
         self._later.add(path)
 
     def remark(self, path: Path, said: str) -> None:
@@ -135,7 +134,7 @@ class Offering:
         self._also[path] = kinds
 
     def members(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], Offered]]]) -> tuple[Member, ...]:
-        """The fields of a record at a path, without those that nothing holds, of which it is noted why."""
+        """Infer a record's fields, omitting unsupported ones with a remark."""
         found: dict[str, Member] = {}
         for name, offered in fields:
             at = (*path, name)
@@ -155,14 +154,14 @@ class Offering:
         return tuple(found.values())
 
     def struct(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], Offered]]]) -> Struct:
-        """The same as a type; Unkept where no field is left."""
+        """Like `members`, but return a struct type. Raises UnsupportedType if no field remains."""
         members = self.members(path, fields)
         if not members:
             raise Unkept("it has no field that can be kept")
         return Struct(members)
 
     def one_of(self, kinds: list[Type], said: str) -> Type:
-        """The one of several types that holds the others; Unkept where none does, with what the field is."""
+        """Return the type that can hold all the others. Raises UnsupportedType if there is none."""
         for kind in kinds:
             if all(holds(kind, other) for other in kinds):
                 return kind
@@ -173,13 +172,13 @@ class Offering:
 
 
 def column_name(name: str) -> str | None:
-    """The column that a field of such a name becomes, `customer_name` of `customerName`; None where that is no name."""
+    """Convert a field name to snake case. Returns None if the result is not a valid column name."""
     made = re.sub(r"\W", "_", re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name)).lower()
     return made if IDENTIFIER.fullmatch(made) else None
 
 
 def holds(kind: Type, offered: Type) -> bool:
-    """Whether a column keeps every value that a field offers, or was declared for what its texts say."""
+    """Return whether `kind` holds every value of the inferred type, or is a type to parse those values as."""
     match kind, offered:
         case Json(), _:
             return True
