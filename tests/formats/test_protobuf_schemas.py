@@ -12,7 +12,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from ratchet import Protobuf
 from ratchet.errors import IncompleteRead, SpecError
-from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.port import Use
 from ratchet.formats.protobuf import schema as protobuf_schema
 from ratchet.formats.protobuf.schema import compiled, of_text, registered, schema_of

@@ -11,7 +11,8 @@ import fastavro
 import pyarrow as pa
 
 from ratchet.formats.avro.decoder import WANTED, AvroDecoder, Written
-from ratchet.formats.avro.schema import Unreadable, schema_of
+from ratchet.formats.avro.schema import schema_of
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.columnar.scan import Batch, OneSchema
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.spec.columns import parse_columns

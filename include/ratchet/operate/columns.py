@@ -8,7 +8,7 @@ from typing import Literal, cast
 
 from ratchet.errors import SettingsError, SpecError
 from ratchet.formats.avro import Avro
-from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.json import Json
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.registry.client import Registry, Version

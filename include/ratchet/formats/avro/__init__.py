@@ -9,7 +9,8 @@ from typing import Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.errors import SpecError
-from ratchet.formats.avro.schema import Unreadable, reader_of, schema_of
+from ratchet.formats.avro.schema import reader_of, schema_of
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.project import schema_file, spec_package
 from ratchet.spec.unwrap import FRAMINGS

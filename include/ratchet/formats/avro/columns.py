@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from ratchet.formats import object_columns
 from ratchet.formats.avro.program import RANGES, Leaf
-from ratchet.formats.avro.schema import decimal_of
+from ratchet.formats.binary import decimal_of
 from ratchet.formats.columnar.arrays import Vector
 from ratchet.formats.columnar.scan import Walked
 from ratchet.formats.columnar.scan_arrays import column, gathered

@@ -20,7 +20,8 @@ from numpy.typing import NDArray
 
 from ratchet.formats.avro.columns import vector
 from ratchet.formats.avro.program import Leaf, Program
-from ratchet.formats.avro.schema import Schema, Unreadable, reader_of, schema_of
+from ratchet.formats.avro.schema import Schema, reader_of, schema_of
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import Batch, Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.connect import schema as connect

@@ -51,7 +51,7 @@ _MOST_DIGITS = 38
 
 
 def offer_of(schema: Schema) -> Offer:
-    """Infer types from a schema parsed by `parse_unmodified`. Raises UnsupportedType if no column can hold its values."""
+    """Infer types from the result of `parse_unmodified`. Raises UnsupportedType if no column type fits."""
     return _Reading(schema).offer()
 
 

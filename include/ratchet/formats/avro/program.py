@@ -25,7 +25,8 @@ from ratchet.formats.avro.scanner import (
     UNION,
     walk,
 )
-from ratchet.formats.avro.schema import Node, Schema, Unreadable, has_usual_scale, named
+from ratchet.formats.avro.schema import Node, Schema, has_usual_scale, named
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.columnar.scan import Walked
 from ratchet.values.moments import AFTER_LATEST, EARLIEST
 

@@ -11,24 +11,21 @@ import json
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta
-from decimal import MAX_PREC, Context, Decimal
+from decimal import MAX_PREC
 from typing import Any, cast
+
+from ratchet.formats.binary import Unreadable, decimal_of
 
 Node = dict[str, Any] | list[Any] | str
 """A node of a parsed schema. A string names a primitive type or a type declared elsewhere."""
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
-_EXACT = Context(prec=MAX_PREC)
 _CONVERTED = "__ratchet_converted"
 """Marks a field whose default has been converted. fastavro ignores unknown keys."""
 WRITER_DEFAULT = "__ratchet_default"
 """Replaces the name `default` in a writer's schema."""
 _LOGICAL_TYPE = "__ratchet_logical_type"
 _MAX_SCALE = 1_000
-
-
-class Unreadable(ValueError):
-    """The schema cannot be used; its text says why."""
 
 
 @dataclass(frozen=True, eq=False)
@@ -244,8 +241,3 @@ def _time(micros: int) -> time:
     if not 0 <= micros < 86_400_000_000:
         raise ValueError("no time of a day")
     return (datetime.min + timedelta(microseconds=micros)).time()
-
-
-def decimal_of(written: bytes, scale: int) -> Decimal:
-    """The number of which these are the bytes, with all its digits."""
-    return Decimal(int.from_bytes(written, "big", signed=True)).scaleb(-scale, _EXACT)

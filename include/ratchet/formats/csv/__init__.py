@@ -2,93 +2,17 @@
 
 from __future__ import annotations
 
-from typing import Literal
-
-from pydantic import Field, field_validator, model_validator
-
-from ratchet.formats.port import Decoder, Format, Use
-from ratchet.spec.columns import FieldPath
+from ratchet.formats.csv.config import CsvConfig
+from ratchet.formats.port import Decoder, Use
 
 
-class Csv(Format, frozen=True):
+class Csv(CsvConfig, frozen=True):
     """Each value is CSV (RFC 4180) in UTF-8.
 
     Columns are matched to fields by position, or by name if `names` or `header` is set.
     """
 
-    kind: Literal["csv"] = "csv"
-    rows: Literal["line", "lines"] = "line"
-    """With `"line"`, each value is one line and produces one row. With `"lines"`, a value has any number of lines, and
-    each produces a row numbered in `_n`.
-    """
-    names: str | None = None
-    """The names of all fields in order, such as `"id,customer,amount"`. A column reads the field with its own name, or
-    the one named after `from`. Other fields are ignored.
-    """
-    header: bool = False
-    """Whether the first line of each value holds the field names. Requires `rows="lines"`."""
-    separator: str = Field(default=",", pattern=r"^[\t -!#-~]\z")
-    """The character between fields, such as `";"` or a tab."""
-    null: str | None = ""
-    """The text that represents null in an unquoted field. Quoted fields are always literal. `None` disables this."""
-
-    @field_validator("null")
-    @classmethod
-    def _stands_without_quotes(cls, null: str | None) -> str | None:
-        if null is not None and set(null) & set('"\r\n'):
-            raise ValueError(f"{null!r} cannot stand without quotes")
-        return null
-
-    @field_validator("names")
-    @classmethod
-    def _are_told_apart(cls, names: str | None) -> str | None:
-        if names is not None:
-            found = split(names)
-            if "" in found or len(set(found)) < len(found):
-                raise ValueError('give the name of each field once, for example names="id,customer,amount"')
-        return names
-
-    @model_validator(mode="after")
-    def _columns_have_fields(self) -> Csv:
-        if self.header and (self.rows == "line" or self.names is not None):
-            raise ValueError('header: the first line has names where rows="lines", and then names has none')
-        if self.null is not None and self.separator in self.null:
-            raise ValueError(f"null: {self.null!r} has the separator within it")
-        names = None if self.names is None else set(split(self.names))
-        for column in self.written:
-            path = column.source
-            assert isinstance(path, FieldPath)
-            if names is None and not self.header and column.origin is not None:
-                raise ValueError(
-                    f"columns: column {column.name!r} is the field at its place, and comes from no name; give names, "
-                    "or header=True"
-                )
-            name, *inner = path.names
-            if inner:
-                raise ValueError(f"columns: column {column.name!r}: a field has no fields within it")
-            if names is not None and name not in names:
-                raise ValueError(f"columns: column {column.name!r}: names has no {name!r}")
-        return self
-
-    @property
-    def one_row(self) -> bool:
-        return self.rows == "line"
-
-    @property
-    def corrected_in(self) -> int:
-        return 2 if self.header else 1
-
-    def count_rows(self, value: bytes) -> int:
-        from ratchet.formats.measures import csv_lines
-
-        return 1 if self.one_row else csv_lines(value) - self.header
-
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.csv.decoder import CsvDecoder
 
         return CsvDecoder(self)
-
-
-def split(names: str) -> tuple[str, ...]:
-    """Split the `names` option into field names."""
-    return tuple(name.strip() for name in names.split(","))

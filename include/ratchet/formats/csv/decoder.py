@@ -34,7 +34,7 @@ from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.fallback import Reading, Row, decided, in_doubt
 from ratchet.formats.columnar.text import vector
-from ratchet.formats.csv import Csv, split
+from ratchet.formats.csv.config import CsvConfig, split
 from ratchet.formats.csv.header import likely_cause, positions
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column, FieldPath
@@ -57,7 +57,7 @@ _NAMES = 100
 class CsvDecoder:
     """Decodes one row from each line."""
 
-    def __init__(self, declared: Csv):
+    def __init__(self, declared: CsvConfig):
         self.columns = declared.written
         self._lines = declared.rows == "lines"
         self._header, self._null = declared.header, declared.null

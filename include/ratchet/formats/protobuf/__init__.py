@@ -8,7 +8,7 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
-from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.formats.protobuf.routes import Astray, route_of
 from ratchet.formats.protobuf.schema import of_file, of_text, schema_of

@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
 from numpy.typing import NDArray
 
-from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.binary import Unreadable
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import Schemas, Walked, WalkedDecoder, WrittenSo
 from ratchet.formats.json.structs import path_of

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from ratchet.errors import IncompleteRead
 from ratchet.extras import require
-from ratchet.formats.avro.schema import Unreadable
+from ratchet.formats.binary import Unreadable
 from ratchet.values.unfit import excerpt
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from datetime import date
 from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any
 
-from ratchet.formats.avro.schema import decimal_of
+from ratchet.formats.binary import decimal_of
 from ratchet.formats.nanoseconds import FineMoment
 from ratchet.formats.protobuf.routes import entry_of
 from ratchet.formats.protobuf.types import (

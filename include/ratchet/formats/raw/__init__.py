@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 from pydantic import field_validator
 
-from ratchet.formats.port import Decoded, Decoder, Format, NoRow, Use
+from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.types import Binary
-
-if TYPE_CHECKING:
-    import pyarrow as pa
-
-    from ratchet.formats.columnar.fallback import Reading
 
 
 class Text(Format, frozen=True):
@@ -36,7 +31,9 @@ class Text(Format, frozen=True):
         return True
 
     def decoder(self, use: Use) -> Decoder:
-        return WholeDecoder(self.written)
+        from ratchet.formats.raw.decoder import RawDecoder
+
+        return RawDecoder(self.written)
 
 
 class Bytes(Format, frozen=True):
@@ -56,7 +53,9 @@ class Bytes(Format, frozen=True):
         return True
 
     def decoder(self, use: Use) -> Decoder:
-        return WholeDecoder(self.written)
+        from ratchet.formats.raw.decoder import RawDecoder
+
+        return RawDecoder(self.written)
 
 
 def _whole(columns: str, example: str) -> Column:
@@ -65,43 +64,3 @@ def _whole(columns: str, example: str) -> Column:
     if len(written) != 1 or written[0].origin is not None:
         raise ValueError(f"a value is one column, which comes from nothing within it, for example {example}")
     return written[0]
-
-
-class WholeDecoder:
-    """Parses each value as one cell, by the rules for keys and headers."""
-
-    def __init__(self, columns: tuple[Column, ...]):
-        from ratchet.values.arrow import arrow_schema
-
-        self.columns = columns
-        (self._column,) = columns
-        self._schema = arrow_schema(columns)
-
-    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        import numpy as np
-
-        from ratchet.formats.columnar.fallback import decided, in_doubt
-        from ratchet.formats.columnar.text import vector
-
-        numbers = np.arange(len(values))
-        vectors = [vector(self._column.type, values)]
-        doubtful = in_doubt(vectors, [self._column.nullable], numbers)
-        found = decided(
-            len(values), self._schema, vectors, numbers, doubtful, lambda number: self._read(values[number].as_py())
-        )
-        names = frozenset([self._column.name] if found.columns.num_rows else [])
-        return Decoded(found.columns, found.parents, found.errors, names, {}, found.cut)
-
-    def _read(self, value: bytes) -> Reading:
-        from ratchet.formats.cells import Cells
-        from ratchet.formats.columnar.fallback import Reading
-        from ratchet.values.unfit import Unfit
-
-        column, cells = self._column, Cells()
-        try:
-            cell = cells.of_text(column.type, value)
-        except Unfit as unfit:
-            raise NoRow(unfit.said(f"column {column.name}")) from None
-        if cell is None and not column.nullable:
-            raise NoRow(f"column {column.name}: found null, wanted {column.type} not null")
-        return Reading([[cell]], cells.cut)

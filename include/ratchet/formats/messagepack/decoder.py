@@ -1,0 +1,116 @@
+"""The MessagePack decoder. `formats.objects` converts the parsed fields to columns.
+
+- A value is exactly one map. Only UTF-8 string keys name fields, and the last duplicate wins.
+- Binary and string values are not interchangeable.
+- The timestamp extension is read as UTC at full precision. Out-of-range timestamps and other extensions fit no column
+  type, but are allowed in undeclared fields.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Any
+
+import pyarrow as pa
+from msgspec import MsgspecError, Raw, msgpack
+
+from ratchet.formats.nanoseconds import FineMoment
+from ratchet.formats.object_columns import ObjectColumns
+from ratchet.formats.port import Decoded, NoRow
+from ratchet.spec.columns import Column
+
+WANTED = "one MessagePack map"
+
+_MOMENT = re.compile(
+    rb"(?:\xd7|\xc7\x08|\xc8\x00\x08|\xc9\x00\x00\x00\x08)\xff(?=(.{4}))"
+    rb"|(?:\xc7\x0c|\xc8\x00\x0c|\xc9\x00\x00\x00\x0c)\xff(?=(.{4}))",
+    re.DOTALL,
+)
+"""Matches timestamp extensions that have a nanosecond field. False positives are possible."""
+_MAPS = {*range(0x80, 0x90), 0xDE, 0xDF}
+_ARRAYS = {*range(0x90, 0xA0), 0xDC, 0xDD}
+_EXTENSIONS = {*range(0xD4, 0xD9), 0xC7, 0xC8, 0xC9}
+
+
+@dataclass(frozen=True)
+class Extension:
+    """A placeholder for an unsupported extension value."""
+
+    said: str
+
+    def __str__(self) -> str:
+        return self.said
+
+
+class MessagePackDecoder:
+    """Parses with msgspec, element by element if it would round or reject a timestamp."""
+
+    def __init__(self, columns: tuple[Column, ...]):
+        self.columns = columns
+        self._read = msgpack.Decoder(ext_hook=_extension).decode
+        self._fields = msgpack.Decoder(dict[object, Raw], ext_hook=_extension).decode
+        self._items = msgpack.Decoder(list[Raw]).decode
+        self._extension = msgpack.Decoder(msgpack.Ext).decode
+        self._objects = ObjectColumns(columns, WANTED)
+
+    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
+        return self._objects.decoded([self._value(value) for value in values.to_pylist()])
+
+    def _value(self, value: bytes) -> object:
+        refused = (MsgspecError, ValueError, RecursionError, OverflowError)
+        if not _may_have_nanoseconds(value):
+            try:
+                return self._read(value)
+            except refused:
+                # The cause may be an invalid timestamp in an undeclared field.
+                pass
+        try:
+            return self._by_parts(value)
+        except refused as error:
+            return NoRow(f"the value: found {len(value)} bytes that are none ({error}), wanted {WANTED}")
+
+    def _by_parts(self, sent: Any) -> object:
+        """Parse bytes or a msgspec.Raw recursively. msgspec's errors propagate."""
+        begins = memoryview(sent)[0] if len(memoryview(sent)) else None
+        if begins in _MAPS:
+            return {name: self._by_parts(raw) for name, raw in self._fields(sent).items()}
+        if begins in _ARRAYS:
+            return [self._by_parts(raw) for raw in self._items(sent)]
+        if begins not in _EXTENSIONS:
+            return self._read(sent)
+        found = self._extension(sent)
+        if found.code != -1:
+            return _extension(found.code, memoryview(found.data))
+        try:
+            return FineMoment.of(*_seconds_and_nanos(bytes(found.data)))
+        except (ValueError, OverflowError):
+            return Extension("an extension for moments that is none in the years 1 to 9999")
+
+
+def _extension(code: int, data: memoryview) -> Extension:
+    return Extension(f"an extension of type {code}")
+
+
+def _may_have_nanoseconds(value: bytes) -> bool:
+    """Return whether the value may have a sub-microsecond timestamp, which msgspec would round."""
+    if b"\xff" not in value:
+        return False
+    # In the shorter form the nanoseconds are the upper 30 of the 32 bits.
+    return any(
+        (int.from_bytes(short) >> 2 if (short := found[1]) is not None else int.from_bytes(found[2])) % 1000
+        for found in _MOMENT.finditer(value)
+    )
+
+
+def _seconds_and_nanos(data: bytes) -> tuple[int, int]:
+    """Return the epoch seconds and nanoseconds of a timestamp extension. Raises ValueError for an invalid length."""
+    match len(data):
+        case 4:
+            return int.from_bytes(data), 0
+        case 8:
+            return int.from_bytes(data) & (1 << 34) - 1, int.from_bytes(data) >> 34
+        case 12:
+            return int.from_bytes(data[4:], signed=True), int.from_bytes(data[:4])
+        case _:
+            raise ValueError(data)
