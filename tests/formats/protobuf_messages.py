@@ -11,8 +11,8 @@ from google.protobuf.message_factory import GetMessageClass
 from ratchet import Protobuf
 from ratchet.formats.columnar.scan import OneSchema
 from ratchet.formats.port import Decoded, Use
-from ratchet.formats.protobuf.decoder import ProtobufDecoder, Written
-from ratchet.formats.protobuf.schema import of_text, schema_of
+from ratchet.formats.protobuf.decoder import MessageReader, ProtobufDecoder
+from ratchet.formats.protobuf.schema import from_text, schema_of
 from ratchet.spec.columns import parse_columns
 
 from .conformance import rows_of
@@ -51,7 +51,7 @@ message All {{
   repeated int32 unpacked = 45 [packed = false];
 }}
 """
-SCHEMA = of_text(ALL)
+SCHEMA = from_text(ALL)
 TYPE = schema_of(SCHEMA).message("all.v1.All")
 Message: Any = GetMessageClass(TYPE)
 
@@ -68,10 +68,10 @@ def decoded(columns: str, *values: bytes, **how: str):
 
 
 class ByMessages:
-    """Written, whose columns are not read at once."""
+    """A MessageReader that never takes the vectorized path."""
 
-    def __init__(self, written: Written):
-        self.walked, self.fault, self.value = written.walked, written.fault, written.value
+    def __init__(self, written: MessageReader):
+        self.scan, self.fault, self.value = written.scan, written.fault, written.value
 
     def vectors(self, *_: Any) -> None:
         return None
@@ -81,7 +81,7 @@ def both_ways(columns: str, values: Iterable[bytes]) -> tuple[Decoded, Decoded]:
     """What is read at once, and value by value from messages alone."""
     parsed = parse_columns(columns)
     sent = pa.array(values, pa.binary())
-    of = Written(TYPE, parsed)
+    of = MessageReader(TYPE, parsed)
     one, other = (ProtobufDecoder(parsed, OneSchema(each)).decode(sent) for each in (of, ByMessages(of)))
     return one, other
 

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from ratchet import Avro
-from ratchet.formats.avro.decoder import AvroDecoder, Written
+from ratchet.formats.avro.decoder import AvroDecoder, SchemaReader
 from ratchet.formats.avro.schema import reader_of, schema_of
 from ratchet.formats.columnar.scan import OneSchema
 from ratchet.formats.port import Use
@@ -159,7 +159,7 @@ def test_columns_that_are_read_at_once_are_what_the_definition_says(data):
     values = pa.array(sent, pa.binary())
     # Beside a reader's schema each value is an object first.
     at_once, one_by_one = (
-        AvroDecoder(columns, OneSchema(Written(parsed, reader, columns))).decode(values)
+        AvroDecoder(columns, OneSchema(SchemaReader(parsed, reader, columns))).decode(values)
         for reader in (None, reader_of(json.dumps(schema)))
     )
     assert at_once.errors.to_pylist() == one_by_one.errors.to_pylist()
@@ -242,7 +242,7 @@ def test_records_within_each_other_have_a_limit_below_which_they_are_read(schema
     _, errors = decoded("other int", schema, *values)
     assert errors[0] is None
     assert all("more than 500 records, arrays and maps within each other" in error for error in errors[1:])
-    of = Written(schema_of(json.dumps(schema)), reader_of(json.dumps(schema)), ())
+    of = SchemaReader(schema_of(json.dumps(schema)), reader_of(json.dumps(schema)), ())
     assert isinstance(of.value(values[0]), dict), "resolved to a reader's schema"
 
 

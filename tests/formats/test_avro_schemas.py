@@ -9,7 +9,7 @@ import pytest
 
 from ratchet import Avro
 from ratchet.errors import SpecError
-from ratchet.formats.avro.decoder import AvroDecoder, Written
+from ratchet.formats.avro.decoder import AvroDecoder, SchemaReader
 from ratchet.formats.avro.schema import reader_of, schema_of
 from ratchet.formats.port import NoRow
 from ratchet.spec.columns import parse_columns
@@ -20,7 +20,7 @@ from .test_avro import logical, number, record
 
 def resolved(columns: str, writer: dict, reader: dict, *values: bytes):
     parsed = parse_columns(columns)
-    of = Written(schema_of(json.dumps(writer)), reader_of(json.dumps(reader)), parsed)
+    of = SchemaReader(schema_of(json.dumps(writer)), reader_of(json.dumps(reader)), parsed)
 
     class Known:
         def written(self, given, headers):
@@ -105,13 +105,13 @@ def test_a_registry_is_a_connection_of_the_spec():
 
 
 def test_what_fastavro_raises_of_a_value_is_its_error():
-    assert isinstance(Written(schema_of('"string"'), None, ()).value(number(1) + b"\xff"), NoRow)
+    assert isinstance(SchemaReader(schema_of('"string"'), None, ()).value(number(1) + b"\xff"), NoRow)
 
 
 def test_values_of_several_schemas_keep_their_order():
     one, two = record("string", "int"), {**record("string"), "name": "Two"}
     columns = parse_columns("f0 string, f1 smallint")
-    of = [Written(schema_of(json.dumps(schema)), None, columns) for schema in (one, two)]
+    of = [SchemaReader(schema_of(json.dumps(schema)), None, columns) for schema in (one, two)]
 
     class Alternating:
         def written(self, given, headers):

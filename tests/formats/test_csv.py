@@ -87,7 +87,7 @@ def test_what_is_read_at_once_is_what_the_definition_says(values, rows, columns,
     declared = Csv(columns, rows="line" if rows == "line" else "lines", header=rows == "header", null=null)
     by_arrow = decode(declared, *values)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(csv_decoder, "_MOST", 0)  # so that no value is plainly CSV
+        patch.setattr(csv_decoder, "_MAX_FIELDS", 0)  # disables the Arrow path
         by_definition = decode(declared, *values)
     assert by_arrow.found == by_definition.found and by_arrow.beside == by_definition.beside
     assert by_arrow.columns == by_definition.columns

@@ -14,12 +14,12 @@ from fastavro import parse_schema, schemaless_writer
 
 from ratchet import Avro, Json, Protobuf
 from ratchet.formats.avro import inference as avro_offer
-from ratchet.formats.avro.schema import declared
+from ratchet.formats.avro.schema import parse_unmodified
 from ratchet.formats.json import inference as json_schema_offer
 from ratchet.formats.port import Format, Use
 from ratchet.formats.protobuf import inference as protobuf_offer
-from ratchet.formats.protobuf.schema import registered
-from ratchet.formats.registry.inference import Offer, Unkept, holds
+from ratchet.formats.protobuf.schema import from_registry
+from ratchet.formats.registry.inference import InferredSchema, UnsupportedType, holds
 from ratchet.spec.columns import parse_columns
 
 from .conformance import rows_of
@@ -63,11 +63,11 @@ def avro(fields: dict[str, object], **more: object) -> dict:
     return {"type": "record", "name": "R", "fields": [{"name": n, "type": t, **more} for n, t in fields.items()]}
 
 
-def offered(schema: dict) -> Offer:
-    return avro_offer.offer_of(declared(json.dumps(schema)))
+def offered(schema: dict) -> InferredSchema:
+    return avro_offer.infer(parse_unmodified(json.dumps(schema)))
 
 
-def columns_of(offer: Offer) -> str:
+def columns_of(offer: InferredSchema) -> str:
     said = ", ".join(map(str, offer.columns))
     assert parse_columns(said) == offer.columns
     return said
@@ -119,7 +119,7 @@ def test_a_time_without_a_zone_and_an_unknown_logical_type_are_said():
 
 
 def test_a_value_that_is_no_record_is_that_of_one_column():
-    found = avro_offer.offer_of(declared('"string"'))
+    found = avro_offer.infer(parse_unmodified('"string"'))
     assert columns_of(found) == "value string not null" and found.at(("id",)) == found.members[0]
 
 
@@ -134,8 +134,8 @@ message By {{ string name = 1; }} message Empty {{}} enum State {{ NEW = 0; }}
 
 
 def test_each_type_of_protobuf_has_the_column_that_keeps_it():
-    schema = registered(PROTO, {})
-    found = protobuf_offer.offer_of(schema.message("o.Order"))
+    schema = from_registry(PROTO, {})
+    found = protobuf_offer.infer(schema.message("o.Order"))
     said = columns_of(found)
     assert said == (
         "id bigint, most decimal(20,0), at timestamp strict, tags array<string>, by_id map<string, struct<name: "
@@ -174,7 +174,7 @@ def test_each_type_of_a_json_schema_has_the_column_that_keeps_it():
         "lost": {"$ref": "nowhere.json"},
     }  # fmt: skip
     text = json_schema(properties, required=["id", "name"], **{"$defs": {"by": by}})
-    found = json_schema_offer.offer_of(text, {"other.json": json_schema({"id": {"type": "boolean"}})})
+    found = json_schema_offer.infer(text, {"other.json": json_schema({"id": {"type": "boolean"}})})
     said = columns_of(found)
     assert said == (
         "id bigint not null, amount decimal(38,1), rate json, at timestamp strict, by struct<name: string not null>, "
@@ -188,8 +188,8 @@ def test_each_type_of_a_json_schema_has_the_column_that_keeps_it():
 
 @pytest.mark.parametrize("text", ['{"type": "string"}', "[]", "{", '{"$ref": "#/nowhere"}', '{"$ref": "#"}'])
 def test_a_json_schema_whose_values_name_no_properties_offers_nothing(text):
-    with pytest.raises(Unkept):
-        json_schema_offer.offer_of(text, {})
+    with pytest.raises(UnsupportedType):
+        json_schema_offer.infer(text, {})
 
 
 @pytest.mark.parametrize(

@@ -12,10 +12,10 @@ from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSe
 
 from ratchet import Protobuf
 from ratchet.errors import IncompleteRead, SpecError
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.port import Use
 from ratchet.formats.protobuf import schema as protobuf_schema
-from ratchet.formats.protobuf.schema import compiled, of_text, registered, schema_of
+from ratchet.formats.protobuf.schema import from_registry, from_text, run_protoc, schema_of
 
 from .conformance import rows_of
 from .wireformat import group, number, sized, text
@@ -110,7 +110,7 @@ def test_files_of_the_package_of_specs_are_part_of_the_spec(tmp_path, monkeypatc
         (package / "orders.proto").write_text(
             f'syntax = "proto3"; import "shared/customer.proto"; message Order {{ {kind} id = 1; Customer by = 2; }}'
         )
-        compiled.cache_clear()
+        run_protoc.cache_clear()
         said.append(Protobuf("id bigint, by string from by.name", schema="orders.proto", message="Order"))
     assert said[0] != said[1]
     assert read(said[1], number(1, 2**40) + sized(2, text(1, "x")))[0] == [[(2**40, "x")]]
@@ -150,14 +150,14 @@ def test_columns_take_fields_by_their_names_however_they_are_numbered():
     [((0,), "p.A"), ((1,), "p.B"), ((1, 0), "p.B.C"), ((1, 1), "p.B.D"), ((1, 1, 0), "p.B.D.E")],
 )
 def test_indexes_count_message_types_without_entries_of_maps(indexes, name):
-    schema = registered(
+    schema = from_registry(
         """syntax = "proto3"; package p; enum X { Y = 0; } message A {}
         message B { map<string, string> first = 1; message C {} enum Z { W = 0; } message D { message E {} } }""",
         {},
     )
     assert schema.at(indexes).full_name == name
     for wrong in ((2,), (-1,), (1, 2), (0, 0), (1, 1, 0, 0)):
-        with pytest.raises(Unreadable, match="it has no message at"):
+        with pytest.raises(InvalidSchema, match="it has no message at"):
             schema.at(wrong)
 
 
@@ -166,9 +166,9 @@ def test_schemas_of_a_registry_import_each_other_by_name():
     town = 'syntax = "proto3"; package c; message Town { string name = 1; }'
     order = 'syntax = "proto3"; import "deep/customer.proto"; message Order { c.Customer by = 1; }'
     others = {"town.proto": town, "deep/customer.proto": customer}
-    assert registered(order, others).at((0,)).fields_by_name["by"].message_type.full_name == "c.Customer"
-    with pytest.raises(Unreadable, match="deep/customer.proto: File not found"):
-        registered(order, {})
+    assert from_registry(order, others).at((0,)).fields_by_name["by"].message_type.full_name == "c.Customer"
+    with pytest.raises(InvalidSchema, match="deep/customer.proto: File not found"):
+        from_registry(order, {})
     for name in (
         "../out.proto",
         "/tmp/out.proto",
@@ -177,33 +177,33 @@ def test_schemas_of_a_registry_import_each_other_by_name():
         "a\nb.proto",
         "a" * 501 + ".proto",
     ):
-        with pytest.raises(Unreadable, match="which is no name of a .proto file"):
-            registered(order, {**others, name: "out"})
-    with pytest.raises(Unreadable, match="which cannot be beside the others"):
-        registered(order, {"a.proto": town, "a.proto/b.proto": town})
+        with pytest.raises(InvalidSchema, match="which is no name of a .proto file"):
+            from_registry(order, {**others, name: "out"})
+    with pytest.raises(InvalidSchema, match="which cannot be beside the others"):
+        from_registry(order, {"a.proto": town, "a.proto/b.proto": town})
 
 
 def test_schemas_that_a_registry_has_compiled_are_read_as_their_text_is():
     file = FileDescriptorSet.FromString(
         b64decode(
-            of_text('syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "google/type/date.proto"; '
+            from_text('syntax = "proto3"; import "google/protobuf/timestamp.proto"; import "google/type/date.proto"; '
                     "message Order { int64 id = 1; google.protobuf.Timestamp at = 2; google.type.Date on = 3; }")
         )
     ).file[-1]  # fmt: skip
     sent = b64encode(file.SerializeToString()).decode()
-    assert registered(sent, {}).at((0,)).fields_by_name["at"].message_type.full_name == "google.protobuf.Timestamp"
+    assert from_registry(sent, {}).at((0,)).fields_by_name["at"].message_type.full_name == "google.protobuf.Timestamp"
     outer = FileDescriptorProto(name="o.proto", syntax="proto3", dependency=["in.proto"])
     outer.message_type.add(name="O").field.add(name="x", number=1, type=11, label=1, type_name=".Order")
     outer_sent = b64encode(outer.SerializeToString()).decode()
-    assert registered(outer_sent, {"in.proto": sent}).at((0,)).fields_by_name["x"].message_type.full_name == "Order"
+    assert from_registry(outer_sent, {"in.proto": sent}).at((0,)).fields_by_name["x"].message_type.full_name == "Order"
     for references, said in (
         ({}, "in.proto: File not found"),
         ({"in.proto": "syntax = 'proto3';"}, "it is compiled, and 'in.proto', which it imports, is text"),
     ):
-        with pytest.raises(Unreadable, match=said):
-            registered(outer_sent, references)
-    with pytest.raises(Unreadable, match="neither the text of a .proto file nor a compiled one"):
-        registered("AAAA", {})
+        with pytest.raises(InvalidSchema, match=said):
+            from_registry(outer_sent, references)
+    with pytest.raises(InvalidSchema, match="neither the text of a .proto file nor a compiled one"):
+        from_registry("AAAA", {})
 
 
 def test_options_of_confluents_registry_are_known():
@@ -225,19 +225,19 @@ def test_protoc_writes_into_a_temporary_directory_that_is_gone_afterwards(tmp_pa
     (work / "grpc_tools").mkdir()
     (work / "grpc_tools" / "__init__.py").write_text(f"open({str(tmp_path / 'run')!r}, 'w')")
     before = sorted(Path(work).rglob("*"))
-    of_text('syntax = "proto3"; message Written {}')
-    with pytest.raises(Unreadable):
-        of_text('syntax = "proto3"; message Refused {')
+    from_text('syntax = "proto3"; message Written {}')
+    with pytest.raises(InvalidSchema):
+        from_text('syntax = "proto3"; message Refused {')
     assert not list(home.iterdir()) and sorted(work.rglob("*")) == before and not (tmp_path / "run").exists()
 
 
 def test_a_text_that_protoc_does_not_survive_harms_nobody(monkeypatch):
-    with pytest.raises(Unreadable, match="protoc refuses it: "):
-        of_text("message M {" * 200_000)
+    with pytest.raises(InvalidSchema, match="protoc refuses it: "):
+        from_text("message M {" * 200_000)
     monkeypatch.setattr(protobuf_schema, "SECONDS", 0)
     # Of a machine that is busy, a schema is not to blame.
     with pytest.raises(IncompleteRead, match="protoc has not read a schema within 0 s; the slice is tried again"):
-        of_text('syntax = "proto3"; message Slow {}')
+        from_text('syntax = "proto3"; message Slow {}')
 
 
 def test_a_protoc_that_somebody_ends_is_no_word_about_the_schema(monkeypatch, tmp_path):
@@ -246,7 +246,7 @@ def test_a_protoc_that_somebody_ends_is_no_word_about_the_schema(monkeypatch, tm
     ended.chmod(0o700)
     monkeypatch.setattr(protobuf_schema.sys, "executable", str(ended))
     with pytest.raises(IncompleteRead, match="protoc was ended by signal 9; the slice is tried again"):
-        of_text('syntax = "proto3"; message Ended {}')
+        from_text('syntax = "proto3"; message Ended {}')
 
 
 def test_types_of_a_common_name_that_are_made_otherwise_are_messages_like_any():

@@ -11,7 +11,7 @@ import pytest
 from ratchet import Protobuf, Topic
 from ratchet.errors import NotGranted, RegistryUnreachable, SettingsError
 from ratchet.formats.port import Use
-from ratchet.formats.protobuf.schema import compiled
+from ratchet.formats.protobuf.schema import run_protoc
 from ratchet.formats.registry import client as asked
 from ratchet.values.endpoint import Endpoint
 from tests.apicurio import Apicurio
@@ -176,7 +176,7 @@ def test_what_a_schema_imports_is_asked_for_and_found_by_its_name():
 
 
 def test_a_schema_that_is_registered_compiled_is_read_too():
-    with answering(answer(b64encode(compiled(ORDER, (), ()).file[-1].SerializeToString()).decode())) as server:
+    with answering(answer(b64encode(run_protoc(ORDER, (), ()).file[-1].SerializeToString()).decode())) as server:
         assert read(ANY, server.endpoint, framed(1, indexes(1, 1), number(5, 7)))[0] == [[(7,)]]
 
 

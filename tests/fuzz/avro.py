@@ -10,9 +10,9 @@ from typing import Any
 import fastavro
 import pyarrow as pa
 
-from ratchet.formats.avro.decoder import WANTED, AvroDecoder, Written
+from ratchet.formats.avro.decoder import WANTED, AvroDecoder, SchemaReader
 from ratchet.formats.avro.schema import schema_of
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.columnar.scan import Batch, OneSchema
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.spec.columns import parse_columns
@@ -73,8 +73,8 @@ def _damage(random: Random, node: Any) -> Any:
 def check(case: Case) -> int:
     columns, values = parse_columns(case.options["columns"]), pa.array(case.inputs, pa.binary())
     try:
-        written = Written(schema_of(case.options["schema"]), None, columns)
-    except Unreadable:
+        written = SchemaReader(schema_of(case.options["schema"]), None, columns)
+    except InvalidSchema:
         return 0
     fast = AvroDecoder(columns, OneSchema(written)).decode(values)
     batch = Batch(OneSchema(written), values, None)

@@ -29,14 +29,14 @@ def unchecked() -> list[str]:
 
     empty = np.frombuffer(bytes(8), np.uint8)[:0]
     span = np.array([0]), np.array([1])
-    message = protobuf_schema.schema_of(protobuf_schema.of_text('syntax = "proto3"; message M {}')).message("M")
+    message = protobuf_schema.schema_of(protobuf_schema.from_text('syntax = "proto3"; message M {}')).message("M")
     record = np.frombuffer(written(Record(0, headers=((b"name", None),))), np.uint8)
     table = np.array([[0, 0, len(record), 1, 0, 0, 0, 0]])
     ends, room = np.zeros(2, np.int32), np.zeros(8, np.uint8)
     overruns: dict[str, Callable[[], object]] = {
-        "texts": lambda: compiled_texts.is_text(empty, 0, 1),
-        "avro": lambda: avro_program.Program(avro_schema.schema_of('"long"')).walked(empty, *span),
-        "protobuf": lambda: protobuf_program.Program(message).walked(empty, *span),
+        "texts": lambda: compiled_texts.is_utf8(empty, 0, 1),
+        "avro": lambda: avro_program.Program(avro_schema.schema_of('"long"')).scan(empty, *span),
+        "protobuf": lambda: protobuf_program.Program(message).scan(empty, *span),
         "batches": lambda: records.headers_of(record[:1], empty, table, 0, 1, ends, room, ends, room, room),
         "memcpy": lambda: records.headers_of(record, empty, table, 0, 1, ends, room[:3], ends, room, room),
     }

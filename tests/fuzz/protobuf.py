@@ -7,8 +7,8 @@ from random import Random
 import pyarrow as pa
 
 from ratchet.formats.columnar.scan import Batch, OneSchema
-from ratchet.formats.protobuf.decoder import MessageColumns, ProtobufDecoder, Written
-from ratchet.formats.protobuf.schema import of_text, schema_of
+from ratchet.formats.protobuf.decoder import MessageColumns, MessageReader, ProtobufDecoder
+from ratchet.formats.protobuf.schema import from_text, schema_of
 from ratchet.spec.columns import parse_columns
 from tests.fuzz.cases import EDGES, Case, compare, mutate
 
@@ -25,7 +25,7 @@ message Row {
 }
 """
 _MESSAGES = {
-    syntax: schema_of(of_text(f'syntax = "{syntax}";' + _SCHEMA.replace("LABEL", label))).message("Row")
+    syntax: schema_of(from_text(f'syntax = "{syntax}";' + _SCHEMA.replace("LABEL", label))).message("Row")
     for syntax, label in (("proto2", "optional"), ("proto3", ""))
 }
 _COLUMNS = (
@@ -79,6 +79,6 @@ def _varint(number: int) -> bytes:
 
 def check(case: Case) -> int:
     columns, values = parse_columns(case.options["columns"]), pa.array(case.inputs, pa.binary())
-    schemas = OneSchema(Written(_MESSAGES[case.options["syntax"]], columns))
+    schemas = OneSchema(MessageReader(_MESSAGES[case.options["syntax"]], columns))
     fast, batch = ProtobufDecoder(columns, schemas).decode(values), Batch(schemas, values, None)
     return compare(fast, MessageColumns(columns).decoded([batch.value(n) for n in range(len(batch))]))

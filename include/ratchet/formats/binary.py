@@ -5,7 +5,7 @@ from decimal import MAX_PREC, Context, Decimal
 _EXACT = Context(prec=MAX_PREC)
 
 
-class Unreadable(ValueError):
+class InvalidSchema(ValueError):
     """A schema cannot be used. The message gives the reason."""
 
 

@@ -192,24 +192,24 @@ class Envelope:
         beside: Mapping[str, frozenset[str]] = {**decoded.beside, **(key.beside or {})}
         if self._types is not None:
             # Both decoder errors and field names can contain private data.
-            errors = {at: record_error(said, self._types, (TOMBSTONE, NO_KEY)) for at, said in errors.items()}
+            errors = {at: record_error(text, self._types, (TOMBSTONE, NO_KEY)) for at, text in errors.items()}
             beside = dict.fromkeys(beside, frozenset[str]())
-        rows, of, deleted = self._rows(decoded, present, values, errors)
+        rows, parents, deleted = self._rows(decoded, present, values, errors)
         record = _record(batch)
         columns = {name: decoded_column for name, decoded_column in zip(rows.schema.names, rows.columns, strict=True)}
-        columns |= {name: _taken(array, of) for name, array in (parts.arrays | key.arrays).items()}
+        columns |= {name: _taken(array, parents) for name, array in (parts.arrays | key.arrays).items()}
         given = {c.name: columns[c.name] for c in self._columns}
-        given |= _hidden(batch, record, of, _numbers(of), self._repeat_value)
+        given |= _hidden(batch, record, parents, _numbers(parents), self._repeat_value)
         if self._deletes:
             given["_deleted"] = pa.array(deleted)
         bad = np.array(sorted(errors), np.int64)
         good = np.ones(batch.num_rows, bool)
         good[bad] = False
-        good[of] = False
+        good[parents] = False
         empty = np.flatnonzero(good)
         dead = _hidden(batch, record, bad, np.zeros(len(bad), np.int32))
         dead["error"] = pa.array([errors[i] for i in bad.tolist()], pa.string())
-        named = frozenset(c.name for c in self._parts) if len(of) else frozenset[str]()
+        named = frozenset(c.name for c in self._parts) if len(parents) else frozenset[str]()
         result = pa.RecordBatch.from_pydict(given)
         if self._checks:
             self._checks.check_nesting(result)
@@ -226,28 +226,28 @@ class Envelope:
         self, decoded: Decoded, present: Rows, values: pa.Array, errors: dict[int, str]
     ) -> tuple[pa.RecordBatch, Rows, Any]:
         """Return the value columns, each row's record index and a deletion mask, in record order."""
-        of = present[decoded.parents.to_numpy()]
+        parents = present[decoded.parents.to_numpy()]
         columns = decoded.columns
-        deleted = np.zeros(len(of), bool)
+        deleted = np.zeros(len(parents), bool)
         if decoded.deleted is not None:
             deleted = decoded.deleted.to_numpy(zero_copy_only=False)
         if errors:
-            kept = ~np.isin(of, np.array(list(errors), np.int64))
-            columns, of, deleted = columns.filter(pa.array(kept)), of[kept], deleted[kept]
+            kept = ~np.isin(parents, np.array(list(errors), np.int64))
+            columns, parents, deleted = columns.filter(pa.array(kept)), parents[kept], deleted[kept]
         gone = np.empty(0, np.int64)
         if self._tombstones == "delete" and values.null_count:
             gone = np.flatnonzero(values.is_null().to_numpy(zero_copy_only=False))
             gone = gone[~np.isin(gone, np.array(list(errors), np.int64))]
         if len(gone):
-            of, deleted = np.concatenate([of, gone]), np.concatenate([deleted, np.ones(len(gone), bool)])
-            order = np.argsort(of, kind="stable")
+            parents, deleted = np.concatenate([parents, gone]), np.concatenate([deleted, np.ones(len(gone), bool)])
+            order = np.argsort(parents, kind="stable")
             nothing = [pa.nulls(len(gone), column.type) for column in columns.columns]
             both = [
                 pa.concat_arrays([a, b]).take(pa.array(order)) for a, b in zip(columns.columns, nothing, strict=True)
             ]
             columns = pa.RecordBatch.from_arrays(both, schema=columns.schema)
-            of, deleted = of[order], deleted[order]
-        return columns, of, deleted
+            parents, deleted = parents[order], deleted[order]
+        return columns, parents, deleted
 
     def _key(self, batch: pa.RecordBatch) -> _PerRecord:
         """Decode the key columns."""
@@ -290,8 +290,8 @@ class Envelope:
             if part.part == "_timestamp":
                 times = batch.column("_timestamp")
                 odd = np.flatnonzero(times.is_null().to_numpy(zero_copy_only=False)).tolist()
-                said = f"column {column.name}: the record's own time is {NO_TIME}, wanted {column.type}"
-                found = _PerRecord({column.name: times.cast(arrow_type(column.type))}, dict.fromkeys(odd, said))
+                text = f"column {column.name}: the record's own time is {NO_TIME}, wanted {column.type}"
+                found = _PerRecord({column.name: times.cast(arrow_type(column.type))}, dict.fromkeys(odd, text))
             elif part.part == "_topic":
                 found = _PerRecord({column.name: self._topics_of(batch.column("_partition"))}, {})
             elif part.part == "_key":
@@ -321,25 +321,25 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
     return spec.transform is not None
 
 
-def _texts(column: Column, sent: pa.BinaryArray, where: str) -> _PerRecord:
+def _texts(column: Column, values: pa.BinaryArray, where: str) -> _PerRecord:
     """Parse one plain text per record into a column."""
-    found = texts.column(column, sent, where)
+    found = texts.column(column, values, where)
     return _PerRecord({column.name: found.array}, found.errors, cut=found.cut)
 
 
 def _all_headers(column: Column, headers: pa.ListArray) -> _PerRecord:
     """Convert all headers of each record to a map, or to the JSON form used in dead letters."""
 
-    def read(reader: Cells, of: list[dict[str, Any]]) -> Cell:
+    def read(reader: Cells, record_headers: list[dict[str, Any]]) -> Cell:
         match column.type:
             case JsonType():
-                said = headers_json(of)
-                return None if said is None else canonical(said)
+                text = headers_json(record_headers)
+                return None if text is None else canonical(text)
             case Map(value):
-                last = {h["key"]: h["value"] for h in of}
+                last = {h["key"]: h["value"] for h in record_headers}
                 if any("\x00" in name for name in last):
                     raise Unfit("a header's name with U+0000", column.type)
-                return [(n, None if sent is None else reader.of_text(value, sent)) for n, sent in last.items()]
+                return [(n, None if raw is None else reader.of_text(value, raw)) for n, raw in last.items()]
             case _:
                 raise Unfit("headers", column.type)
 
@@ -392,40 +392,40 @@ def _record(batch: pa.RecordBatch) -> pa.StructArray:
     """Build `_record` from each record's original bytes and timestamp."""
     headers = batch.column("_headers")
     if pc.sum(pc.list_value_length(headers)).as_py():
-        said = pa.array(map(headers_json, headers.to_pylist()), pa.string())
+        text = pa.array(map(headers_json, headers.to_pylist()), pa.string())
     else:
-        said = pa.nulls(batch.num_rows, pa.string())
+        text = pa.nulls(batch.num_rows, pa.string())
     time = batch.column("_timestamp").cast(RECORD.field("timestamp").type)
-    return pa.StructArray.from_arrays([time, batch.column("_key"), batch.column("_value"), said], fields=list(RECORD))
+    return pa.StructArray.from_arrays([time, batch.column("_key"), batch.column("_value"), text], fields=list(RECORD))
 
 
 def _hidden(
-    batch: pa.RecordBatch, record: pa.StructArray, of: Rows, numbers: Any, repeat_value: bool = True
+    batch: pa.RecordBatch, record: pa.StructArray, parents: Rows, numbers: Any, repeat_value: bool = True
 ) -> dict[str, pa.Array]:
     given = {name: batch.column(name) for name in HIDDEN if name in batch.schema.names}
-    taken = {name: _taken(array, of) for name, array in given.items()}
+    taken = {name: _taken(array, parents) for name, array in given.items()}
     if repeat_value or not numbers.any():
-        taken["_record"] = _taken(record, of)
+        taken["_record"] = _taken(record, parents)
     else:
         # Arrow reserves the mean size of a value for each row that it takes; the added nulls keep that mean low.
-        padded = pa.concat_arrays([record.field("value"), pa.nulls(len(of), pa.binary())])
-        values = padded.take(pa.array(of, mask=numbers > 0))
-        parts = [values if part.name == "value" else record.field(part.name).take(of) for part in RECORD]
+        padded = pa.concat_arrays([record.field("value"), pa.nulls(len(parents), pa.binary())])
+        values = padded.take(pa.array(parents, mask=numbers > 0))
+        parts = [values if part.name == "value" else record.field(part.name).take(parents) for part in RECORD]
         taken["_record"] = pa.StructArray.from_arrays(parts, fields=list(RECORD))
     taken["_n"] = pa.array(numbers, pa.int32())
     return {name: taken[name].cast(kind) if name == "_headers" else taken[name] for name, kind in HIDDEN.items()}
 
 
-def _taken(array: pa.Array, of: Rows) -> pa.Array:
+def _taken(array: pa.Array, parents: Rows) -> pa.Array:
     """Select cells by record index, without copying if the selection is the whole array."""
-    is_whole = len(of) == len(array) and bool((of == np.arange(len(of))).all())
-    return array if is_whole else array.take(pa.array(of))
+    is_whole = len(parents) == len(array) and bool((parents == np.arange(len(parents))).all())
+    return array if is_whole else array.take(pa.array(parents))
 
 
-def _numbers(of: Rows) -> Any:
+def _numbers(parents: Rows) -> Any:
     """Return each row's zero-based index within its record."""
-    if not len(of):
+    if not len(parents):
         return np.zeros(0, np.int32)
-    starts = np.flatnonzero(np.diff(of, prepend=of[0] - 1))
-    counts = np.diff(np.append(starts, len(of)))
-    return (np.arange(len(of)) - np.repeat(starts, counts)).astype(np.int32)
+    starts = np.flatnonzero(np.diff(parents, prepend=parents[0] - 1))
+    counts = np.diff(np.append(starts, len(parents)))
+    return (np.arange(len(parents)) - np.repeat(starts, counts)).astype(np.int32)

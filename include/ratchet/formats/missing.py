@@ -15,12 +15,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import elements_of, members_of
-from ratchet.formats.json.structs import RowsOf, Wire, at, joined, path_of
+from ratchet.formats.json.structs import RowsOf, StructParser, join_values, path_of, raw_field
 from ratchet.formats.port import Decoded
 from ratchet.spec.columns import Column
 from ratchet.values.unfit import Unfit
 
-_LOOKED_AT = 50
+_SAMPLE_SIZE = 50
 """Number of records sampled for field names."""
 _NAMES = 100
 """Maximum number of field names reported."""
@@ -33,7 +33,7 @@ class Missing:
     def __init__(self, columns: tuple[Column, ...], rows: RowsOf):
         self._columns = columns
         self._rows_of: RowsOf = rows
-        self._wires: dict[tuple[int, ...], Wire] = {}
+        self._parsers: dict[tuple[int, ...], StructParser] = {}
 
     def of(self, decoded: Decoded, values: pa.BinaryArray) -> tuple[frozenset[str], Mapping[str, frozenset[str]]]:
         """Return `Decoded.found` and `Decoded.beside`. Both are empty if there are no rows."""
@@ -44,24 +44,24 @@ class Missing:
         absent: dict[str, frozenset[str]] = {}
         if empty:
             good = values.filter(pc.is_null(decoded.errors))
-            wire = self._wire(tuple(empty))
-            objects = self._read(wire, good)
-            names = cache(partial(self._names, values=good.slice(0, _LOOKED_AT).to_pylist()))
+            parser = self._parser(tuple(empty))
+            objects = self._read(parser, good)
+            names = cache(partial(self._names, values=good.slice(0, _SAMPLE_SIZE).to_pylist()))
             for place, number in enumerate(empty):
-                if wire.usable and not wire.has(place, objects):
+                if parser.usable and not parser.has(place, objects):
                     column = self._columns[number]
                     absent[column.name] = names(path_of(column)[:-1])
         return frozenset(c.name for c in self._columns if c.name not in absent), absent
 
-    def _wire(self, empty: tuple[int, ...]) -> Wire:
-        if empty not in self._wires:
-            self._wires[empty] = Wire(tuple(self._columns[i] for i in empty), self._rows_of, "raw")
-        return self._wires[empty]
+    def _parser(self, empty: tuple[int, ...]) -> StructParser:
+        if empty not in self._parsers:
+            self._parsers[empty] = StructParser(tuple(self._columns[i] for i in empty), self._rows_of, "raw")
+        return self._parsers[empty]
 
-    def _read(self, wire: Wire, good: pa.BinaryArray) -> list[Any]:
-        read = wire.read(joined(good), len(good))
+    def _read(self, parser: StructParser, good: pa.BinaryArray) -> list[Any]:
+        read = parser.read(join_values(good), len(good))
         if read is None:
-            assert not wire.usable, "a value that was decoded can be read as it was sent"
+            assert not parser.usable, "a value that was decoded can be read as it was sent"
             return []
         return [row for value in read for row in value] if self._rows_of == "array" else read
 
@@ -70,7 +70,7 @@ class Missing:
         for value in values:
             for raw in [bytes(r) for r in elements_of(value)] if self._rows_of == "array" else [value]:
                 try:
-                    inner = at(raw.strip(), outer)
+                    inner = raw_field(raw.strip(), outer)
                     found |= dict.fromkeys(members_of(inner)) if inner is not None else {}
                 except (Unfit, msgspec.MsgspecError):
                     continue

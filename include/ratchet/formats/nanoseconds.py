@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
-class FineMoment(datetime):
+class NanoDatetime(datetime):
     """A datetime with sub-microsecond digits. Timestamp columns truncate them and JSON columns keep them."""
 
     beyond: int
@@ -21,12 +21,12 @@ class FineMoment(datetime):
         """
         if not 0 <= nanos < 1_000_000_000:
             raise ValueError(nanos)
-        moment = _EPOCH + timedelta(seconds=seconds, microseconds=nanos // 1000)
+        timestamp = _EPOCH + timedelta(seconds=seconds, microseconds=nanos // 1000)
         if not nanos % 1000:
-            return moment
-        fine = cls.combine(moment.date(), moment.timetz())
-        fine.beyond = nanos % 1000
-        return fine
+            return timestamp
+        result = cls.combine(timestamp.date(), timestamp.timetz())
+        result.beyond = nanos % 1000
+        return result
 
     def isoformat(self, sep: str = "T", timespec: str = "auto") -> str:
         """Format with nine fractional digits, ignoring `timespec`."""

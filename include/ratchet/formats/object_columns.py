@@ -16,8 +16,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import Cell
-from ratchet.formats.columnar.arrays import Rows, Vector, numbered, within_years
-from ratchet.formats.columnar.fallback import Reading, decided, in_doubt
+from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, within_years
+from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.json.structs import path_of
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
@@ -27,7 +27,7 @@ from ratchet.values.arrow import arrow_schema, arrow_type
 from ratchet.values.unfit import Unfit
 
 _NONE: Rows = np.empty(0, np.int64)
-_LOOKED_AT = 50
+_SAMPLE_SIZE = 50
 """Number of records sampled for field names."""
 _NAMES = 100
 """Maximum number of field names reported."""
@@ -62,11 +62,11 @@ class ObjectColumns:
         self, count: int, vectors: Sequence[Vector], parents: Rows, doubtful: set[int], value: Callable[[int], object]
     ) -> Decoded:
         """Merge vectors with individually converted values. `value(index)` returns a parsed object or NoRow."""
-        doubtful = doubtful | in_doubt(vectors, [c.nullable for c in self._columns], parents)
-        found = decided(count, self._schema, vectors, parents, doubtful, lambda i: self._read(value(i)))
+        doubtful = doubtful | fallback_indexes(vectors, [c.nullable for c in self._columns], parents)
+        found = merge_with_fallback(count, self._schema, vectors, parents, doubtful, lambda i: self._read(value(i)))
         return self.named(found, value)
 
-    def _read(self, value: object) -> Reading:
+    def _read(self, value: object) -> ValueRows:
         """Convert one value. Raises NoRow if it is invalid."""
         if isinstance(value, NoRow):
             raise value
@@ -77,7 +77,7 @@ class ObjectColumns:
             self._cell(objects, column, path, cast("dict[str, Any]", value))
             for column, path in zip(self._columns, self._paths, strict=True)
         ]
-        return Reading([row], objects.cut)
+        return ValueRows([row], objects.cut)
 
     def _cell(self, objects: Objects, column: Column, path: tuple[str, ...], value: dict[str, Any]) -> Cell:
         try:
@@ -86,8 +86,8 @@ class ObjectColumns:
         except Unfit as unfit:
             raise NoRow(unfit.said(f"column {column.name}")) from None
         if cell is None and not column.nullable:
-            said = "nothing" if found is ABSENT else "null"
-            raise NoRow(f"column {column.name}: found {said}, wanted {column.type} not null")
+            text = "nothing" if found is ABSENT else "null"
+            raise NoRow(f"column {column.name}: found {text}, wanted {column.type} not null")
         return cell
 
     def _vector(self, column: Column, path: tuple[str, ...], objects: list[dict[str, Any]]) -> Vector:
@@ -102,8 +102,8 @@ class ObjectColumns:
                 declined.append(row)
                 found = None
             cells.append(None if found is ABSENT else found)
-        made = vector(column.type, cells)
-        return Vector(made.array, np.union1d(made.declined, np.array(declined, np.int64)), made.cut)
+        result = vector(column.type, cells)
+        return Vector(result.array, np.union1d(result.declined, np.array(declined, np.int64)), result.cut)
 
     def named(self, decoded: Decoded, value: Callable[[int], object]) -> Decoded:
         """Return the result with `found` and `beside` filled in."""
@@ -119,7 +119,7 @@ class ObjectColumns:
 
         @cache
         def names_at(path: tuple[str, ...]) -> frozenset[str]:
-            outer = [field_at(good(i), path) for i in parents[:_LOOKED_AT]]
+            outer = [field_at(good(i), path) for i in parents[:_SAMPLE_SIZE]]
             names = {name: None for inner in outer if isinstance(inner, dict) for name in inner}
             return frozenset(list(map(str, names))[:_NAMES])
 
@@ -137,11 +137,11 @@ def vector(kind: Type, cells: list[Any]) -> Vector:
     """Convert fields to a column, with Arrow if they share a common type and otherwise one by one."""
     types = set(map(type, cells))
     types.discard(type(None))
-    usual = len(types) == 1 and _usual(kind, types.pop(), cells)
-    return usual or _each(kind, cells)
+    usual = len(types) == 1 and _vectorized(kind, types.pop(), cells)
+    return usual or _convert_each(kind, cells)
 
 
-def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
+def _vectorized(kind: Type, of: type, cells: list[Any]) -> Vector | None:
     """Convert fields of one Python type with Arrow, or return None if the result could differ from `Objects`."""
     try:
         match kind:
@@ -152,7 +152,7 @@ def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
             case Integer() if of is int:
                 return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
             case Timestamp(unit, _) if of is int and unit is not None:
-                return numbered(kind, cells)
+                return epoch_timestamps(kind, cells)
             case Floating(64) if of is float:
                 return Vector(pa.array(cells, pa.float64()), _NONE, _NONE)
             case Boolean() if of is bool:
@@ -160,7 +160,7 @@ def _usual(kind: Type, of: type, cells: list[Any]) -> Vector | None:
             case Binary() if of is bytes:
                 return Vector(pa.array(cells, pa.binary()), _NONE, _NONE)
             case Timestamp() if of is datetime:
-                return _moments(cells)
+                return _timestamps(cells)
             case Decimal() if of is Exact and _arrow_can_rescale(kind, cells):
                 return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
             case Date() if of is date:
@@ -178,13 +178,13 @@ def _arrow_can_rescale(kind: Decimal, cells: list[Exact | None]) -> bool:
     return all(len(text) <= 38 and text[-1].isdigit() and "E" not in text for text in others)
 
 
-def _moments(cells: list[Any]) -> Vector | None:
+def _timestamps(cells: list[Any]) -> Vector | None:
     """Convert datetimes, treating naive ones as UTC. Returns None if a year may be out of range."""
     found = pa.array(cells, pa.timestamp("us", "UTC"))
     return Vector(found, _NONE, _NONE) if within_years(found.cast(pa.int64())) else None
 
 
-def _each(kind: Type, cells: list[Any]) -> Vector:
+def _convert_each(kind: Type, cells: list[Any]) -> Vector:
     objects = Objects()
     found: list[Any] = []
     declined: list[int] = []

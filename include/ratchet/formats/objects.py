@@ -22,7 +22,7 @@ from uuid import UUID
 import numpy as np
 
 from ratchet.formats.cells import Cell, Cells
-from ratchet.formats.nanoseconds import FineMoment
+from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.spec.types import (
     Array,
     Binary,
@@ -101,7 +101,7 @@ class Objects:
                 raise Unfit(shown(value), kind)
 
     def _moment(self, kind: Timestamp, value: datetime) -> int:
-        if isinstance(value, FineMoment):
+        if isinstance(value, NanoDatetime):
             if kind.strict:
                 raise Unfit(shown(value), f"{kind}, with no digits beyond microseconds")
             self._cells.cut += 1
@@ -127,8 +127,8 @@ class Objects:
                 for member in members:
                     cell = self._step(member.type, fields.get(member.name), f".{member.name}")
                     if cell is None and not member.nullable:
-                        said = "null" if member.name in fields else "nothing"
-                        raise Unfit(said, f"{member.type} not null", f".{member.name}")
+                        text = "null" if member.name in fields else "nothing"
+                        raise Unfit(text, f"{member.type} not null", f".{member.name}")
                     found[member.name] = cell
                 return found
             case _:

@@ -8,11 +8,11 @@ from typing import Literal, cast
 
 from ratchet.errors import SettingsError, SpecError
 from ratchet.formats.avro import Avro
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.json import Json
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.registry.client import Registry, Version
-from ratchet.formats.registry.inference import Offer, Path, Unkept, column_name
+from ratchet.formats.registry.inference import InferredSchema, Path, UnsupportedType, column_name
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeclaredFormat
@@ -71,31 +71,31 @@ def lines_of(found: Compared) -> list[str]:
     return [f"{about} {said} {beside}", *(f"  {each}" for each in (*found.drifts, *found.remarks))]
 
 
-def offer_of(version: Version, message: str | None = None) -> Offer:
+def offer_of(version: Version, message: str | None = None) -> InferredSchema:
     """What a version's schema offers; of Protobuf its first message type, or the one of this full name.
 
     SpecError where it cannot be used, or its values are none that columns hold.
     """
     from ratchet.formats.avro import inference as avro_offer
-    from ratchet.formats.avro.schema import declared
+    from ratchet.formats.avro.schema import parse_unmodified
     from ratchet.formats.json import inference as json_schema_offer
     from ratchet.formats.protobuf import inference as protobuf_offer
-    from ratchet.formats.protobuf.schema import registered
+    from ratchet.formats.protobuf.schema import from_registry
 
-    text, behind = version.schema.text, version.schema.behind()
+    text, behind = version.schema.text, version.schema.dependencies()
     named: Mapping[str, str] = {each.name: each.text for each in behind}
     try:
         match version.schema.kind:
             case "AVRO":
-                return avro_offer.offer_of(declared(text, [each.text for each in behind]))
+                return avro_offer.infer(parse_unmodified(text, [each.text for each in behind]))
             case "PROTOBUF":
-                schema = registered(text, named)
-                return protobuf_offer.offer_of(schema.at((0,)) if message is None else schema.message(message))
+                schema = from_registry(text, named)
+                return protobuf_offer.infer(schema.at((0,)) if message is None else schema.message(message))
             case "JSON":
-                return json_schema_offer.offer_of(text, named)
+                return json_schema_offer.infer(text, named)
             case kind:
-                raise Unkept(f"it is of {kind}")
-    except (Unreadable, Unkept) as why:
+                raise UnsupportedType(f"it is of {kind}")
+    except (InvalidSchema, UnsupportedType) as why:
         raise SpecError(f"{version} offers no columns: {why}") from why
 
 
@@ -111,13 +111,13 @@ def messages_of(version: Version) -> tuple[str, ...]:
     """The full names of the message types of a schema of Protobuf, SpecError where it cannot be used; of another one
     none.
     """
-    from ratchet.formats.protobuf.schema import registered
+    from ratchet.formats.protobuf.schema import from_registry
 
     if version.schema.kind != "PROTOBUF":
         return ()
     try:
-        return registered(version.schema.text, {each.name: each.text for each in version.schema.behind()}).own
-    except Unreadable as why:
+        return from_registry(version.schema.text, {each.name: each.text for each in version.schema.dependencies()}).own
+    except InvalidSchema as why:
         raise SpecError(f"{version} offers no columns: {why}") from why
 
 
@@ -162,7 +162,9 @@ def _message(declared: Registered) -> str | None:
     return declared.message if isinstance(declared, Protobuf) else None
 
 
-def _compared(spec: Pipeline, part: Part, declared: Registered, newest: Version, known: Offer | None) -> Compared:
+def _compared(
+    spec: Pipeline, part: Part, declared: Registered, newest: Version, known: InferredSchema | None
+) -> Compared:
     offer = offer_of(newest, _message(declared))
     taken = {column.source.names: column for column in declared.written if isinstance(column.source, FieldPath)}
     drifts = [drift for path, column in taken.items() if (drift := _drift(offer, path, column, declared))]
@@ -176,7 +178,7 @@ def _compared(spec: Pipeline, part: Part, declared: Registered, newest: Version,
     return Compared(spec.name, part, newest.subject, newest.number, newest.id, tuple(drifts), remarks)
 
 
-def _untaken(offer: Offer, taken: Mapping[Path, Column]) -> list[Path]:
+def _untaken(offer: InferredSchema, taken: Mapping[Path, Column]) -> list[Path]:
     """The fields that no column takes, those within records of which columns take others among them."""
     kept = [path for path in taken if path]
     for path, column in taken.items():
@@ -199,7 +201,7 @@ def _declared_within(path: Path, kind: Type) -> Iterator[Path]:
             yield from _declared_within((*path, member.name), member.type)
 
 
-def _column(offer: Offer, path: Path, names: set[str]) -> Column:
+def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
     """A column for a field, of a name that no other column has."""
     member = offer.at(path)
     assert member is not None, "the schema has it"
@@ -209,7 +211,7 @@ def _column(offer: Offer, path: Path, names: set[str]) -> Column:
     return Column(name, member.type, member.nullable, None if path == (name,) else FieldPath(path))
 
 
-def _drift(offer: Offer, path: Path, column: Column, declared: Registered) -> Drift | None:
+def _drift(offer: InferredSchema, path: Path, column: Column, declared: Registered) -> Drift | None:
     if offer.leaves_out(path):
         # A person has chosen the type of what none holds exactly.
         return None

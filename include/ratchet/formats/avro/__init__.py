@@ -10,7 +10,7 @@ from pydantic import field_validator, model_validator
 
 from ratchet.errors import SpecError
 from ratchet.formats.avro.schema import reader_of, schema_of
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.project import schema_file, spec_package
 from ratchet.spec.unwrap import FRAMINGS
@@ -37,24 +37,24 @@ class Avro(Format, frozen=True):
 
     @field_validator("schema")
     @classmethod
-    def _as_json(cls, said: str | None) -> str | None:
+    def _as_json(cls, source: str | None) -> str | None:
         """Normalize the JSON so that the spec hash does not depend on its formatting."""
-        if said is None:
+        if source is None:
             return None
-        text = said if said.lstrip()[:1] in ("{", "[", '"') else _of_file(said)
+        text = source if source.lstrip()[:1] in ("{", "[", '"') else _read_schema_file(source)
         try:
-            meant = json.loads(text)
+            parsed = json.loads(text)
             reader_of(text)
         except RecursionError:
             raise ValueError("its types are within each other too often") from None
-        except Unreadable as error:
+        except InvalidSchema as error:
             raise ValueError(str(error)) from None
         except ValueError as error:
             raise ValueError(f"it is no JSON: {error}") from None
-        return json.dumps(meant, ensure_ascii=False, separators=(",", ":"))
+        return json.dumps(parsed, ensure_ascii=False, separators=(",", ":"))
 
     @model_validator(mode="after")
-    def _is_written_by_some_schema(self) -> Avro:
+    def _check_schema_source(self) -> Avro:
         if self.schema is None and self.registry is None:
             raise ValueError("give schema, by which values are written, or registry, the connection that knows it")
         for step in self.unwrap:
@@ -78,7 +78,7 @@ class Avro(Format, frozen=True):
         return 2
 
     def decoder(self, use: Use) -> Decoder:
-        from ratchet.formats.avro.decoder import AvroDecoder, RegisteredSchemas, Written
+        from ratchet.formats.avro.decoder import AvroDecoder, RegisteredSchemas, SchemaReader
         from ratchet.formats.columnar.scan import OneSchema
         from ratchet.formats.registry.client import Registry
         from ratchet.formats.registry.framing import Framing
@@ -89,12 +89,12 @@ class Avro(Format, frozen=True):
             return AvroDecoder(self.written, RegisteredSchemas(registry, framing, self.schema, self.written))
         assert self.schema is not None, "one of the two is there"
         try:
-            return AvroDecoder(self.written, OneSchema(Written(schema_of(self.schema), None, self.written)))
-        except Unreadable as error:
+            return AvroDecoder(self.written, OneSchema(SchemaReader(schema_of(self.schema), None, self.written)))
+        except InvalidSchema as error:
             raise SpecError(f"Avro.schema: {error}") from None
 
 
-def _of_file(name: str) -> str:
+def _read_schema_file(name: str) -> str:
     """Read a schema file from the spec package."""
     if not name.endswith(_FILE):
         raise ValueError(

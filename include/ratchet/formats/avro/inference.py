@@ -4,8 +4,16 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-from ratchet.formats.avro.schema import WRITER_DEFAULT, Node, Schema, named
-from ratchet.formats.registry.inference import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
+from ratchet.formats.avro.schema import WRITER_DEFAULT, Node, Schema, type_name
+from ratchet.formats.registry.inference import (
+    ELEMENT,
+    RECURSIVE_TYPE,
+    InferredSchema,
+    InferredType,
+    Path,
+    SchemaBuilder,
+    UnsupportedType,
+)
 from ratchet.spec.types import (
     BIGINT,
     BINARY,
@@ -47,43 +55,43 @@ _LOGICAL: dict[tuple[str, str], Type] = {
     ("string", "uuid"): UUID,
     ("fixed", "uuid"): UUID,
 }
-_MOST_DIGITS = 38
+_MAX_PRECISION = 38
 
 
-def offer_of(schema: Schema) -> Offer:
+def infer(schema: Schema) -> InferredSchema:
     """Infer types from the result of `parse_unmodified`. Raises UnsupportedType if no column type fits."""
-    return _Reading(schema).offer()
+    return _Inferrer(schema).infer()
 
 
-class _Reading:
+class _Inferrer:
     def __init__(self, schema: Schema):
-        self._schema, self._offering = schema, Offering()
-        self._around: list[str] = []
+        self._schema, self._builder = schema, SchemaBuilder()
+        self._ancestors: list[str] = []
         """Names of the enclosing records, for detecting recursion."""
 
-    def offer(self) -> Offer:
+    def infer(self) -> InferredSchema:
         if self._schema.is_record:
-            return self._offering.made(
-                self._offering.members((), self._fields(cast("dict[str, Any]", self._schema.root)))
+            return self._builder.build(
+                self._builder.members((), self._fields(cast("dict[str, Any]", self._schema.root)))
             )
         kind, nullable = self._type(self._schema.root, ("value",))
-        return self._offering.made((Member("value", kind, nullable),), is_whole=True)
+        return self._builder.build((Member("value", kind, nullable),), is_whole=True)
 
     def _fields(self, record: dict[str, Any]) -> Any:
-        self._around.append(record["name"])
+        self._ancestors.append(record["name"])
         for each in record["fields"]:
-            yield each["name"], lambda at, of=each: self._field(of, at)
-        self._around.pop()
+            yield each["name"], lambda at, item=each: self._field(item, at)
+        self._ancestors.pop()
 
-    def _field(self, declared: dict[str, Any], path: Path) -> Offered:
+    def _field(self, declared: dict[str, Any], path: Path) -> InferredType:
         kind, nullable = self._type(declared["type"], path)
         # A field with a default may have been added later, in which case it is null in older records.
         if nullable or WRITER_DEFAULT not in declared:
             return kind, nullable
-        self._offering.later(path)
+        self._builder.later(path)
         return kind, True
 
-    def _type(self, node: Node, path: Path) -> Offered:
+    def _type(self, node: Node, path: Path) -> InferredType:
         if isinstance(node, str):
             node = self._schema.named.get(node, node)
         if isinstance(node, list):
@@ -94,15 +102,15 @@ class _Reading:
             return self._type(cast("Node", kind), path)
         match kind:
             case "null":
-                raise Unkept("it is always null")
+                raise UnsupportedType("it is always null")
             case "record" | "error":
-                if declared["name"] in self._around:
-                    raise Unkept(OWN_KIND)
-                return self._offering.struct(path, self._fields(declared)), False
+                if declared["name"] in self._ancestors:
+                    raise UnsupportedType(RECURSIVE_TYPE)
+                return self._builder.struct(path, self._fields(declared)), False
             case "array":
-                return Array(self._type(declared["items"], (*path, WITHIN))[0]), False
+                return Array(self._type(declared["items"], (*path, ELEMENT))[0]), False
             case "map":
-                return Map(self._type(declared["values"], (*path, WITHIN))[0]), False
+                return Map(self._type(declared["values"], (*path, ELEMENT))[0]), False
             case _:
                 return self._scalar(kind, declared, path), False
 
@@ -110,22 +118,24 @@ class _Reading:
         logical = declared.get("logicalType")
         if logical == "decimal" and kind in ("bytes", "fixed"):
             precision, scale = declared.get("precision", 0), declared.get("scale", 0)
-            if not 0 <= scale <= precision <= _MOST_DIGITS or not precision:
-                raise Unkept(f"it is a decimal({precision},{scale}), and a column has up to {_MOST_DIGITS} digits")
+            if not 0 <= scale <= precision <= _MAX_PRECISION or not precision:
+                raise UnsupportedType(
+                    f"it is a decimal({precision},{scale}), and a column has up to {_MAX_PRECISION} digits"
+                )
             return Decimal(precision, scale)
         known = _LOGICAL.get((kind, str(logical)))
         if str(logical).startswith("local-timestamp") and known:
-            self._offering.remark(path, "it is a time without a zone, which is taken for UTC")
+            self._builder.remark(path, "it is a time without a zone, which is taken for UTC")
         elif str(logical).endswith("timestamp-nanos"):
-            self._offering.remark(path, "it is nanoseconds since 1970; timestamp(nanos) would cut them to microseconds")
+            self._builder.remark(path, "it is nanoseconds since 1970; timestamp(nanos) would cut them to microseconds")
         elif logical is not None and known is None:
-            self._offering.remark(path, f"its logical type {logical} is not known; it is kept as the {kind} that it is")
+            self._builder.remark(path, f"its logical type {logical} is not known; it is kept as the {kind} that it is")
         return known or _PLAIN[kind]
 
-    def _union(self, branches: list[Any], path: Path) -> Offered:
-        others = [branch for branch in branches if named(branch) != "null"]
+    def _union(self, branches: list[Any], path: Path) -> InferredType:
+        others = [branch for branch in branches if type_name(branch) != "null"]
         if not others:
-            raise Unkept("it is always null")
-        said = "a union of " + " and ".join(map(named, others))
+            raise UnsupportedType("it is always null")
+        description = "a union of " + " and ".join(map(type_name, others))
         kinds = [self._type(branch, path)[0] for branch in others]
-        return self._offering.one_of(kinds, said), len(others) < len(branches)
+        return self._builder.one_of(kinds, description), len(others) < len(branches)

@@ -23,11 +23,11 @@ from ratchet.formats.avro.scanner import (
     SLOT,
     STRING,
     UNION,
-    walk,
+    scan_values,
 )
-from ratchet.formats.avro.schema import Node, Schema, has_usual_scale, named
-from ratchet.formats.binary import Unreadable
-from ratchet.formats.columnar.scan import Walked
+from ratchet.formats.avro.schema import Node, Schema, has_usual_scale, type_name
+from ratchet.formats.binary import InvalidSchema
+from ratchet.formats.columnar.scan import ScanResult
 from ratchet.values.moments import AFTER_LATEST, EARLIEST
 
 _SIZES = {"float": 4, "double": 8}
@@ -62,11 +62,11 @@ class Leaf:
 def _check(node: dict[str, Any]) -> None:
     """Reject what fastavro's parser lets through. A negative size would make the scanner read outside its buffer."""
     if node["type"] == "fixed" and not (type(node["size"]) is int and 0 <= node["size"] <= _INT[1]):
-        raise Unreadable(f"the size of {named(node)} is not an integer from 0 to {_INT[1]:,}")
+        raise InvalidSchema(f"the size of {type_name(node)} is not an integer from 0 to {_INT[1]:,}")
     if node["type"] == "enum" and not isinstance(node["symbols"], list):
-        raise Unreadable(f"the symbols of {named(node)} are not a list")
+        raise InvalidSchema(f"the symbols of {type_name(node)} are not a list")
     if node["type"] in ("record", "error") and not all(isinstance(field["name"], str) for field in node["fields"]):
-        raise Unreadable(f"a field name of {named(node)} is not a string")
+        raise InvalidSchema(f"a field name of {type_name(node)} is not a string")
 
 
 class Program:
@@ -93,12 +93,12 @@ class Program:
 
         The field must be a scalar, or a union of one scalar and null, and occur at most once per value.
         """
-        at = self._alone(0)
+        at = self._unwrap_nullable(0)
         for name in path:
             names = self._fields.get(at, {}) if at is not None else {}
             if at is None or name not in names:
                 return None
-            at = self._alone(names[name])
+            at = self._unwrap_nullable(names[name])
         if at is None or self._rows[at][0] in (NULL, RECORD, ARRAY, MAP):
             return None
         if self._table[at, SLOT] >= 0:
@@ -113,28 +113,30 @@ class Program:
 
     def has(self, path: Sequence[str]) -> bool:
         """Return False only if the path is certainly missing. A path through a shared or union node may exist."""
-        at = self._alone(0)
+        at = self._unwrap_nullable(0)
         for name in path:
             if at is None:
                 return True
             names = self._fields.get(at, {})
             if name not in names:
                 return False
-            at = self._alone(names[name])
+            at = self._unwrap_nullable(names[name])
         return True
 
-    def walked(self, data: NDArray[np.uint8], starts: NDArray[np.int64], ends: NDArray[np.int64]) -> Walked:
+    def scan(self, data: NDArray[np.uint8], starts: NDArray[np.int64], ends: NDArray[np.int64]) -> ScanResult:
         """Scan each value `data[starts[i]:ends[i]]`."""
-        found = Walked.of(len(self.leaves), starts, ends)
-        walk(data, starts, ends, self._table, self._order, found.faults, found.values, found.lengths, found.there)
-        return found
+        result = ScanResult.of(len(self.leaves), starts, ends)
+        scan_values(
+            data, starts, ends, self._table, self._order, result.faults, result.values, result.lengths, result.present
+        )
+        return result
 
-    def said(self, fault: NDArray[np.int64]) -> str:
+    def describe_fault(self, fault: NDArray[np.int64]) -> str:
         """Return the error text for one row of `faults`."""
         kind, node, at = fault.tolist()
-        return f"{FAULTS[kind].format(named(self._nodes[node]))}, at byte {at}"
+        return f"{FAULTS[kind].format(type_name(self._nodes[node]))}, at byte {at}"
 
-    def _alone(self, at: int) -> int | None:
+    def _unwrap_nullable(self, at: int) -> int | None:
         """Unwrap a nullable union. Returns None for other unions and for nodes referenced more than once."""
         if self._reached[at] > 1:
             return None
@@ -143,7 +145,7 @@ class Program:
         first, count = self._rows[at][1:3]
         branches = self._children[first : first + count]
         others = [branch for branch in branches if self._rows[branch][0] != NULL]
-        return self._alone(others[0]) if len(others) == 1 else None
+        return self._unwrap_nullable(others[0]) if len(others) == 1 else None
 
     def _add(self, node: Node) -> int:
         """Add a schema node to the table and return its row number."""
@@ -187,10 +189,10 @@ class Program:
                 self._fill(number, RECORD, [child for _, child in fields])
             case _:
                 # Anything else refers to a named type, which the schema must have declared.
-                return self._again(number, kind)
+                return self._add_reference(number, kind)
         return number
 
-    def _again(self, number: int, kind: str) -> int:
+    def _add_reference(self, number: int, kind: str) -> int:
         """Resolve a named type written in the long form, such as {"type": "com.x.Order"}."""
         del self._rows[number:], self._nodes[number:]
         return self._add(kind)

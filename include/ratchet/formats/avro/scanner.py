@@ -14,7 +14,7 @@ from typing import Any
 import numba
 import numpy as np
 
-from ratchet.formats.columnar.utf8 import DATA, is_text
+from ratchet.formats.columnar.utf8 import DATA, is_utf8
 from ratchet.values.compiled import compiled
 
 types: Any = numba.types
@@ -27,7 +27,7 @@ OP, CHILDREN, COUNT, LOW, HIGH, SLOT = range(6)
 CHILDREN is the index of the first child. COUNT is the number of children, or the size of a FIXED. LOW and HIGH bound a
 NUMBER. SLOT is the output slot for the node's value, or -1.
 """
-DEEPEST = 500
+MAX_DEPTH = 500
 """Maximum nesting of records, arrays and maps."""
 _FREE_ITEMS = 65_536
 """How far the item count may exceed a datum's size in bytes. Items such as nulls take no bytes."""
@@ -37,7 +37,7 @@ FAULTS = {
     2: "a number that {} does not have",
     3: "a length below 0",
     4: "a boolean that is neither 0 nor 1",
-    5: f"more than {DEEPEST} records, arrays and maps within each other",
+    5: f"more than {MAX_DEPTH} records, arrays and maps within each other",
     6: "bytes behind its end",
     7: "more items than it has bytes",
     8: "a number of more than 64 bits",
@@ -49,24 +49,24 @@ _I64, _TABLE, _U8 = types.int64[::1], types.Array(types.int64, 2, "C"), types.Ar
 
 
 @compiled(types.UniTuple(types.int64, 2)(DATA, types.int64, types.int64), inline="always")
-def _number(data: Any, at: int, end: int) -> Any:
+def _varint(data: Any, offset: int, end: int) -> Any:
     """Return a zigzag varint and its end offset. On error the offset is the negated fault code."""
-    found, shift = np.uint64(0), np.uint64(0)
-    while at < end:
-        byte = np.uint64(data[at])
-        at += 1
+    value, shift = np.uint64(0), np.uint64(0)
+    while offset < end:
+        byte = np.uint64(data[offset])
+        offset += 1
         if shift == np.uint64(63) and byte > np.uint64(1):
             return 0, -8
-        found |= (byte & np.uint64(127)) << shift
+        value |= (byte & np.uint64(127)) << shift
         if byte < np.uint64(128):
-            return np.int64(found >> np.uint64(1)) ^ -np.int64(found & np.uint64(1)), at
+            return np.int64(value >> np.uint64(1)) ^ -np.int64(value & np.uint64(1)), offset
         shift += np.uint64(7)
     return 0, -1
 
 
 @compiled(types.void(DATA, _I64, _I64, _TABLE, _I64, _TABLE, _TABLE, _TABLE, _U8))
-def walk(
-    data: Any, starts: Any, ends: Any, program: Any, children: Any, faults: Any, values: Any, lengths: Any, there: Any
+def scan_values(
+    data: Any, starts: Any, ends: Any, program: Any, children: Any, faults: Any, values: Any, lengths: Any, present: Any
 ) -> None:
     """Scan each datum `data[starts[i]:ends[i]]`.
 
@@ -75,76 +75,76 @@ def walk(
     bytes, whose length goes to `lengths[slot, i]`.
     """
     nodes, left, block_ends = (
-        np.empty(DEEPEST, np.int64),
-        np.empty(DEEPEST, np.int64),
-        np.empty(DEEPEST, np.int64),
+        np.empty(MAX_DEPTH, np.int64),
+        np.empty(MAX_DEPTH, np.int64),
+        np.empty(MAX_DEPTH, np.int64),
     )
     for i in range(len(starts)):
-        at, end, node, depth, fault, items = starts[i], ends[i], np.int64(0), 0, 0, np.int64(0)
+        offset, end, node, depth, fault, items = starts[i], ends[i], np.int64(0), 0, 0, np.int64(0)
         while True:
             # Step 1: read the value of `node`.
-            begin, op = at, program[node, OP]
+            begin, op = offset, program[node, OP]
             while op == UNION:
-                branch, at = _number(data, at, end)
-                if at < 0:
-                    fault = -at
+                branch, offset = _varint(data, offset, end)
+                if offset < 0:
+                    fault = -offset
                     break
                 if branch < 0 or branch >= program[node, COUNT]:
                     fault = 2
                     break
                 node = children[program[node, CHILDREN] + branch]
-                begin, op = at, program[node, OP]
+                begin, op = offset, program[node, OP]
             if fault:
                 break
             number, length = np.int64(0), np.int64(0)
             if op == NUMBER:
-                number, at = _number(data, at, end)
-                if at < 0:
-                    fault = -at
+                number, offset = _varint(data, offset, end)
+                if offset < 0:
+                    fault = -offset
                     break
                 if number < program[node, LOW] or number > program[node, HIGH]:
                     fault = 2
                     break
             elif op == BOOLEAN:
-                if at >= end:
+                if offset >= end:
                     fault = 1
                     break
-                number = np.int64(data[at])
-                at += 1
+                number = np.int64(data[offset])
+                offset += 1
                 if number > 1:
                     fault = 4
                     break
             elif op == BYTES or op == STRING or op == FIXED:
                 length = program[node, COUNT]
                 if op != FIXED:
-                    length, at = _number(data, at, end)
-                    if at < 0:
-                        fault = -at
+                    length, offset = _varint(data, offset, end)
+                    if offset < 0:
+                        fault = -offset
                         break
                     if length < 0:
                         fault = 3
                         break
-                if length > end - at:
+                if length > end - offset:
                     fault = 1
                     break
-                if op == STRING and not is_text(data, at, at + length):
+                if op == STRING and not is_utf8(data, offset, offset + length):
                     fault = 10
                     break
-                number, at = at, at + length
+                number, offset = offset, offset + length
             elif op != NULL:
-                if depth == DEEPEST:
+                if depth == MAX_DEPTH:
                     fault = 5
                     break
                 nodes[depth], left[depth], block_ends[depth] = node, 0, -1
                 depth += 1
             slot = program[node, SLOT]
             if slot >= 0:
-                values[slot, i], lengths[slot, i], there[slot, i] = number, length, 1
+                values[slot, i], lengths[slot, i], present[slot, i] = number, length, 1
             # Step 2: find the next node in the innermost unfinished record, array or map.
             node = np.int64(-1)
             while depth > 0:
                 inner, top = nodes[depth - 1], depth - 1
-                begin = at
+                begin = offset
                 if program[inner, OP] == RECORD:
                     if left[top] < program[inner, COUNT]:
                         node = children[program[inner, CHILDREN] + left[top]]
@@ -153,21 +153,21 @@ def walk(
                     depth -= 1
                     continue
                 if left[top] == 0:
-                    if block_ends[top] >= 0 and block_ends[top] != at:
+                    if block_ends[top] >= 0 and block_ends[top] != offset:
                         node, fault = inner, 9
                         break
                     block_ends[top] = -1
-                    count, at = _number(data, at, end)
-                    if at >= 0 and count < 0:
-                        size, at = _number(data, at, end)
-                        if at >= 0 and (size < 0 or size > end - at):
+                    count, offset = _varint(data, offset, end)
+                    if offset >= 0 and count < 0:
+                        size, offset = _varint(data, offset, end)
+                        if offset >= 0 and (size < 0 or size > end - offset):
                             node, fault = inner, 1
                             break
-                        block_ends[top] = at + size
+                        block_ends[top] = offset + size
                         # Negating the smallest int64 would overflow.
                         count = -count if count > -(2**62) else np.int64(2**62)
-                    if at < 0:
-                        node, fault = inner, -at
+                    if offset < 0:
+                        node, fault = inner, -offset
                         break
                     if count == 0:
                         depth -= 1
@@ -179,20 +179,20 @@ def walk(
                     left[top] = count
                 left[top] -= 1
                 if program[inner, OP] == MAP:
-                    length, at = _number(data, at, end)
-                    if at < 0 or length < 0 or length > end - at:
-                        node, fault = inner, -at if at < 0 else (3 if length < 0 else 1)
+                    length, offset = _varint(data, offset, end)
+                    if offset < 0 or length < 0 or length > end - offset:
+                        node, fault = inner, -offset if offset < 0 else (3 if length < 0 else 1)
                         break
-                    if not is_text(data, at, at + length):
+                    if not is_utf8(data, offset, offset + length):
                         node, fault = inner, 10
                         break
-                    at += length
+                    offset += length
                 node = children[program[inner, CHILDREN]]
                 break
             if fault or node < 0:
                 break
-        if not fault and at != end:
-            fault, node, begin = 6, np.int64(0), at
+        if not fault and offset != end:
+            fault, node, begin = 6, np.int64(0), offset
         faults[i, 0], faults[i, 1], faults[i, 2] = fault, node, begin - starts[i]
         if not fault:
             faults[i, 1], faults[i, 2] = 0, 0

@@ -14,7 +14,7 @@ from datetime import UTC, date, datetime, time, timedelta
 from decimal import MAX_PREC
 from typing import Any, cast
 
-from ratchet.formats.binary import Unreadable, decimal_of
+from ratchet.formats.binary import InvalidSchema, decimal_of
 
 Node = dict[str, Any] | list[Any] | str
 """A node of a parsed schema. A string names a primitive type or a type declared elsewhere."""
@@ -38,14 +38,14 @@ class Schema:
     @property
     def name(self) -> str:
         """The full name, or a description of an unnamed type."""
-        return named(self.root)
+        return type_name(self.root)
 
     @property
     def is_record(self) -> bool:
         return isinstance(self.root, dict) and self.root.get("type") in ("record", "error")
 
 
-def named(node: Node) -> str:
+def type_name(node: Node) -> str:
     """Return the name of a type for error messages."""
     match node:
         case str():
@@ -58,7 +58,7 @@ def named(node: Node) -> str:
 
 def schema_of(text: str, references: Sequence[str] = ()) -> Schema:
     """Parse a writer's schema for decoding. `references` must be in dependency order. Raises InvalidSchema."""
-    return _unrounded(_parsed([*references, text], lambda node: _lenient(_without_uuids(node))))
+    return _unrounded(_parse([*references, text], lambda node: _lenient(_without_uuids(node))))
 
 
 def _unrounded(schema: Schema) -> Schema:
@@ -68,9 +68,9 @@ def _unrounded(schema: Schema) -> Schema:
     return schema
 
 
-def declared(text: str, references: Sequence[str] = ()) -> Schema:
+def parse_unmodified(text: str, references: Sequence[str] = ()) -> Schema:
     """Like `schema_of`, but keep precisions and UUID types. The result is for inference, not decoding."""
-    return _parsed([*references, text], _lenient)
+    return _parse([*references, text], _lenient)
 
 
 def _lenient(root: Any) -> Any:
@@ -101,37 +101,37 @@ def has_usual_scale(node: dict[str, Any]) -> bool:
     return type(scale) is int and abs(scale) <= _MAX_SCALE
 
 
-def _parsed(texts: Sequence[str], made: Callable[[Any], Any]) -> Schema:
+def _parse(texts: Sequence[str], preprocess: Callable[[Any], Any]) -> Schema:
     from fastavro import parse_schema
     from fastavro.schema import SchemaParseException, UnknownType
 
-    found: dict[str, Any] = {}
+    named_types: dict[str, Any] = {}
     root: Any = None
     try:
         for each in texts:
-            root = parse_schema(made(json.loads(each)), named_schemas=found)
-        for node in _nodes([root, *found.values()]):
+            root = parse_schema(preprocess(json.loads(each)), named_schemas=named_types)
+        for node in _nodes([root, *named_types.values()]):
             if node.pop(_LOGICAL_TYPE, None):
                 node["logicalType"] = "decimal"
-        return Schema(root, found)
+        return Schema(root, named_types)
     except UnknownType as error:
-        raise Unreadable(f"it names a type {error.name}, which is not declared") from error
+        raise InvalidSchema(f"it names a type {error.name}, which is not declared") from error
     except RecursionError:
-        raise Unreadable("its types are within each other too often") from None
+        raise InvalidSchema("its types are within each other too often") from None
     except (SchemaParseException, ValueError, TypeError, KeyError, AttributeError) as error:
-        raise Unreadable(f"it is no schema of Avro: {error or type(error).__name__}") from error
+        raise InvalidSchema(f"it is no schema of Avro: {error or type(error).__name__}") from error
 
 
 def reader_of(text: str) -> Schema:
     """Parse a reader's schema. Raises InvalidSchema, including for a default of the wrong type."""
-    schema = _unrounded(_parsed([text], _without_uuids))
+    schema = _unrounded(_parse([text], _without_uuids))
     for node in _nodes([schema.root, *schema.named.values()]):
         for field in node.get("fields", ()):
             if "default" in field and _CONVERTED not in field:
                 try:
                     field["default"] = _default(schema, field["type"], field["default"])
                 except (ValueError, TypeError, KeyError, OverflowError, AttributeError, ArithmeticError) as error:
-                    raise Unreadable(f"the default of its field {field['name']} is none of its type") from error
+                    raise InvalidSchema(f"the default of its field {field['name']} is none of its type") from error
                 field[_CONVERTED] = True
     return schema
 
@@ -155,84 +155,84 @@ def _without_uuids(node: Any) -> Any:
 
 def _nodes(within: Sequence[Any]) -> Iterator[dict[str, Any]]:
     """Yield each JSON object of the schemas once."""
-    left, seen = list(within), set[int]()
-    while left:
-        node = left.pop()
+    pending, seen = list(within), set[int]()
+    while pending:
+        node = pending.pop()
         if isinstance(node, list):
-            left += cast("list[Any]", node)
+            pending += cast("list[Any]", node)
         elif isinstance(node, dict) and id(cast("object", node)) not in seen:
             seen.add(id(cast("object", node)))
             fields = cast("dict[str, Any]", node)
             yield fields
-            left += [fields[name] for name in ("type", "items", "values") if name in fields]
-            left += [field["type"] for field in fields.get("fields", ())]
+            pending += [fields[name] for name in ("type", "items", "values") if name in fields]
+            pending += [field["type"] for field in fields.get("fields", ())]
 
 
-def _default(schema: Schema, kind: Node, said: Any) -> Any:
+def _default(schema: Schema, kind: Node, value: Any) -> Any:
     """Convert a JSON default to the value that fastavro would decode. Conversion errors propagate."""
     if isinstance(kind, str) and kind in schema.named:
         kind = schema.named[kind]
     if isinstance(kind, list):
         for branch in kind:
             try:
-                return _default(schema, branch, said)
+                return _default(schema, branch, value)
             except (ValueError, TypeError, KeyError, OverflowError, AttributeError, ArithmeticError):
                 continue
         raise ValueError("it is of no branch")
-    of = kind if isinstance(kind, str) else kind["type"]
-    if isinstance(of, dict | list):
-        return _default(schema, of, said)
+    base_type = kind if isinstance(kind, str) else kind["type"]
+    if isinstance(base_type, dict | list):
+        return _default(schema, base_type, value)
     declared = {} if isinstance(kind, str) else kind
-    logical = _logical(of, declared, said)
+    logical = _logical(base_type, declared, value)
     if logical is not None:
         return logical
-    match of, said:
+    match base_type, value:
         case "null", None:
             return None
         case ("boolean", bool()) | ("string", str()):
-            return said
-        case (("int" | "long"), int()) if not isinstance(said, bool):
-            return said
-        case (("float" | "double"), int() | float()) if not isinstance(said, bool):
-            return float(said)
+            return value
+        case (("int" | "long"), int()) if not isinstance(value, bool):
+            return value
+        case (("float" | "double"), int() | float()) if not isinstance(value, bool):
+            return float(value)
         case (("bytes" | "fixed"), str()):
-            return said.encode("latin-1")
-        case "enum", str() if said in declared["symbols"]:
-            return said
+            return value.encode("latin-1")
+        case "enum", str() if value in declared["symbols"]:
+            return value
         case "array", list():
-            return [_default(schema, declared["items"], each) for each in cast("list[Any]", said)]
+            return [_default(schema, declared["items"], each) for each in cast("list[Any]", value)]
         case "map", dict():
-            pairs = cast("dict[str, Any]", said).items()
+            pairs = cast("dict[str, Any]", value).items()
             return {name: _default(schema, declared["values"], each) for name, each in pairs}
         case (("record" | "error"), dict()):
-            given = cast("dict[str, Any]", said)
-            return {field["name"]: _of_field(schema, field, given) for field in declared["fields"]}
+            given = cast("dict[str, Any]", value)
+            return {field["name"]: _field_default(schema, field, given) for field in declared["fields"]}
         case _:
             raise ValueError("it is of another type")
 
 
-def _of_field(schema: Schema, field: dict[str, Any], given: dict[str, Any]) -> Any:
+def _field_default(schema: Schema, field: dict[str, Any], given: dict[str, Any]) -> Any:
     """Convert one field of a record default, falling back to the field's own default."""
     if field["name"] in given:
         return _default(schema, field["type"], given[field["name"]])
     return field["default"] if _CONVERTED in field else _default(schema, field["type"], field["default"])
 
 
-def _logical(of: str, declared: dict[str, Any], said: Any) -> Any:
+def _logical(base_type: str, declared: dict[str, Any], value: Any) -> Any:
     """Convert the default of a temporal or decimal type. Returns None for other types."""
-    match of, declared.get("logicalType"):
+    match base_type, declared.get("logicalType"):
         case "int", "date":
-            return date(1970, 1, 1) + timedelta(days=said)
+            return date(1970, 1, 1) + timedelta(days=value)
         case "int", "time-millis":
-            return _time(said * 1000)
+            return _time(value * 1000)
         case "long", "time-micros":
-            return _time(said)
+            return _time(value)
         case "long", "timestamp-millis" | "timestamp-micros" | "local-timestamp-millis" | "local-timestamp-micros":
             unit = 1000 if declared["logicalType"].endswith("millis") else 1
-            moment = _EPOCH + timedelta(microseconds=said * unit)
-            return moment.replace(tzinfo=None) if declared["logicalType"].startswith("local") else moment
+            timestamp = _EPOCH + timedelta(microseconds=value * unit)
+            return timestamp.replace(tzinfo=None) if declared["logicalType"].startswith("local") else timestamp
         case (("bytes" | "fixed"), "decimal"):
-            return decimal_of(said.encode("latin-1"), declared.get("scale", 0))
+            return decimal_of(value.encode("latin-1"), declared.get("scale", 0))
         case _:
             return None
 

@@ -42,7 +42,7 @@ JSON = "application/cloudevents+json"
 VERSION = "1.0"
 REQUIRED = ("id", "source", "specversion", "type")
 _ALL = "the id, source, specversion and type of a CloudEvent"
-_LOOKED_AT = 50
+_SAMPLE_SIZE = 50
 """Number of records sampled for field names."""
 
 
@@ -68,7 +68,7 @@ _event_of = msgspec.json.Decoder(_Event).decode
 class _Part:
     """Attribute columns for the events of one mode. `parents` holds each row's record index."""
 
-    of: Rows
+    parents: Rows
     arrays: list[pa.Array]
     cut: int
     found: frozenset[str]
@@ -93,29 +93,29 @@ class CloudEventsDecoder:
         errors: dict[int, str] = {}
         data: dict[int, bytes | None] = {}
         structured = _is_structured(headers)
-        within, beside = np.flatnonzero(structured), np.flatnonzero(~structured)
-        self._read_structured(values, headers, within, data, errors)
-        self._read_binary(values, headers, beside, data, errors)
+        structured_rows, binary_rows = np.flatnonzero(structured), np.flatnonzero(~structured)
+        self._read_structured(values, headers, structured_rows, data, errors)
+        self._read_binary(values, headers, binary_rows, data, errors)
         # Step 1: decode the attributes, which may not match their column types.
         known = len(errors)
-        parts = self._parts(values, headers, within, beside, errors)
+        parts = self._parts(values, headers, structured_rows, binary_rows, errors)
         # Step 2: decode the data of the remaining events.
-        inner, of = self._inner(headers, data, structured, errors)
+        inner, parents = self._decode_data(headers, data, structured, errors)
         # Step 3: if either step rejected events, decode the attributes again without them.
         if len(errors) > known:
-            parts = self._parts(values, headers, within, beside, errors)
-        places = np.full(len(values), -1, np.int64)
-        rows = np.concatenate([part.of for part in parts])
-        places[rows] = np.arange(len(rows))
-        taken = pa.array(places[of])
+            parts = self._parts(values, headers, structured_rows, binary_rows, errors)
+        positions = np.full(len(values), -1, np.int64)
+        rows = np.concatenate([part.parents for part in parts])
+        positions[rows] = np.arange(len(rows))
+        taken = pa.array(positions[parents])
         columns = [pa.concat_arrays([p.arrays[n] for p in parts]).take(taken) for n in range(len(self._attributes))]
         found = frozenset[str]().union(*(part.found for part in parts), inner.found)
-        absent = [column.name for column in self.columns if column.name not in found] if len(of) else []
+        absent = [column.name for column in self.columns if column.name not in found] if len(parents) else []
         return Decoded(
             pa.RecordBatch.from_arrays([*columns, *inner.columns.columns], schema=self._schema),
-            pa.array(of, pa.int32()),
+            pa.array(parents, pa.int32()),
             pa.array([errors.get(number) for number in range(len(values))], pa.string()),
-            found if len(of) else frozenset(),
+            found if len(parents) else frozenset(),
             {
                 name: frozenset().union(*(b.get(name, ()) for b in (inner.beside, *(p.beside for p in parts))))
                 for name in absent
@@ -132,26 +132,26 @@ class CloudEventsDecoder:
         errors: dict[int, str],
     ) -> None:
         """Fill `data` and `errors` for structured events. JsonDecoder reports invalid JSON later."""
-        kinds, sent = last(headers, "content-type").to_pylist(), values.to_pylist()
+        kinds, payloads = last(headers, "content-type").to_pylist(), values.to_pylist()
         for number in numbers.tolist():
             kind = kinds[number]
             if kind is not None and _media_type(kind.decode(errors="replace")) != JSON:
                 errors[number] = f"the value: found an event as {excerpt(kind)}, wanted {JSON}"
                 continue
-            if (usual := _usual(sent[number])) is not None:
-                data[number] = None if self._data is None or usual == NULL else usual
+            if (payload := _fast_path_data(payloads[number])) is not None:
+                data[number] = None if self._data is None or payload == NULL else payload
                 continue
             try:
-                members = members_of(sent[number])
+                members = members_of(payloads[number])
             except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
                 continue
             try:
-                said = {name: _text(members, name) for name in (*REQUIRED, "datacontenttype")}
+                attributes = {name: _text(members, name) for name in (*REQUIRED, "datacontenttype")}
                 for name in REQUIRED:
-                    if not said[name]:
+                    if not attributes[name]:
                         raise NoRow(f"the value: found no attribute {name}, wanted {_ALL}")
-                _check_version(said["specversion"] or "")
-                data[number] = None if self._data is None else _data_within(members, said["datacontenttype"])
+                _check_version(attributes["specversion"] or "")
+                data[number] = None if self._data is None else _structured_data(members, attributes["datacontenttype"])
             except NoRow as reason:
                 errors[number] = str(reason)
 
@@ -164,24 +164,29 @@ class CloudEventsDecoder:
         errors: dict[int, str],
     ) -> None:
         """Fill `data` and `errors` for binary events."""
-        found = {name: last(headers, f"ce_{name}").to_pylist() for name in REQUIRED}
+        result = {name: last(headers, f"ce_{name}").to_pylist() for name in REQUIRED}
         for number in numbers.tolist():
-            missing = [name for name in REQUIRED if not found[name][number]]
+            missing = [name for name in REQUIRED if not result[name][number]]
             try:
                 if missing:
                     raise NoRow(f"the value: found no header ce_{missing[0]}, wanted {_ALL}")
-                _check_version(found["specversion"][number].decode(errors="replace"))
+                _check_version(result["specversion"][number].decode(errors="replace"))
                 data[number] = values[number].as_py()
             except NoRow as reason:
                 errors[number] = str(reason)
 
     def _parts(
-        self, values: pa.BinaryArray, headers: pa.ListArray, within: Rows, beside: Rows, errors: dict[int, str]
+        self,
+        values: pa.BinaryArray,
+        headers: pa.ListArray,
+        structured_rows: Rows,
+        binary_rows: Rows,
+        errors: dict[int, str],
     ) -> list[_Part]:
         """Decode the attributes of events that have no error yet, adding new errors to `errors`."""
         return [
-            self._of_json(values, _without(within, errors), errors),
-            self._of_headers(headers, _without(beside, errors), errors),
+            self._of_json(values, _without(structured_rows, errors), errors),
+            self._of_headers(headers, _without(binary_rows, errors), errors),
         ]
 
     def _of_json(self, values: pa.BinaryArray, numbers: Rows, errors: dict[int, str]) -> _Part:
@@ -189,32 +194,36 @@ class CloudEventsDecoder:
         for number, error in zip(numbers.tolist(), decoded.errors.to_pylist(), strict=True):
             if error is not None:
                 errors[number] = error
-        of = numbers[decoded.parents.to_numpy()]
-        return _Part(of, decoded.columns.columns, decoded.cut, decoded.found, decoded.beside)
+        parents = numbers[decoded.parents.to_numpy()]
+        return _Part(parents, decoded.columns.columns, decoded.cut, decoded.found, decoded.beside)
 
     def _of_headers(self, headers: pa.ListArray, numbers: Rows, errors: dict[int, str]) -> _Part:
         taken = headers.take(pa.array(numbers))
         arrays: list[pa.Array] = []
         found: set[str] = set()
-        wrong: dict[int, str] = {}
+        row_errors: dict[int, str] = {}
         cut = 0
         for column in self._attributes:
-            sent = last(taken, _header_of(column))
-            read = texts.column(column, sent, "column", base64=True)
+            payloads = last(taken, _header_of(column))
+            read = texts.column(column, payloads, "column", base64=True)
             if not column.nullable:
-                nothing = f"column {column.name}: found nothing, wanted {column.type} not null"
-                wrong |= dict.fromkeys(np.flatnonzero(read.array.is_null()).tolist(), nothing)
-            wrong |= read.errors
+                message = f"column {column.name}: found nothing, wanted {column.type} not null"
+                row_errors |= dict.fromkeys(np.flatnonzero(read.array.is_null()).tolist(), message)
+            row_errors |= read.errors
             arrays.append(read.array)
-            found |= {column.name} if sent.null_count < len(sent) else set()
+            found |= {column.name} if payloads.null_count < len(payloads) else set()
             cut += read.cut
-        errors |= {int(numbers[row]): error for row, error in wrong.items()}
-        names = {h["key"].removeprefix("ce_") for of in taken.slice(0, _LOOKED_AT).to_pylist() for h in of or ()}
+        errors |= {int(numbers[row]): error for row, error in row_errors.items()}
+        names = {
+            h["key"].removeprefix("ce_")
+            for record_headers in taken.slice(0, _SAMPLE_SIZE).to_pylist()
+            for h in record_headers or ()
+        }
         absent = {c.name: frozenset(names) for c in self._attributes if c.name not in found} if len(numbers) else {}
-        good = np.setdiff1d(np.arange(len(numbers)), list(wrong))
+        good = np.setdiff1d(np.arange(len(numbers)), list(row_errors))
         return _Part(numbers[good], [array.take(pa.array(good)) for array in arrays], cut, frozenset(found), absent)
 
-    def _inner(
+    def _decode_data(
         self,
         headers: pa.ListArray,
         data: Mapping[int, bytes | None],
@@ -225,27 +234,29 @@ class CloudEventsDecoder:
         numbers = _without(np.array(sorted(data), np.int64), errors)
         if self._data is None:
             return Decoded(pa.RecordBatch.from_arrays([], names=[]), numbers, pa.array([])), numbers
-        there = np.array([number for number in numbers.tolist() if data[number] is not None], np.int64)
-        sent = pa.array([data[number] for number in there.tolist()], pa.binary())
-        decoded = self._data.decode(sent, headers.take(pa.array(there)))
-        for number, error in zip(there.tolist(), decoded.errors.to_pylist(), strict=True):
+        with_data = np.array([number for number in numbers.tolist() if data[number] is not None], np.int64)
+        payloads = pa.array([data[number] for number in with_data.tolist()], pa.binary())
+        decoded = self._data.decode(payloads, headers.take(pa.array(with_data)))
+        for number, error in zip(with_data.tolist(), decoded.errors.to_pylist(), strict=True):
             if error is not None:
                 is_within = structured[number] and error.startswith("the value: ")
                 errors[number] = f"the value: data: {error[11:]}" if is_within else error
-        nothing = np.setdiff1d(numbers, there)
+        without_data = np.setdiff1d(numbers, with_data)
         for column in self._data.columns:
             if not column.nullable:
-                said = f"column {column.name}: found nothing, wanted {column.type} not null"
-                errors |= {number: said for number in nothing.tolist() if number not in errors}
-        nothing = _without(nothing, errors)
-        of = np.concatenate([there[decoded.parents.to_numpy()], nothing])
-        order = np.argsort(of, kind="stable")
+                message = f"column {column.name}: found nothing, wanted {column.type} not null"
+                errors |= {number: message for number in without_data.tolist() if number not in errors}
+        without_data = _without(without_data, errors)
+        parents = np.concatenate([with_data[decoded.parents.to_numpy()], without_data])
+        order = np.argsort(parents, kind="stable")
         arrays = [
-            pa.concat_arrays([array, pa.nulls(len(nothing), array.type)]).take(pa.array(order))
+            pa.concat_arrays([array, pa.nulls(len(without_data), array.type)]).take(pa.array(order))
             for array in decoded.columns.columns
         ]
         rows = pa.RecordBatch.from_arrays(arrays, schema=decoded.columns.schema)
-        return Decoded(rows, decoded.parents, decoded.errors, decoded.found, decoded.beside, decoded.cut), of[order]
+        return Decoded(rows, decoded.parents, decoded.errors, decoded.found, decoded.beside, decoded.cut), parents[
+            order
+        ]
 
 
 _HEADERS = pa.list_(pa.struct([("key", pa.string()), ("value", pa.binary())]))
@@ -267,7 +278,7 @@ def _header_of(column: Column) -> str:
     return "content-type" if name == "datacontenttype" else f"ce_{name}"
 
 
-def _usual(value: bytes) -> bytes | None:
+def _fast_path_data(value: bytes) -> bytes | None:
     """Return the JSON data of an event of the common shape, or None if it needs full validation."""
     try:
         event = _event_of(value)
@@ -282,9 +293,9 @@ def _without(numbers: Rows, errors: Mapping[int, str]) -> Rows:
     return np.setdiff1d(numbers, list(errors)).astype(np.int64)
 
 
-def _check_version(said: str) -> None:
-    if said != VERSION:
-        raise NoRow(f"the value: found a CloudEvent of specversion {excerpt(said)}, wanted {VERSION}")
+def _check_version(text: str) -> None:
+    if text != VERSION:
+        raise NoRow(f"the value: found a CloudEvent of specversion {excerpt(text)}, wanted {VERSION}")
 
 
 def _text(members: Mapping[str, Raw], name: str) -> str | None:
@@ -299,29 +310,29 @@ def _text(members: Mapping[str, Raw], name: str) -> str | None:
 
 def _characters(raw: bytes, what: str) -> str:
     try:
-        found = Cells().of_json(STRING, raw)
+        result = Cells().of_json(STRING, raw)
     except (Unfit, msgspec.MsgspecError):
         raise NoRow(f"the value: found {excerpt(raw)} as {what}, wanted a text") from None
-    return str(found)
+    return str(result)
 
 
-def _media_type(said: str) -> str:
+def _media_type(text: str) -> str:
     """Return the media type in lower case, without parameters such as `charset=UTF-8`."""
-    return said.partition(";")[0].strip().lower()
+    return text.partition(";")[0].strip().lower()
 
 
-def _data_within(members: Mapping[str, Raw], content: str | None) -> bytes | None:
+def _structured_data(members: Mapping[str, Raw], content: str | None) -> bytes | None:
     """Return a structured event's data, if any. Raises NoRow if it violates the JSON event format."""
     plain, coded = (bytes(members.get(name, NULL_RAW)) for name in ("data", "data_base64"))
     if coded != NULL:
         if plain != NULL:
             raise NoRow("the value: found data and data_base64, wanted one of them")
         try:
-            found = Cells().of_json(BINARY, coded)
+            result = Cells().of_json(BINARY, coded)
         except (Unfit, msgspec.MsgspecError):
             raise NoRow(f"the value: found {excerpt(coded)} as data_base64, wanted base64") from None
-        assert isinstance(found, bytes)
-        return found
+        assert isinstance(result, bytes)
+        return result
     if plain == NULL:
         return None
     media = "application/json" if content is None else _media_type(content)

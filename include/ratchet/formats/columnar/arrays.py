@@ -38,7 +38,7 @@ Rows = np.ndarray[Any, np.dtype[np.int64]]
 _NONE: Rows = np.empty(0, np.int64)
 ABSENT = Raw(NULL)
 """Represents a missing field among raw JSON fields."""
-_LONGEST_PLAIN = 38
+_MAX_DIGITS = 38
 _DAY = 86_400_000_000
 
 
@@ -88,20 +88,20 @@ def vector(kind: Type, cells: list[Any], lenient: bool, escapes: bool) -> Vector
         case Boolean() | Date() | Binary():
             return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
         case Timestamp(None, strict):
-            return moments_of(pa.array(cells, pa.string()), strict)
+            return parse_timestamps(pa.array(cells, pa.string()), strict)
         case Timestamp() if not lenient:
-            return numbered(kind, cells)
+            return epoch_timestamps(kind, cells)
         case Uuid():
-            return each(kind, cells, lambda _, text: _uuid(kind, text))
+            return convert_each(kind, cells, lambda _, text: _uuid(kind, text))
         case Time():
-            return each(kind, cells, lambda reader, text: reader.of_text(kind, text.encode()))
+            return convert_each(kind, cells, lambda reader, text: reader.of_text(kind, text.encode()))
         case String():
-            return _strings_as_sent(cells)
+            return _raw_strings(cells)
         case _:
-            return each(kind, as_sent(cells), lambda reader, raw: reader.of_json(kind, raw))
+            return convert_each(kind, raw_bytes(cells), lambda reader, raw: reader.of_json(kind, raw))
 
 
-def as_sent(cells: list[Raw]) -> list[bytes | None]:
+def raw_bytes(cells: list[Raw]) -> list[bytes | None]:
     """Return the raw bytes of each field, or None for a missing field."""
     return [None if cell is ABSENT else bytes(cell) for cell in cells]
 
@@ -111,25 +111,25 @@ def _strings(cells: list[str | None], escapes: bool) -> Vector:
     return Vector(pa.array(cells, pa.string()), _rows(declined), _NONE)
 
 
-def _strings_as_sent(cells: list[Raw]) -> Vector:
+def _raw_strings(cells: list[Raw]) -> Vector:
     """Build a string column from the content of JSON strings and the raw text of other values."""
     reader, kind = Cells(), String()
-    found: list[Any] = []
+    result: list[Any] = []
     declined: list[int] = []
-    for i, raw in enumerate(as_sent(cells)):
+    for i, raw in enumerate(raw_bytes(cells)):
         if raw is None or raw == NULL:
-            found.append(None)
+            result.append(None)
         elif raw[0] != 0x22:
-            found.append(raw)
+            result.append(raw)
         elif b"\\" not in raw:
-            found.append(raw[1:-1])
+            result.append(raw[1:-1])
         else:
             try:
-                found.append(reader.of_json(kind, raw))
+                result.append(reader.of_json(kind, raw))
             except Unfit:
-                found.append(None)
+                result.append(None)
                 declined.append(i)
-    return Vector(pa.array(found, pa.string()), _rows(declined), _NONE)
+    return Vector(pa.array(result, pa.string()), _rows(declined), _NONE)
 
 
 def _integers(kind: Integer, cells: list[int | None]) -> Vector:
@@ -150,14 +150,14 @@ def _floats(kind: Floating, cells: list[float | None]) -> Vector:
 
 
 def _decimals(kind: Decimal, cells: list[Raw]) -> Vector:
-    sent = [None if cell is ABSENT or (raw := bytes(cell)) == NULL else raw for cell in cells]
-    present = [raw for raw in sent if raw is not None]
+    texts = [None if cell is ABSENT or (raw := bytes(cell)) == NULL else raw for cell in cells]
+    present = [raw for raw in texts if raw is not None]
     longest = max(map(len, present), default=0)
     if not b"".join(present).translate(None, b"0123456789.-"):
-        found = plain_decimals(kind, pa.array(sent, pa.string()), longest)
-        if found is not None:
-            return found
-    return each(kind, sent, lambda reader, raw: reader.of_json(kind, raw))
+        result = plain_decimals(kind, pa.array(texts, pa.string()), longest)
+        if result is not None:
+            return result
+    return convert_each(kind, texts, lambda reader, raw: reader.of_json(kind, raw))
 
 
 def plain_decimals(kind: Decimal, texts: pa.Array, longest: int) -> Vector | None:
@@ -166,17 +166,17 @@ def plain_decimals(kind: Decimal, texts: pa.Array, longest: int) -> Vector | Non
     Arrow does not detect overflow while rescaling: it casts 5405249.45 to decimal(38,38) as 0.16. Values that might
     exceed 128 bits therefore go through 256 bits, which suffice at any scale. `longest` is the maximum text length.
     """
-    if longest > _LONGEST_PLAIN:
+    if longest > _MAX_DIGITS:
         return None
     try:
-        if longest + kind.scale > _LONGEST_PLAIN:
-            texts = texts.cast(pa.decimal256(2 * _LONGEST_PLAIN, kind.scale))
+        if longest + kind.scale > _MAX_DIGITS:
+            texts = texts.cast(pa.decimal256(2 * _MAX_DIGITS, kind.scale))
         return Vector(texts.cast(arrow_type(kind)), _NONE, _NONE)
     except pa.ArrowInvalid:
         return None
 
 
-def numbered(kind: Timestamp, cells: list[int | None]) -> Vector:
+def epoch_timestamps(kind: Timestamp, cells: list[int | None]) -> Vector:
     """Convert integers since the epoch to timestamps."""
     if kind.unit in ("micros", "millis", "seconds"):
         factor = {"micros": 1, "millis": 1000, "seconds": 1_000_000}[kind.unit]
@@ -187,30 +187,30 @@ def numbered(kind: Timestamp, cells: list[int | None]) -> Vector:
             numbers = None
         if numbers is not None and _within(numbers, (moments.EARLIEST + _DAY) // factor, bound):
             return Vector(pc.multiply(numbers, factor).cast(pa.timestamp("us", "UTC")), _NONE, _NONE)
-    return each(kind, cells, lambda reader, number: reader.of_text(kind, str(number).encode()))
+    return convert_each(kind, cells, lambda reader, number: reader.of_text(kind, str(number).encode()))
 
 
-def moments_of(texts: pa.Array, strict: bool) -> Vector:
+def parse_timestamps(texts: pa.Array, strict: bool) -> Vector:
     """Parse timestamps with Arrow if all have a common layout, and otherwise one by one."""
-    if _is_usual(texts):
+    if _has_common_layout(texts):
         for unit in ("us", "ns"):
             try:
-                moved = texts.cast(pa.timestamp(unit, "UTC"))
+                parsed = texts.cast(pa.timestamp(unit, "UTC"))
             except pa.ArrowInvalid:
                 continue
-            return _trimmed(moved, texts, unit, strict)
+            return _truncate(parsed, texts, unit, strict)
     kind = Timestamp(None, strict)
-    return each(kind, texts.to_pylist(), lambda reader, text: reader.of_text(kind, text.encode()))
+    return convert_each(kind, texts.to_pylist(), lambda reader, text: reader.of_text(kind, text.encode()))
 
 
-def _trimmed(moved: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vector:
+def _truncate(parsed: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vector:
     """Truncate parsed timestamps to microseconds, declining those near or beyond the supported range."""
     if unit == "ns":
-        nanos = moved.cast(pa.int64()).fill_null(0).to_numpy()
+        nanos = parsed.cast(pa.int64()).fill_null(0).to_numpy()
         cut = np.flatnonzero(nanos % 1000)
         micros = pa.array(nanos // 1000, mask=texts.is_null().to_numpy(zero_copy_only=False))
     else:
-        micros, cut = moved.cast(pa.int64()), _NONE
+        micros, cut = parsed.cast(pa.int64()), _NONE
     array = micros.cast(pa.timestamp("us", "UTC"))
     if within_years(micros):
         return Vector(array, cut if strict else _NONE, cut)
@@ -219,7 +219,7 @@ def _trimmed(moved: pa.Array, texts: pa.Array, unit: str, strict: bool) -> Vecto
     return Vector(array, np.union1d(np.flatnonzero(outside), cut if strict else _NONE), cut)
 
 
-def _is_usual(texts: pa.Array) -> bool:
+def _has_common_layout(texts: pa.Array) -> bool:
     """Return whether every text has the layout `yyyy-mm-ddThh:mm:ss…` with a common UTC offset.
 
     For this layout, any text that Arrow accepts has the same value in `Cells`.
@@ -246,15 +246,15 @@ def within_years(micros: pa.Array) -> bool:
 
 
 def _within(numbers: pa.Array, least: int, greatest: int) -> bool:
-    found = pc.min_max(numbers)
-    low, high = found["min"].as_py(), found["max"].as_py()
+    result = pc.min_max(numbers)
+    low, high = result["min"].as_py(), result["max"].as_py()
     return low is None or (least <= low and high < greatest)
 
 
-def each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], Cell]) -> Vector:
+def convert_each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], Cell]) -> Vector:
     """Convert cells one by one with `Cells`, declining those that raise Unfit."""
     reader = Cells()
-    found: list[Any] = []
+    result: list[Any] = []
     declined: list[int] = []
     cut: list[int] = []
     for i, cell in enumerate(cells):
@@ -266,15 +266,15 @@ def each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], Cell]) -
             except Unfit:
                 declined.append(i)
             cut += [i] * (reader.cut - before)
-        found.append(value)
-    return Vector(pa.array(found, arrow_type(kind)), _rows(declined), _rows(cut))
+        result.append(value)
+    return Vector(pa.array(result, arrow_type(kind)), _rows(declined), _rows(cut))
 
 
 def _uuid(kind: Type, text: str) -> str:
-    found = uuid_of(text)
-    if found is None:
+    result = uuid_of(text)
+    if result is None:
         raise Unfit(text, kind)
-    return found
+    return result
 
 
 def _rows(numbers: list[int]) -> Rows:

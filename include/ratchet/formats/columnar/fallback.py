@@ -19,20 +19,20 @@ Row = list[Cell]
 
 
 @dataclass(frozen=True)
-class Reading:
+class ValueRows:
     """The rows decoded from one value, and the number of truncated timestamps in them."""
 
     rows: list[Row]
     cut: int
 
 
-def decided(
+def merge_with_fallback(
     count: int,
     schema: pa.Schema,
     vectors: Sequence[Vector],
     parents: Rows,
     doubtful: set[int],
-    read: Callable[[int], Reading],
+    read: Callable[[int], ValueRows],
 ) -> Decoded:
     """Build the result for `count` values, using `read(index)` for those in `doubtful` and `vectors` for the rest.
 
@@ -40,22 +40,22 @@ def decided(
     """
     errors: list[str | None] = [None] * count
     cells: list[Row] = []
-    of: list[int] = []
+    fallback_parents: list[int] = []
     cut = 0
     for number in sorted(doubtful):
         try:
-            reading = read(number)
+            result = read(number)
         except NoRow as reason:
             errors[number] = str(reason)
             continue
-        cells += reading.rows
-        of += [number] * len(reading.rows)
-        cut += reading.cut
+        cells += result.rows
+        fallback_parents += [number] * len(result.rows)
+        cut += result.cut
     kept = ~np.isin(parents, list(doubtful)) if doubtful else np.ones(len(parents), bool)
     cut += sum(int(kept[v.cut].sum()) for v in vectors)
     arrays = [v.array for v in vectors]
     if doubtful:
-        mask, parents = pa.array(kept), np.concatenate([parents[kept], np.array(of, np.int64)])
+        mask, parents = pa.array(kept), np.concatenate([parents[kept], np.array(fallback_parents, np.int64)])
         order = np.argsort(parents, kind="stable")
         slow = [pa.array([row[i] for row in cells], t.type) for i, t in enumerate(schema)]
         both = [pa.concat_arrays([fast.filter(mask), other]) for fast, other in zip(arrays, slow, strict=True)]
@@ -64,7 +64,7 @@ def decided(
     return Decoded(rows, pa.array(parents, pa.int32()), pa.array(errors, pa.string()), cut=cut)
 
 
-def in_doubt(vectors: Sequence[Vector], nullable: Sequence[bool], parents: Rows) -> set[int]:
+def fallback_indexes(vectors: Sequence[Vector], nullable: Sequence[bool], parents: Rows) -> set[int]:
     """Return the indexes of values with a declined row, or with a null in a NOT NULL column."""
     declined = [v.declined for v in vectors]
     declined += [

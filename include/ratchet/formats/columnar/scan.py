@@ -15,18 +15,24 @@ from typing import Generic, Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from ratchet.formats import object_columns
 from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.utf8 import gather
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
+from ratchet.spec.types import Binary, Boolean, Date, Floating, Integer, String, Timestamp, Type
+from ratchet.values.arrow import arrow_type
 
 Data = NDArray[np.uint8]
+_NONE: Rows = np.empty(0, np.int64)
 
 
 @dataclass(frozen=True)
-class Walked:
+class ScanResult:
     """The scanner's output for the values `data[starts[i]:ends[i]]`.
 
     `faults` is indexed by value. `values`, `lengths` and `present` are indexed by slot, then by value.
@@ -37,10 +43,10 @@ class Walked:
     faults: NDArray[np.int64]
     values: NDArray[np.int64]
     lengths: NDArray[np.int64]
-    there: NDArray[np.uint8]
+    present: NDArray[np.uint8]
 
     @classmethod
-    def of(cls, slots: int, starts: Rows, ends: Rows) -> Walked:
+    def of(cls, slots: int, starts: Rows, ends: Rows) -> ScanResult:
         """Allocate the arrays for the scanner to fill."""
         shape = (slots, len(starts))
         return cls(
@@ -53,16 +59,16 @@ class Walked:
         )
 
 
-class WrittenSo(Protocol):
+class ValueReader(Protocol):
     """Reads the values of one writer's schema."""
 
-    def walked(self, data: Data, starts: Rows, ends: Rows) -> Walked: ...
+    def scan(self, data: Data, starts: Rows, ends: Rows) -> ScanResult: ...
 
-    def vectors(self, walked: Walked, data: Data) -> list[Vector] | None:
+    def vectors(self, scan: ScanResult, data: Data) -> list[Vector] | None:
         """Build columns from a scan, or return None if that is unsupported. Invalid values give nulls."""
         ...
 
-    def fault(self, walked: Walked, i: int, size: int) -> NoRow:
+    def fault(self, scan: ScanResult, i: int, size: int) -> NoRow:
         """Return the error for value `i`, which has `size` bytes and failed the scan."""
         ...
 
@@ -71,14 +77,14 @@ class WrittenSo(Protocol):
         ...
 
 
-W = TypeVar("W", bound=WrittenSo)
-Some = TypeVar("Some", bound=WrittenSo, covariant=True)
+Reader = TypeVar("Reader", bound=ValueReader)
+Reader_co = TypeVar("Reader_co", bound=ValueReader, covariant=True)
 
 
-class Schemas(Protocol[Some]):
+class Schemas(Protocol[Reader_co]):
     """Resolves the writer's schema of each value."""
 
-    def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Sequence[tuple[Some, int] | NoRow]:
+    def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Sequence[tuple[Reader_co, int] | NoRow]:
         """Return each value's reader and the length of its framing prefix."""
         ...
 
@@ -86,43 +92,43 @@ class Schemas(Protocol[Some]):
 class OneSchema:
     """Uses the spec's schema for every value."""
 
-    def __init__(self, written: WrittenSo):
-        self._written = written
+    def __init__(self, reader: ValueReader):
+        self._reader = reader
 
-    def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[tuple[WrittenSo, int] | NoRow]:
-        return [(self._written, 0)] * len(values)
+    def written(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[tuple[ValueReader, int] | NoRow]:
+        return [(self._reader, 0)] * len(values)
 
 
-class Batch(Generic[W]):
+class Batch(Generic[Reader]):
     """A batch of values, grouped by schema and scanned."""
 
-    def __init__(self, schemas: Schemas[W], values: pa.BinaryArray, headers: pa.ListArray | None):
-        said = schemas.written(values, headers)
-        self.groups: dict[W, list[int]] = {}
+    def __init__(self, schemas: Schemas[Reader], values: pa.BinaryArray, headers: pa.ListArray | None):
+        framings = schemas.written(values, headers)
+        self.groups: dict[Reader, list[int]] = {}
         """The value indexes for each schema."""
-        for i, of in enumerate(said):
-            if not isinstance(of, NoRow):
-                self.groups.setdefault(of[0], []).append(i)
-        self.data, starts, ends = _laid_out(values)
+        for i, entry in enumerate(framings):
+            if not isinstance(entry, NoRow):
+                self.groups.setdefault(entry[0], []).append(i)
+        self.data, starts, ends = _buffers(values)
         # Do not add in place: `starts` and `ends` are overlapping views of one array.
-        starts = starts + np.array([0 if isinstance(of, NoRow) else of[1] for of in said], np.int64)
-        self.faults: dict[int, NoRow] = {i: of for i, of in enumerate(said) if isinstance(of, NoRow)}
-        self.walked: dict[W, Walked] = {}
-        for written, members in self.groups.items():
+        starts = starts + np.array([0 if isinstance(entry, NoRow) else entry[1] for entry in framings], np.int64)
+        self.faults: dict[int, NoRow] = {i: entry for i, entry in enumerate(framings) if isinstance(entry, NoRow)}
+        self.scans: dict[Reader, ScanResult] = {}
+        for reader, members in self.groups.items():
             at = np.array(members, np.int64)
-            walked = self.walked[written] = written.walked(self.data, starts[at], ends[at])
-            for k in np.flatnonzero(walked.faults[:, 0]).tolist():
-                self.faults[members[k]] = written.fault(walked, k, int(ends[at[k]] - starts[at[k]]))
-        self._said, self._starts, self._ends = said, starts, ends
+            scan = self.scans[reader] = reader.scan(self.data, starts[at], ends[at])
+            for k in np.flatnonzero(scan.faults[:, 0]).tolist():
+                self.faults[members[k]] = reader.fault(scan, k, int(ends[at[k]] - starts[at[k]]))
+        self._framings, self._starts, self._ends = framings, starts, ends
 
     def __len__(self) -> int:
-        return len(self._said)
+        return len(self._framings)
 
-    def written(self, i: int) -> W:
+    def written(self, i: int) -> Reader:
         """Return the reader of a value that passed the scan."""
-        of = self._said[i]
-        assert not isinstance(of, NoRow), "it has no fault"
-        return of[0]
+        entry = self._framings[i]
+        assert not isinstance(entry, NoRow), "it has no fault"
+        return entry[0]
 
     def value(self, i: int) -> object:
         """Return the parsed value, or NoRow."""
@@ -131,46 +137,84 @@ class Batch(Generic[W]):
         return self.written(i).value(self.data[self._starts[i] : self._ends[i]].tobytes())
 
 
-class WalkedDecoder:
+class ScanningDecoder:
     """Decodes values with the readers from `schemas`. `objects` converts those that cannot be vectorized."""
 
-    def __init__(self, columns: tuple[Column, ...], schemas: Schemas[WrittenSo], objects: ObjectColumns):
+    def __init__(self, columns: tuple[Column, ...], schemas: Schemas[ValueReader], objects: ObjectColumns):
         self.columns, self._schemas, self._objects = columns, schemas, objects
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         return self.decode_batch(Batch(self._schemas, values, headers))
 
-    def decode_batch(self, batch: Batch[WrittenSo]) -> Decoded:
-        parts = [written.vectors(walked, batch.data) for written, walked in batch.walked.items()]
-        at_once = [part for part in parts if part is not None]
-        if not batch.groups or len(at_once) < len(parts):
+    def decode_batch(self, batch: Batch[ValueReader]) -> Decoded:
+        parts = [reader.vectors(scan, batch.data) for reader, scan in batch.scans.items()]
+        vectorized = [part for part in parts if part is not None]
+        if not batch.groups or len(vectorized) < len(parts):
             return self._objects.decoded([batch.value(i) for i in range(len(batch))])
-        vectors, parents = _joined(at_once, [np.array(members, np.int64) for members in batch.groups.values()])
+        vectors, parents = _merge_groups(vectorized, [np.array(members, np.int64) for members in batch.groups.values()])
         return self._objects.joined(len(batch), vectors, parents, set(batch.faults), batch.value)
 
 
-def _joined(parts: list[list[Vector]], members: list[Rows]) -> tuple[list[Vector], Rows]:
+def _merge_groups(parts: list[list[Vector]], members: list[Rows]) -> tuple[list[Vector], Rows]:
     """Merge the columns of all groups in value order. Also return each row's value index."""
     if len(parts) == 1:
         return parts[0], members[0]
     numbers = np.concatenate(members)
     order = np.argsort(numbers)
-    place, before = np.argsort(order), np.cumsum([0, *map(len, members)])
+    positions, before = np.argsort(order), np.cumsum([0, *map(len, members)])
     columns: list[Vector] = []
-    for of in zip(*parts, strict=True):
-        array = pa.concat_arrays([each.array for each in of]).take(pa.array(order))
+    for entry in zip(*parts, strict=True):
+        array = pa.concat_arrays([each.array for each in entry]).take(pa.array(order))
         declined, cut = (
-            np.sort(place[np.concatenate([rows + k for rows, k in zip(each, before, strict=False)]).astype(np.int64)])
-            for each in ([v.declined for v in of], [v.cut for v in of])
+            np.sort(
+                positions[np.concatenate([rows + k for rows, k in zip(each, before, strict=False)]).astype(np.int64)]
+            )
+            for each in ([v.declined for v in entry], [v.cut for v in entry])
         )
         columns.append(Vector(array, declined, cut))
     return columns, numbers[order]
 
 
-def _laid_out(values: pa.BinaryArray) -> tuple[Data, Rows, Rows]:
+def _buffers(values: pa.BinaryArray) -> tuple[Data, Rows, Rows]:
     """Return the data buffer, and the start and end offset of each value."""
     _, offsets, data = values.buffers()
     if offsets is None or data is None:
         return np.zeros(0, np.uint8), np.zeros(len(values), np.int64), np.zeros(len(values), np.int64)
     at = np.frombuffer(offsets, np.int32)[values.offset : values.offset + len(values) + 1].astype(np.int64)
     return np.frombuffer(data, np.uint8), at[:-1], at[1:]
+
+
+def column(kind: Type, array: pa.Array) -> Vector:
+    """Convert a scanned field to the declared type, with the same result as `formats.objects`."""
+    match kind:
+        case Integer() if array.type == pa.int64():
+            return _integers(kind, array)
+        case String() if array.type == pa.string():
+            zeros = pc.match_substring(array, "\x00").fill_null(False).to_numpy(zero_copy_only=False)
+            return Vector(array, np.flatnonzero(zeros), _NONE)
+        case Timestamp() if pa.types.is_timestamp(array.type):
+            return Vector(array.cast(arrow_type(kind)), _NONE, _NONE)
+        case Floating(64) if pa.types.is_floating(array.type):
+            return Vector(array.cast(pa.float64()), _NONE, _NONE)
+        case Floating(32) | Boolean() | Binary() | Date() if array.type == arrow_type(kind):
+            return Vector(array, _NONE, _NONE)
+        case _:
+            return object_columns.vector(kind, array.to_pylist())
+
+
+def gather_binary(
+    starts: NDArray[np.int64], lengths: NDArray[np.int64], missing: NDArray[np.bool_], data: NDArray[np.uint8]
+) -> pa.Array:
+    """Build a binary array from `data[starts[i]:starts[i] + lengths[i]]`, with nulls where `missing` is set."""
+    offsets, into = np.zeros(len(starts) + 1, np.int32), np.empty(int(lengths.sum()), np.uint8)
+    gather(data, starts, lengths, offsets, into)
+    validity = pa.array(~missing).buffers()[1] if missing.any() else None
+    return pa.Array.from_buffers(
+        pa.binary(), len(starts), [validity, pa.py_buffer(offsets), pa.py_buffer(into)], int(missing.sum())
+    )
+
+
+def _integers(kind: Integer, array: pa.Array) -> Vector:
+    narrow = array.cast(arrow_type(kind), safe=False)
+    overflowed = pc.not_equal(narrow.cast(pa.int64()), array).fill_null(False).to_numpy(zero_copy_only=False)
+    return Vector(narrow, np.flatnonzero(overflowed), _NONE)

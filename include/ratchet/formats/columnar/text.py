@@ -16,7 +16,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import FALSE_TEXTS, TRUE_TEXTS, Cell, Cells
-from ratchet.formats.columnar.arrays import Rows, Vector, moments_of, numbered, plain_decimals
+from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, parse_timestamps, plain_decimals
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Floating, Integer, String, Timestamp, Type
 from ratchet.values.arrow import arrow_type
@@ -24,7 +24,7 @@ from ratchet.values.unfit import Unfit
 
 _NONE: Rows = np.empty(0, np.int64)
 # In RE2, `$` matches only at the very end. These patterns accept a subset of what `Cells` accepts.
-_WHOLE = "^-?[0-9]{1,18}$"
+_INTEGER = "^-?[0-9]{1,18}$"
 _PLAIN = r"^-?[0-9]+(\.[0-9]+)?$"
 _EXPONENT = "[eE][-+]?[0-9]{1,3}"
 # Excludes -0, which `Cells` reads as an integer and therefore without a sign.
@@ -32,16 +32,16 @@ _NUMBER = rf"^(0|-?0*[1-9][0-9]*|-?[0-9]+(\.[0-9]+({_EXPONENT})?|{_EXPONENT}))$"
 _DAY = "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"
 
 
-def vector(kind: Type, sent: pa.BinaryArray, *, base64: bool = False) -> Vector:
+def vector(kind: Type, values: pa.BinaryArray, *, base64: bool = False) -> Vector:
     """Convert texts to a column, preserving nulls. See `Cells.of_text` for `base64`."""
     if isinstance(kind, Binary) and not base64:
-        return Vector(sent, _NONE, _NONE)
+        return Vector(values, _NONE, _NONE)
     try:
         # The cast validates UTF-8.
-        texts = sent.cast(pa.string())
+        texts = values.cast(pa.string())
     except pa.ArrowInvalid:
-        return _each(kind, sent, base64)
-    return _at_once(kind, texts) or _each(kind, sent, base64)
+        return _convert_each(kind, values, base64)
+    return _vectorized(kind, texts) or _convert_each(kind, values, base64)
 
 
 @dataclass(frozen=True)
@@ -53,15 +53,15 @@ class Texts:
     cut: int
 
 
-def column(column: Column, sent: pa.BinaryArray, where: str, *, base64: bool = False) -> Texts:
+def column(column: Column, values: pa.BinaryArray, where: str, *, base64: bool = False) -> Texts:
     """Parse every text, including declined ones. Errors start with `where` and the column name."""
-    found = vector(column.type, sent, base64=base64)
-    if not len(found.declined):
-        return Texts(found.array, {}, len(found.cut))
+    result = vector(column.type, values, base64=base64)
+    if not len(result.declined):
+        return Texts(result.array, {}, len(result.cut))
     reader = Cells()
     cells: list[Cell] = []
     errors: dict[int, str] = {}
-    for row, text in enumerate(sent.to_pylist()):
+    for row, text in enumerate(values.to_pylist()):
         cell = None
         try:
             cell = None if text is None else reader.of_text(column.type, text, base64=base64)
@@ -71,13 +71,13 @@ def column(column: Column, sent: pa.BinaryArray, where: str, *, base64: bool = F
     return Texts(pa.array(cells, arrow_type(column.type)), errors, reader.cut)
 
 
-def _at_once(kind: Type, texts: pa.StringArray) -> Vector | None:
+def _vectorized(kind: Type, texts: pa.StringArray) -> Vector | None:
     """Convert with Arrow, or return None if its result could differ from that of `Cells`."""
     match kind:
         case String():
             return Vector(texts, _where(pc.match_substring(texts, "\x00")), _NONE)
         case Integer():
-            numbers, doubtful = _cast(texts, _WHOLE, pa.int64())
+            numbers, doubtful = _cast(texts, _INTEGER, pa.int64())
             limit = 1 << (kind.bits - 1)
             beyond = pc.or_(pc.less(numbers, -limit), pc.greater(numbers, limit - 1))
             fitting = pc.if_else(beyond, pa.scalar(None, pa.int64()), numbers)
@@ -89,28 +89,30 @@ def _at_once(kind: Type, texts: pa.StringArray) -> Vector | None:
             return plain_decimals(kind, texts, pc.max(pc.binary_length(texts)).as_py() or 0)
         case Boolean():
             lower = pc.ascii_lower(texts)
-            true, false = (pc.or_(*(pc.equal(lower, text) for text in of)) for of in (TRUE_TEXTS, FALSE_TEXTS))
+            true, false = (
+                pc.or_(*(pc.equal(lower, text) for text in spellings)) for spellings in (TRUE_TEXTS, FALSE_TEXTS)
+            )
             return Vector(true, _where(pc.invert(pc.or_(true, false))), _NONE)
         case Timestamp(None, strict):
-            return moments_of(texts, strict)
-        case Timestamp() if pc.all(pc.match_substring_regex(texts, _WHOLE)).as_py():
-            return numbered(kind, texts.cast(pa.int64()).to_pylist())
+            return parse_timestamps(texts, strict)
+        case Timestamp() if pc.all(pc.match_substring_regex(texts, _INTEGER)).as_py():
+            return epoch_timestamps(kind, texts.cast(pa.int64()).to_pylist())
         case Date() if pc.all(pc.match_substring_regex(texts, _DAY)).as_py():
-            return _days(texts)
+            return _dates(texts)
         case _:
             return None
 
 
 def _cast(texts: pa.StringArray, pattern: str, kind: pa.DataType) -> tuple[pa.Array, Rows]:
     """Cast the texts that match the pattern. Also return the indexes of the others."""
-    usual = pc.match_substring_regex(texts, pattern)
-    doubtful = _where(pc.invert(usual))
+    matches = pc.match_substring_regex(texts, pattern)
+    doubtful = _where(pc.invert(matches))
     if len(doubtful):
-        texts = pc.if_else(usual, texts, pa.scalar(None, pa.string()))
+        texts = pc.if_else(matches, texts, pa.scalar(None, pa.string()))
     return texts.cast(kind), doubtful
 
 
-def _days(texts: pa.StringArray) -> Vector | None:
+def _dates(texts: pa.StringArray) -> Vector | None:
     try:
         # Arrow accepts year 0, which is out of range.
         return Vector(texts.cast(pa.date32()), _where(pc.starts_with(texts, "0000")), _NONE)
@@ -118,21 +120,21 @@ def _days(texts: pa.StringArray) -> Vector | None:
         return None
 
 
-def _each(kind: Type, sent: pa.BinaryArray, base64: bool) -> Vector:
+def _convert_each(kind: Type, values: pa.BinaryArray, base64: bool) -> Vector:
     reader = Cells()
-    found: list[Any] = []
+    result: list[Any] = []
     declined: list[int] = []
     cut: list[int] = []
-    for row, text in enumerate(sent.to_pylist()):
+    for row, text in enumerate(values.to_pylist()):
         before, cell = reader.cut, None
         try:
             cell = None if text is None else reader.of_text(kind, text, base64=base64)
         except Unfit:
             declined.append(row)
         cut += [row] * (reader.cut - before)
-        found.append(cell)
-    return Vector(pa.array(found, arrow_type(kind)), np.array(declined, np.int64), np.array(cut, np.int64))
+        result.append(cell)
+    return Vector(pa.array(result, arrow_type(kind)), np.array(declined, np.int64), np.array(cut, np.int64))
 
 
-def _where(said: pa.BooleanArray) -> Rows:
-    return np.flatnonzero(said.fill_null(False).to_numpy(zero_copy_only=False))
+def _where(mask: pa.BooleanArray) -> Rows:
+    return np.flatnonzero(mask.fill_null(False).to_numpy(zero_copy_only=False))

@@ -18,7 +18,7 @@ DATA = types.Array(types.uint8, 1, "C", readonly=True)
 
 
 @compiled(types.boolean(DATA, types.int64, types.int64), inline="always")
-def is_text(data: Any, at: int, end: int) -> bool:
+def is_utf8(data: Any, at: int, end: int) -> bool:
     """Return whether the bytes are valid UTF-8, with no surrogates or overlong encodings."""
     while at < end:
         first = data[at]

@@ -112,7 +112,7 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
 
     def read(node: Any) -> Schema:
         if isinstance(node, list):
-            branches = [branch for branch in node if avro_schema.named(branch) != "null"]
+            branches = [branch for branch in node if avro_schema.type_name(branch) != "null"]
             return read(branches[0]) if len(branches) == 1 else Schema("union", branches=[*map(read, branches)])
         if isinstance(node, str):
             return read(schema.named.get(node) or {"type": node})

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, date, datetime, time, timedelta
 
 from ratchet.formats.connect.config import Infinity
-from ratchet.formats.nanoseconds import FineMoment
+from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.formats.objects import shown
 from ratchet.spec.types import MICROS, Date, Json, Time, Timestamp, Type, Unit
 from ratchet.values.moments import moment
@@ -60,7 +60,7 @@ def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str,
         numerator, denominator = MICROS[unit]
         seconds, nanos = divmod(value * numerator * 1000 // denominator, _SECOND)
         if logical == "timestamp":
-            return FineMoment.of(seconds, nanos)
+            return NanoDatetime.of(seconds, nanos)
         return f"{time(seconds // 3600, seconds // 60 % 60, seconds % 60)}.{nanos:09}"
     except (OverflowError, ValueError):
         raise Unfit(shown(value), kind) from None
@@ -73,7 +73,7 @@ def _parsed(kind: Timestamp, text: str) -> datetime:
     except (OverflowError, ValueError):
         raise Unfit(shown(text), kind) from None
     # The column drops nanoseconds; one is enough to have the truncation counted or rejected.
-    return FineMoment.of(*divmod(micros * 1000 + truncated, _SECOND))
+    return NanoDatetime.of(*divmod(micros * 1000 + truncated, _SECOND))
 
 
 def _infinite(kind: Type, sign: int, infinity: Infinity) -> object:

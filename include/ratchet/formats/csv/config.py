@@ -31,17 +31,17 @@ class CsvConfig(Format, frozen=True):
 
     @field_validator("null")
     @classmethod
-    def _stands_without_quotes(cls, null: str | None) -> str | None:
+    def _check_null(cls, null: str | None) -> str | None:
         if null is not None and set(null) & set('"\r\n'):
             raise ValueError(f"{null!r} cannot stand without quotes")
         return null
 
     @field_validator("names")
     @classmethod
-    def _are_told_apart(cls, names: str | None) -> str | None:
+    def _check_names(cls, names: str | None) -> str | None:
         if names is not None:
-            found = split(names)
-            if "" in found or len(set(found)) < len(found):
+            fields = split(names)
+            if "" in fields or len(set(fields)) < len(fields):
                 raise ValueError('give the name of each field once, for example names="id,customer,amount"')
         return names
 

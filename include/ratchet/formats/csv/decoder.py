@@ -32,7 +32,7 @@ from pyarrow import csv as arrow
 
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar.arrays import Rows, Vector
-from ratchet.formats.columnar.fallback import Reading, Row, decided, in_doubt
+from ratchet.formats.columnar.fallback import Row, ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.columnar.text import vector
 from ratchet.formats.csv.config import CsvConfig, split
 from ratchet.formats.csv.header import likely_cause, positions
@@ -41,16 +41,16 @@ from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
-Usual = np.ndarray[Any, np.dtype[np.bool_]]
+Mask = np.ndarray[Any, np.dtype[np.bool_]]
 """Marks the values that Arrow can parse."""
 
-MARK = "\ufeff"
+BOM = "\ufeff"
 _BLANK = [("", False)]
 _QUOTED = r'"[^"]*(?:""[^"]*)*"'
-_MOST = 200
+_MAX_FIELDS = 200
 """Wider lines are parsed individually, because their pattern would be too large for RE2."""
 _NONE: Rows = np.empty(0, np.int64)
-_NAMES = 100
+_MAX_NAMES = 100
 """Maximum number of field names reported."""
 
 
@@ -65,29 +65,29 @@ class CsvDecoder:
         self._wanted = "lines of CSV" if self._lines else "one line of CSV"
         names = _names(self.columns)
         fields = split(declared.names) if declared.names is not None else names
-        places = {name: place for place, name in enumerate(fields)}
-        self._count, self._places = len(fields), [places[name] for name in names]
+        indexes = {name: index for index, name in enumerate(fields)}
+        self._count, self._positions = len(fields), [indexes[name] for name in names]
         self._names, self._fields = names, fields
         self._syntax = _Syntax(declared.separator)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         """Decode a batch, with the same result for each value as `read`."""
-        places: list[int | None] = [*self._places]
-        sent, count, named = values, self._count, dict[int, tuple[str, ...]]()
+        indexes: list[int | None] = [*self._positions]
+        bodies, count, named = values, self._count, dict[int, tuple[str, ...]]()
         if self._header:
-            sent, names, of = _usual_names(values, self._syntax.separator)
+            bodies, names, item = _common_header(values, self._syntax.separator)
             try:
-                count, places, named = len(names), positions(self._names, names), dict.fromkeys(of, names)
+                count, indexes, named = len(names), positions(self._names, names), dict.fromkeys(item, names)
             except NoRow:
                 count = 0  # Each value is read by itself, and gets its own error.
-        usual, texts = self._usual(sent, count)
+        regular, texts = self._regular_values(bodies, count)
         if self._header:
-            usual &= np.isin(np.arange(len(values)), list(named))
-        vectors, parents = self._at_once(sent, usual, texts, count, places)
-        doubtful = set(np.flatnonzero(~usual).tolist())
-        doubtful |= in_doubt(vectors, [c.nullable for c in self.columns], parents)
+            regular &= np.isin(np.arange(len(values)), list(named))
+        vectors, parents = self._parse_with_arrow(bodies, regular, texts, count, indexes)
+        doubtful = set(np.flatnonzero(~regular).tolist())
+        doubtful |= fallback_indexes(vectors, [c.nullable for c in self.columns], parents)
 
-        def read(number: int) -> Reading:
+        def read(number: int) -> ValueRows:
             value = values[number].as_py()
             try:
                 reading, named[number] = self.read(value)
@@ -96,19 +96,19 @@ class CsvDecoder:
                 raise NoRow(f"{error}{cause}") from None
             return reading
 
-        decoded = decided(len(values), self._schema, vectors, parents, doubtful, read)
-        found, beside = self._found(decoded, named)
+        decoded = merge_with_fallback(len(values), self._schema, vectors, parents, doubtful, read)
+        found, beside = self._field_presence(decoded, named)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
-    def read(self, value: bytes) -> tuple[Reading, tuple[str, ...]]:
+    def read(self, value: bytes) -> tuple[ValueRows, tuple[str, ...]]:
         """Return the rows of one value and its header names, if any. Raises NoRow."""
         lines = self._lines_of(value)
-        places: list[int | None] = [*self._places]
+        indexes: list[int | None] = [*self._positions]
         count, names = self._count, ()
         if self._header and (lines := list(dropwhile(_BLANK.__eq__, lines))):
             first, *lines = lines
             names = tuple(text for text, _ in first)
-            count, places = len(names), positions(self._names, names)
+            count, indexes = len(names), positions(self._names, names)
         if self._lines and count > 1:
             lines = [line for line in lines if line != _BLANK]
         reader = Cells()
@@ -118,9 +118,9 @@ class CsvDecoder:
             if len(line) != count:
                 raise NoRow(f"{where}: found {len(line)} field{'s'[: len(line) != 1]}, wanted {count}")
             about = f"row {number}, column" if self._lines else "column"
-            cells = zip(self.columns, places, strict=True)
+            cells = zip(self.columns, indexes, strict=True)
             rows.append([self._cell(reader, c, None if at is None else line[at], about) for c, at in cells])
-        return Reading(rows, reader.cut), names
+        return ValueRows(rows, reader.cut), names
 
     def _lines_of(self, value: bytes) -> list[list[tuple[str, bool]]]:
         """Split a value into lines of (field, was quoted) pairs."""
@@ -128,7 +128,7 @@ class CsvDecoder:
             text = value.decode()
         except UnicodeDecodeError as error:
             raise NoRow(f"the value: found invalid UTF-8 at byte {error.start}, wanted {self._wanted}") from None
-        text = text.removeprefix(MARK)
+        text = text.removeprefix(BOM)
         if not text and self._lines:
             return []
         lines, broken = self._syntax.lines(text)
@@ -143,27 +143,27 @@ class CsvDecoder:
             raise NoRow(f"the value: found {len(lines)} lines, wanted {self._wanted}")
         return lines
 
-    def _cell(self, reader: Cells, column: Column, found: tuple[str, bool] | None, about: str) -> Cell:
-        said, cell = "nothing" if found is None else "null", None
-        if found is not None and (found[1] or found[0] != self._null):
+    def _cell(self, reader: Cells, column: Column, token: tuple[str, bool] | None, about: str) -> Cell:
+        description, cell = "nothing" if token is None else "null", None
+        if token is not None and (token[1] or token[0] != self._null):
             try:
-                cell = reader.of_text(column.type, found[0].encode(), base64=True)
+                cell = reader.of_text(column.type, token[0].encode(), base64=True)
             except Unfit as unfit:
                 raise NoRow(unfit.said(f"{about} {column.name}")) from None
         if cell is None and not column.nullable:
-            raise NoRow(f"{about} {column.name}: found {said}, wanted {column.type} not null")
+            raise NoRow(f"{about} {column.name}: found {description}, wanted {column.type} not null")
         return cell
 
-    def _at_once(
-        self, sent: pa.BinaryArray, usual: Usual, texts: pa.StringArray, count: int, places: list[int | None]
+    def _parse_with_arrow(
+        self, bodies: pa.BinaryArray, regular: Mask, texts: pa.StringArray, count: int, indexes: list[int | None]
     ) -> tuple[list[Vector], Rows]:
         """Parse the regular values with Arrow. Returns the columns and each row's value index."""
-        there = usual
+        nonempty = regular
         if self._lines:
             # An empty value has no rows here, whereas with rows="line" it has one empty field.
-            there = usual & pc.greater(pc.binary_length(sent), 0).to_numpy(zero_copy_only=False)
-        rows = np.where(there, self._line_counts(texts) if self._lines else 1, 0)
-        lines = texts.filter(pa.array(there)).to_pylist()
+            nonempty = regular & pc.greater(pc.binary_length(bodies), 0).to_numpy(zero_copy_only=False)
+        rows = np.where(nonempty, self._line_counts(texts) if self._lines else 1, 0)
+        lines = texts.filter(pa.array(nonempty)).to_pylist()
         if not lines:
             return [Vector(pa.array([], t.type), _NONE, _NONE) for t in self._schema], _NONE
         table = arrow.read_csv(
@@ -177,46 +177,46 @@ class CsvDecoder:
             convert_options=arrow.ConvertOptions(
                 check_utf8=False,
                 column_types={str(n): pa.binary() for n in range(count)},
-                include_columns=[str(n) for n in dict.fromkeys([0, *places]) if n is not None],
+                include_columns=[str(n) for n in dict.fromkeys([0, *indexes]) if n is not None],
                 null_values=[] if self._null is None else [self._null],
                 strings_can_be_null=self._null is not None,
                 quoted_strings_can_be_null=False,
             ),
         )
         assert len(table) == rows.sum(), "Arrow counts lines as the pattern does"
-        nothing = pa.nulls(len(table), pa.binary())
-        fields = [nothing if n is None else table.column(str(n)).combine_chunks() for n in places]
-        vectors = [vector(c.type, of, base64=True) for c, of in zip(self.columns, fields, strict=True)]
-        return vectors, np.repeat(np.arange(len(sent)), rows)
+        nulls = pa.nulls(len(table), pa.binary())
+        fields = [nulls if n is None else table.column(str(n)).combine_chunks() for n in indexes]
+        vectors = [vector(c.type, item, base64=True) for c, item in zip(self.columns, fields, strict=True)]
+        return vectors, np.repeat(np.arange(len(bodies)), rows)
 
-    def _usual(self, sent: pa.BinaryArray, count: int) -> tuple[Usual, pa.StringArray]:
+    def _regular_values(self, bodies: pa.BinaryArray, count: int) -> tuple[Mask, pa.StringArray]:
         """Return a mask of the well-formed values with `count` fields, and the texts without their final newline."""
         pattern = self._syntax.pattern(count, self._lines)
         try:
-            texts = None if pattern is None else sent.cast(pa.string())
+            texts = None if pattern is None else bodies.cast(pa.string())
         except pa.ArrowInvalid:
             # Decoding the values individually identifies the ones with invalid UTF-8.
             texts = None
         if texts is None:
-            return np.zeros(len(sent), bool), pa.array([""] * len(sent), pa.string())
-        usual = pc.and_not(pc.match_substring_regex(texts, pattern), pc.starts_with(texts, MARK))
-        return usual.to_numpy(zero_copy_only=False), pc.replace_substring_regex(texts, r"\r?\n$", "")
+            return np.zeros(len(bodies), bool), pa.array([""] * len(bodies), pa.string())
+        regular = pc.and_not(pc.match_substring_regex(texts, pattern), pc.starts_with(texts, BOM))
+        return regular.to_numpy(zero_copy_only=False), pc.replace_substring_regex(texts, r"\r?\n$", "")
 
     def _line_counts(self, texts: pa.StringArray) -> Any:
         bare = pc.replace_substring_regex(texts, '"[^"]*"', '"')
         return pc.add(pc.count_substring(bare, "\n"), 1).to_numpy(zero_copy_only=False)
 
-    def _found(
+    def _field_presence(
         self, decoded: Decoded, named: Mapping[int, tuple[str, ...]]
     ) -> tuple[frozenset[str], Mapping[str, frozenset[str]]]:
         if not decoded.columns.num_rows:
             return frozenset(), {}
         if not self._header:
             return frozenset(c.name for c in self.columns), {}
-        headers = dict.fromkeys(named[of] for of in dict.fromkeys(decoded.parents.to_pylist()))
-        beside = frozenset(list({name: None for header in headers for name in header})[:_NAMES])
-        places = [positions(self._names, header) for header in headers]
-        absent = {c.name: beside for i, c in enumerate(self.columns) if all(each[i] is None for each in places)}
+        headers = dict.fromkeys(named[item] for item in dict.fromkeys(decoded.parents.to_pylist()))
+        beside = frozenset(list({name: None for header in headers for name in header})[:_MAX_NAMES])
+        indexes = [positions(self._names, header) for header in headers]
+        absent = {c.name: beside for i, c in enumerate(self.columns) if all(each[i] is None for each in indexes)}
         return frozenset(c.name for c in self.columns if c.name not in absent), absent
 
 
@@ -234,7 +234,7 @@ class _Syntax:
 
     def pattern(self, count: int, lines: bool) -> str | None:
         """Return an RE2 pattern for values with `count` fields per line, or None if `count` is unsupported."""
-        if not 0 < count <= _MOST:
+        if not 0 < count <= _MAX_FIELDS:
             return None
         between = f"\\x{ord(self.separator):02x}"
         one = rf'(?:{_QUOTED}|[^"{between}\r\n]*)'
@@ -247,18 +247,18 @@ class _Syntax:
         lines: list[list[tuple[str, bool]]] = []
         line: list[tuple[str, bool]] = []
         at = 0
-        while (found := self._field.match(text, at)) is not None:
-            is_quoted = found[1] is not None
-            line.append((found[1][1:-1].replace('""', '"') if is_quoted else found[2], is_quoted))
-            at = found.end()
-            if found.lastgroup == "end":
+        while (match := self._field.match(text, at)) is not None:
+            is_quoted = match[1] is not None
+            line.append((match[1][1:-1].replace('""', '"') if is_quoted else match[2], is_quoted))
+            at = match.end()
+            if match.lastgroup == "end":
                 lines.append(line)
                 line = []
                 if at == len(text):
                     return lines, None
-        return lines, self._broken(text, at)
+        return lines, self._syntax_error(text, at)
 
-    def _broken(self, text: str, at: int) -> str:
+    def _syntax_error(self, text: str, at: int) -> str:
         """Describe the syntax error in the field at this offset."""
         if text[at] != '"':
             alone = re.compile(r'["\r]').search(text, at)
@@ -273,15 +273,15 @@ def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:
     return tuple(column.source.names[0] for column in columns if isinstance(column.source, FieldPath))
 
 
-def _usual_names(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArray, tuple[str, ...], list[int]]:
+def _common_header(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArray, tuple[str, ...], list[int]]:
     """Return the values without their first line, the most common header, and the indexes of the values that have it.
 
     The header is empty unless it consists of distinct, unquoted ASCII names.
     """
     parts = [value.partition(b"\n") for value in values.to_pylist()]
     firsts = [first.removesuffix(b"\r") if end else first for first, end, _ in parts]
-    sent = pa.array([rest for _, _, rest in parts], pa.binary())
-    ((usual, _),) = Counter(firsts).most_common(1) or [(b"", 0)]
-    names = tuple(usual.decode(errors="replace").split(separator))
-    is_plain = usual and not set(usual) & set(b'"\r') and usual.isascii() and len(set(names)) == len(names)
-    return (sent, names, [n for n, first in enumerate(firsts) if first == usual]) if is_plain else (sent, (), [])
+    bodies = pa.array([rest for _, _, rest in parts], pa.binary())
+    ((header, _),) = Counter(firsts).most_common(1) or [(b"", 0)]
+    names = tuple(header.decode(errors="replace").split(separator))
+    is_plain = header and not set(header) & set(b'"\r') and header.isascii() and len(set(names)) == len(names)
+    return (bodies, names, [n for n, first in enumerate(firsts) if first == header]) if is_plain else (bodies, (), [])

@@ -26,8 +26,8 @@ from msgspec import Raw
 
 from ratchet.formats.cells import Cell, Cells, elements_of, members_of, raw_of
 from ratchet.formats.columnar.arrays import Rows
-from ratchet.formats.columnar.fallback import Reading, Row, decided, in_doubt
-from ratchet.formats.json.structs import RowsOf, Wire, at, joined, path_of
+from ratchet.formats.columnar.fallback import Row, ValueRows, fallback_indexes, merge_with_fallback
+from ratchet.formats.json.structs import RowsOf, StructParser, join_values, path_of, raw_field
 from ratchet.formats.missing import Missing
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
@@ -35,12 +35,12 @@ from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
-DEEPEST = 500
+MAX_DEPTH = 500
 """Maximum nesting of arrays and objects."""
 CHUNK = 2048
 """Number of values parsed in one call. If one is invalid, the chunk is parsed value by value."""
 
-_HALF = re.compile(
+_UNPAIRED_SURROGATE = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F][0-9a-fA-F]{2})"
     rb"|(?<!\\u[dD][89abAB][0-9a-fA-F]{2})\\u[dD][c-fC-F][0-9a-fA-F]{2}"
 )
@@ -59,17 +59,17 @@ class JsonDecoder:
         self._rows: RowsOf = rows
         self._paths = [path_of(column) for column in columns]
         self._schema = arrow_schema(columns)
-        self._exact, self._lenient = Wire(columns, rows, "exact"), Wire(columns, rows, "lenient")
+        self._exact, self._lenient = StructParser(columns, rows, "exact"), StructParser(columns, rows, "lenient")
         self._missing = Missing(columns, rows)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         """Decode a batch, with the same result for each value as `read`."""
         parts = [self._part(values.slice(begin, CHUNK)) for begin in range(0, max(len(values), 1), CHUNK)]
-        decoded = parts[0] if len(parts) == 1 else _one_behind_the_other(parts)
+        decoded = parts[0] if len(parts) == 1 else _concatenate(parts)
         found, beside = self._missing.of(decoded, values)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
-    def read(self, value: bytes) -> Reading:
+    def read(self, value: bytes) -> ValueRows:
         """Decode one value. Raises NoRow if it is invalid."""
         reader = _JsonCells(self._quoted_numbers)
         rows: list[Row] = []
@@ -77,7 +77,7 @@ class JsonDecoder:
             where = f"row {number}, column" if self._rows == "array" else "column"
             members = members_of(raw)
             rows.append([_cell(reader, c, p, members, where) for c, p in zip(self.columns, self._paths, strict=True)])
-        return Reading(rows, reader.cut)
+        return ValueRows(rows, reader.cut)
 
     def _objects(self, value: bytes) -> list[bytes]:
         """Validate the whole value and return the raw JSON of its row objects."""
@@ -91,31 +91,33 @@ class JsonDecoder:
             value.decode()
         except UnicodeDecodeError as error:
             raise NoRow(f"the value: found invalid UTF-8 at byte {error.start}, wanted {wanted}") from None
-        if b"\\u" in value and _HALF.search(value.replace(b"\\\\", b"//")):
+        if b"\\u" in value and _UNPAIRED_SURROGATE.search(value.replace(b"\\\\", b"//")):
             raise NoRow(f"the value: found half of a surrogate pair, which is no character, wanted {wanted}")
         if is_too_deep(value):
-            raise NoRow(f"the value: found more than {DEEPEST} brackets within each other, wanted {wanted}")
+            raise NoRow(f"the value: found more than {MAX_DEPTH} brackets within each other, wanted {wanted}")
         try:
             raw = bytes(raw_of(value))
             objects = [raw] if self._rows == "object" else [bytes(r) for r in elements_of(raw)]
         except (msgspec.MsgspecError, RecursionError) as error:
             why = "" if isinstance(error, msgspec.ValidationError) else f" ({error})"
             raise NoRow(f"the value: found {excerpt(value) or 'nothing'}, wanted {wanted}{why}") from None
-        for number, found in enumerate(objects):
-            if found[0] != 0x7B:
+        for number, parsed in enumerate(objects):
+            if parsed[0] != 0x7B:
                 where = "the value" if self._rows == "object" else f"row {number}"
-                raise NoRow(f"{where}: found {excerpt(found)}, wanted one JSON object")
+                raise NoRow(f"{where}: found {excerpt(parsed)}, wanted one JSON object")
         return objects
 
     def _part(self, values: pa.BinaryArray) -> Decoded:
-        held = joined(values)
-        doubtful = _suspects(values, held)
-        wire, objects, parents = self._by_wire(values, held, doubtful)
-        vectors = wire.vectors(objects, escapes=b"\\u0000" in held)
-        doubtful |= in_doubt(vectors, [c.nullable for c in self.columns], parents)
-        return decided(len(values), self._schema, vectors, parents, doubtful, lambda i: self.read(values[i].as_py()))
+        buffer = join_values(values)
+        doubtful = _suspects(values, buffer)
+        parser, objects, parents = self._parse(values, buffer, doubtful)
+        vectors = parser.vectors(objects, escapes=b"\\u0000" in buffer)
+        doubtful |= fallback_indexes(vectors, [c.nullable for c in self.columns], parents)
+        return merge_with_fallback(
+            len(values), self._schema, vectors, parents, doubtful, lambda i: self.read(values[i].as_py())
+        )
 
-    def _by_wire(self, values: pa.BinaryArray, held: bytes, doubtful: set[int]) -> tuple[Wire, list[Any], Rows]:
+    def _parse(self, values: pa.BinaryArray, buffer: bytes, doubtful: set[int]) -> tuple[StructParser, list[Any], Rows]:
         """Parse the values not in `doubtful`, and add those that fail to it.
 
         `buffer` is `join_values(values)`. Returns the parser used, the objects and each object's value index.
@@ -124,22 +126,22 @@ class JsonDecoder:
         part = values
         if doubtful:
             part = values.take(pa.array(numbers, pa.int64()))
-            held = joined(part)
-        wire = self._exact
-        found = wire.read(held, len(part))
-        if found is None:
-            wire = self._lenient
-            found = wire.read(held, len(part))
-        if found is None:
-            each: list[Any] = [wire.read_one(value) for value in part.to_pylist()]
+            buffer = join_values(part)
+        parser = self._exact
+        parsed = parser.read(buffer, len(part))
+        if parsed is None:
+            parser = self._lenient
+            parsed = parser.read(buffer, len(part))
+        if parsed is None:
+            each: list[Any] = [parser.read_one(value) for value in part.to_pylist()]
             doubtful.update(n for n, value in zip(numbers, each, strict=True) if value is None)
             numbers = [n for n, value in zip(numbers, each, strict=True) if value is not None]
-            found = [value for value in each if value is not None]
+            parsed = [value for value in each if value is not None]
         parents = np.array(numbers, np.int64)
         if self._rows == "array":
-            parents = np.repeat(parents, [len(value) for value in found])
-            found = [row for value in found for row in value]
-        return wire, found, parents
+            parents = np.repeat(parents, [len(value) for value in parsed])
+            parsed = [row for value in parsed for row in value]
+        return parser, parsed, parents
 
 
 class _JsonCells(Cells):
@@ -164,34 +166,34 @@ class _JsonCells(Cells):
 
 def is_too_deep(value: bytes) -> bool:
     """Return whether brackets nest deeper than MAX_DEPTH. The value need not be valid JSON."""
-    if len(value) <= DEEPEST or value.count(b"[") + value.count(b"{") <= DEEPEST:
+    if len(value) <= MAX_DEPTH or value.count(b"[") + value.count(b"{") <= MAX_DEPTH:
         return False
     depth = 0
     for bracket in _BRACKET.finditer(_STRING.sub(rb"\1", value)):
         depth += 1 if bracket[0] in b"[{" else -1
-        if depth > DEEPEST:
+        if depth > MAX_DEPTH:
             return True
     return False
 
 
-def _suspects(values: pa.BinaryArray, held: bytes) -> set[int]:
+def _suspects(values: pa.BinaryArray, buffer: bytes) -> set[int]:
     """Find invalid UTF-8 and excessive nesting, which msgspec does not check everywhere."""
-    found: set[int] = set()
-    if not held.isascii():
+    indexes: set[int] = set()
+    if not buffer.isascii():
         try:
-            held.decode()
+            buffer.decode()
         except UnicodeDecodeError:
-            found |= {i for i, value in enumerate(values.to_pylist()) if not _is_text(value)}
+            indexes |= {i for i, value in enumerate(values.to_pylist()) if not _is_utf8(value)}
     if (
         len(values)
-        and pc.max(pc.binary_length(values)).as_py() > DEEPEST
-        and held.count(b"[") + held.count(b"{") > DEEPEST
+        and pc.max(pc.binary_length(values)).as_py() > MAX_DEPTH
+        and buffer.count(b"[") + buffer.count(b"{") > MAX_DEPTH
     ):
-        found |= {i for i, value in enumerate(values.to_pylist()) if is_too_deep(value)}
-    return found
+        indexes |= {i for i, value in enumerate(values.to_pylist()) if is_too_deep(value)}
+    return indexes
 
 
-def _is_text(value: bytes) -> bool:
+def _is_utf8(value: bytes) -> bool:
     try:
         value.decode()
     except UnicodeDecodeError:
@@ -202,17 +204,17 @@ def _is_text(value: bytes) -> bool:
 def _cell(reader: Cells, column: Column, path: tuple[str, ...], members: dict[str, Raw], where: str) -> Cell:
     """Read one column from an object. Raises NoRow if the field does not fit."""
     try:
-        found = at(bytes(members[path[0]]), path[1:]) if path[0] in members else None
-        cell = None if found is None else reader.of_json(column.type, found)
+        parsed = raw_field(bytes(members[path[0]]), path[1:]) if path[0] in members else None
+        cell = None if parsed is None else reader.of_json(column.type, parsed)
     except Unfit as unfit:
         raise NoRow(unfit.said(f"{where} {column.name}")) from None
     if cell is None and not column.nullable:
-        found = "nothing" if found is None else "null"
-        raise NoRow(f"{where} {column.name}: found {found}, wanted {column.type} not null")
+        parsed = "nothing" if parsed is None else "null"
+        raise NoRow(f"{where} {column.name}: found {parsed}, wanted {column.type} not null")
     return cell
 
 
-def _one_behind_the_other(parts: list[Decoded]) -> Decoded:
+def _concatenate(parts: list[Decoded]) -> Decoded:
     before = 0
     parents: list[pa.Array] = []
     for part in parts:

@@ -29,14 +29,14 @@ class RegisteredJson:
         errors: list[str | None] = [None] * len(values)
         kept: list[bytes] = []
         numbers: list[int] = []
-        wrong: dict[SchemaId, str | None] = {}
+        schema_errors: dict[SchemaId, str | None] = {}
         framed = self._framing.framed(values, headers)
-        for i, (value, of) in enumerate(zip(values.to_pylist(), framed, strict=True)):
-            why = str(of) if isinstance(of, NoRow) else self._why_not(of.schema, wrong)
-            if isinstance(of, NoRow) or why is not None:
-                errors[i] = why
+        for i, (value, framing) in enumerate(zip(values.to_pylist(), framed, strict=True)):
+            reason = str(framing) if isinstance(framing, NoRow) else self._schema_error(framing.schema, schema_errors)
+            if isinstance(framing, NoRow) or reason is not None:
+                errors[i] = reason
                 continue
-            kept.append(value[of.start :])
+            kept.append(value[framing.start :])
             numbers.append(i)
         decoded = self._decoder.decode(pa.array(kept, pa.binary()))
         at = np.array(numbers, np.int32)
@@ -45,13 +45,13 @@ class RegisteredJson:
         parents = pa.array(at[decoded.parents.to_numpy()], pa.int32())
         return replace(decoded, parents=parents, errors=pa.array(errors, pa.string()))
 
-    def _why_not(self, number: SchemaId, wrong: dict[SchemaId, str | None]) -> str | None:
+    def _schema_error(self, schema_id: SchemaId, schema_errors: dict[SchemaId, str | None]) -> str | None:
         """Return the error for a schema id, if any, querying the registry at most once per batch."""
-        if number not in wrong:
+        if schema_id not in schema_errors:
             try:
-                kind = self._registry.schema(number).kind
-                said = f"the value: schema {number} is of {excerpt(kind)}, wanted one of JSON"
-                wrong[number] = None if kind == "JSON" else said
+                kind = self._registry.schema(schema_id).kind
+                message = f"the value: schema {schema_id} is of {excerpt(kind)}, wanted one of JSON"
+                schema_errors[schema_id] = None if kind == "JSON" else message
             except NoRow as reason:
-                wrong[number] = str(reason)
-        return wrong[number]
+                schema_errors[schema_id] = str(reason)
+        return schema_errors[schema_id]

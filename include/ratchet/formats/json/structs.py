@@ -18,17 +18,17 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from ratchet.formats.cells import NULL, members_of
-from ratchet.formats.columnar.arrays import ABSENT, Vector, as_sent, each, vector, wire_type
+from ratchet.formats.columnar.arrays import ABSENT, Vector, convert_each, raw_bytes, vector, wire_type
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.unfit import Unfit, excerpt
 
-Reading = Literal["exact", "lenient", "raw"]
+ParseMode = Literal["exact", "lenient", "raw"]
 """Parse fields as their declared types, as more permissive types, or as raw bytes."""
 RowsOf = Literal["object", "array"]
 
-_ODD = re.compile(r'[\\"\x00-\x1f]')
+_UNSUPPORTED_NAME = re.compile(r'[\\"\x00-\x1f]')
 _MARK = str(secrets.randbits(62)).encode()
-_BETWEEN = b"," + _MARK + b","
+_SEPARATOR = b"," + _MARK + b","
 """Separates joined values. It is unpredictable, so no value can forge a boundary."""
 
 
@@ -46,7 +46,7 @@ class _Node:
 
 
 @dataclass(frozen=True)
-class Taken:
+class ColumnLocation:
     """The location of a column in a parsed struct: an attribute path, then any keys inside the raw JSON there."""
 
     column: Column
@@ -55,34 +55,34 @@ class Taken:
     is_raw: bool
 
 
-class Wire:
+class StructParser:
     """Parses values in one mode and extracts their columns."""
 
-    def __init__(self, columns: tuple[Column, ...], rows: RowsOf, reading: Reading):
-        self._reading: Reading = reading
+    def __init__(self, columns: tuple[Column, ...], rows: RowsOf, mode: ParseMode):
+        self._mode: ParseMode = mode
         self._columns = columns
-        self._taken: dict[int, Taken] = {}
+        self._locations: dict[int, ColumnLocation] = {}
         self._rows: RowsOf = rows
         # msgspec does not support such field names, so these specs decode values individually.
-        self.usable = not any(_ODD.search(name) for column in columns for name in path_of(column))
+        self.usable = not any(_UNSUPPORTED_NAME.search(name) for column in columns for name in path_of(column))
         kind: Any = self._struct(_tree(columns), (), ())
         whole: Any = list[kind] if rows == "array" else kind
         self._many: Callable[[bytes], list[Any]] = msgspec.json.Decoder(list[whole | int]).decode
         self._one: Callable[[bytes], Any] = msgspec.json.Decoder(whole).decode
 
-    def read(self, held: bytes, count: int) -> list[list[Any]] | list[Any] | None:
+    def read(self, buffer: bytes, count: int) -> list[list[Any]] | list[Any] | None:
         """Parse `count` values from `join_values` in one call. Returns None if any of them fails."""
         # A truncated value or trailing text cannot merge with a neighbor unnoticed, because a marker would be missing
         # or misplaced.
         if not self.usable and count:
             return None
         try:
-            found = self._many(b"".join((b"[", held, b",", _MARK, b"]")))
+            parsed = self._many(b"".join((b"[", buffer, b",", _MARK, b"]")))
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             return None
-        objects, marks = found[::2], found[1::2]
+        objects, marks = parsed[::2], parsed[1::2]
         # Markers are integers, so a value that is a bare integer parses too and must be rejected.
-        is_whole = len(found) == 2 * count and marks == [int(_MARK)] * count and int not in map(type, objects)
+        is_whole = len(parsed) == 2 * count and marks == [int(_MARK)] * count and int not in map(type, objects)
         return objects if is_whole else None
 
     def read_one(self, value: bytes) -> Any:
@@ -96,30 +96,30 @@ class Wire:
 
     def vectors(self, objects: list[Any], escapes: bool) -> list[Vector]:
         """Extract the columns. `escapes` means that strings may contain U+0000."""
-        return [self._vector(self._taken[i], objects, escapes) for i in range(len(self._columns))]
+        return [self._vector(self._locations[i], objects, escapes) for i in range(len(self._columns))]
 
     def has(self, number: int, objects: list[Any]) -> bool:
         """Return whether any object has the column's field. Requires raw mode."""
-        taken = self._taken[number]
-        cells = _cells(taken, objects)
-        if not taken.rest:
+        location = self._locations[number]
+        cells = _cells(location, objects)
+        if not location.rest:
             return any(cell is not ABSENT for cell in cells)
-        return any(raw is not None and at(raw, taken.rest) is not None for raw in as_sent(cells))
+        return any(raw is not None and raw_field(raw, location.rest) is not None for raw in raw_bytes(cells))
 
-    def _vector(self, taken: Taken, objects: list[Any], escapes: bool) -> Vector:
-        kind, cells = taken.column.type, _cells(taken, objects)
-        if taken.rest or (taken.is_raw and self._is_shared(taken)):
-            rest = taken.rest
+    def _vector(self, location: ColumnLocation, objects: list[Any], escapes: bool) -> Vector:
+        kind, cells = location.column.type, _cells(location, objects)
+        if location.rest or (location.is_raw and self._is_shared(location)):
+            rest = location.rest
 
             def read(reader: Any, raw: bytes) -> Any:
-                found = at(raw, rest)
-                return None if found is None else reader.of_json(kind, found)
+                parsed = raw_field(raw, rest)
+                return None if parsed is None else reader.of_json(kind, parsed)
 
-            return each(kind, as_sent(cells), read)
-        return vector(kind, cells, self._reading == "lenient", escapes)
+            return convert_each(kind, raw_bytes(cells), read)
+        return vector(kind, cells, self._mode == "lenient", escapes)
 
-    def _is_shared(self, taken: Taken) -> bool:
-        return wire_type(taken.column.type, self._reading == "lenient") is not Raw
+    def _is_shared(self, location: ColumnLocation) -> bool:
+        return wire_type(location.column.type, self._mode == "lenient") is not Raw
 
     def _struct(self, level: dict[str, _Node], attributes: tuple[str, ...], names: tuple[str, ...]) -> Any:
         fields: list[tuple[str, Any, Any]] = []
@@ -128,14 +128,12 @@ class Wire:
             if node.below and not node.shared:
                 fields.append((node.attribute, self._struct(node.below, path, inner) | None, None))
                 continue
-            for number in _all(node):
+            for number in _subtree_columns(node):
                 column = self._columns[number]
                 rest = path_of(column)[len(inner) :]
-                kind = (
-                    Raw if node.shared or self._reading == "raw" else wire_type(column.type, self._reading == "lenient")
-                )
-                self._taken[number] = Taken(column, path, rest, kind is Raw)
-                if number == _all(node)[0]:
+                kind = Raw if node.shared or self._mode == "raw" else wire_type(column.type, self._mode == "lenient")
+                self._locations[number] = ColumnLocation(column, path, rest, kind is Raw)
+                if number == _subtree_columns(node)[0]:
                     fields.append((node.attribute, kind, ABSENT if kind is Raw else None))
         rename = {node.attribute: name for name, node in level.items()} if self.usable else None
         return msgspec.defstruct("Object", fields, rename=rename, gc=False)
@@ -147,24 +145,24 @@ def path_of(column: Column) -> tuple[str, ...]:
     return column.source.names
 
 
-def at(raw: bytes, names: tuple[str, ...]) -> bytes | None:
+def raw_field(raw: bytes, names: tuple[str, ...]) -> bytes | None:
     """Return the raw JSON at a path, or None if a key is missing or a parent is null."""
     for depth, name in enumerate(names):
         if raw == NULL:
             return None
         if raw[0] != 0x7B:
             raise Unfit(excerpt(raw), f"an object with {'.'.join(names[depth:])}")
-        found = members_of(raw).get(name)
-        if found is None:
+        parsed = members_of(raw).get(name)
+        if parsed is None:
             return None
-        raw = bytes(found)
+        raw = bytes(parsed)
     return raw
 
 
-def joined(values: pa.BinaryArray) -> bytes:
+def join_values(values: pa.BinaryArray) -> bytes:
     """Join the values with a separator that contains no bracket, quote or escape."""
     whole = pa.ListArray.from_arrays(pa.array([0, len(values)], pa.int32()), values)
-    return pc.binary_join(whole, _BETWEEN)[0].as_py()
+    return pc.binary_join(whole, _SEPARATOR)[0].as_py()
 
 
 def _tree(columns: tuple[Column, ...]) -> dict[str, _Node]:
@@ -179,14 +177,14 @@ def _tree(columns: tuple[Column, ...]) -> dict[str, _Node]:
     return root
 
 
-def _all(node: _Node) -> list[int]:
-    return [*node.columns, *(number for inner in node.below.values() for number in _all(inner))]
+def _subtree_columns(node: _Node) -> list[int]:
+    return [*node.columns, *(number for inner in node.below.values() for number in _subtree_columns(inner))]
 
 
-def _cells(taken: Taken, objects: list[Any]) -> list[Any]:
-    first, *others = taken.attributes
+def _cells(location: ColumnLocation, objects: list[Any]) -> list[Any]:
+    first, *others = location.attributes
     cells = list(map(attrgetter(first), objects))
-    missing = ABSENT if taken.is_raw else None
+    missing = ABSENT if location.is_raw else None
     for attribute in others:
         get = attrgetter(attribute)
         cells = [missing if cell is None or cell is ABSENT else get(cell) for cell in cells]

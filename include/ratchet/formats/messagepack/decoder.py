@@ -15,14 +15,14 @@ from typing import Any
 import pyarrow as pa
 from msgspec import MsgspecError, Raw, msgpack
 
-from ratchet.formats.nanoseconds import FineMoment
+from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
 
 WANTED = "one MessagePack map"
 
-_MOMENT = re.compile(
+_TIMESTAMP = re.compile(
     rb"(?:\xd7|\xc7\x08|\xc8\x00\x08|\xc9\x00\x00\x00\x08)\xff(?=(.{4}))"
     rb"|(?:\xc7\x0c|\xc8\x00\x0c|\xc9\x00\x00\x00\x0c)\xff(?=(.{4}))",
     re.DOTALL,
@@ -37,10 +37,10 @@ _EXTENSIONS = {*range(0xD4, 0xD9), 0xC7, 0xC8, 0xC9}
 class Extension:
     """A placeholder for an unsupported extension value."""
 
-    said: str
+    description: str
 
     def __str__(self) -> str:
-        return self.said
+        return self.description
 
 
 class MessagePackDecoder:
@@ -66,24 +66,24 @@ class MessagePackDecoder:
                 # The cause may be an invalid timestamp in an undeclared field.
                 pass
         try:
-            return self._by_parts(value)
+            return self._parse_elements(value)
         except refused as error:
             return NoRow(f"the value: found {len(value)} bytes that are none ({error}), wanted {WANTED}")
 
-    def _by_parts(self, sent: Any) -> object:
+    def _parse_elements(self, encoded: Any) -> object:
         """Parse bytes or a msgspec.Raw recursively. msgspec's errors propagate."""
-        begins = memoryview(sent)[0] if len(memoryview(sent)) else None
-        if begins in _MAPS:
-            return {name: self._by_parts(raw) for name, raw in self._fields(sent).items()}
-        if begins in _ARRAYS:
-            return [self._by_parts(raw) for raw in self._items(sent)]
-        if begins not in _EXTENSIONS:
-            return self._read(sent)
-        found = self._extension(sent)
-        if found.code != -1:
-            return _extension(found.code, memoryview(found.data))
+        marker = memoryview(encoded)[0] if len(memoryview(encoded)) else None
+        if marker in _MAPS:
+            return {name: self._parse_elements(raw) for name, raw in self._fields(encoded).items()}
+        if marker in _ARRAYS:
+            return [self._parse_elements(raw) for raw in self._items(encoded)]
+        if marker not in _EXTENSIONS:
+            return self._read(encoded)
+        result = self._extension(encoded)
+        if result.code != -1:
+            return _extension(result.code, memoryview(result.data))
         try:
-            return FineMoment.of(*_seconds_and_nanos(bytes(found.data)))
+            return NanoDatetime.of(*_seconds_and_nanos(bytes(result.data)))
         except (ValueError, OverflowError):
             return Extension("an extension for moments that is none in the years 1 to 9999")
 
@@ -98,8 +98,8 @@ def _may_have_nanoseconds(value: bytes) -> bool:
         return False
     # In the shorter form the nanoseconds are the upper 30 of the 32 bits.
     return any(
-        (int.from_bytes(short) >> 2 if (short := found[1]) is not None else int.from_bytes(found[2])) % 1000
-        for found in _MOMENT.finditer(value)
+        (int.from_bytes(short) >> 2 if (short := result[1]) is not None else int.from_bytes(result[2])) % 1000
+        for result in _TIMESTAMP.finditer(value)
     )
 
 

@@ -8,10 +8,10 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.port import Decoder, Format, Use
-from ratchet.formats.protobuf.routes import Astray, route_of
-from ratchet.formats.protobuf.schema import of_file, of_text, schema_of
+from ratchet.formats.protobuf.routes import UnresolvedPath, route_of
+from ratchet.formats.protobuf.schema import from_file, from_text, schema_of
 from ratchet.spec.columns import FieldPath
 from ratchet.spec.project import schema_file
 
@@ -41,18 +41,18 @@ class Protobuf(Format, frozen=True):
 
     @field_validator("schema")
     @classmethod
-    def _as_files(cls, said: str | None) -> str | None:
+    def _as_files(cls, source: str | None) -> str | None:
         """Compile the schema, so that the spec hash covers its content and workers do not need protoc for it."""
-        if said is None:
+        if source is None:
             return None
         try:
-            is_name = said.endswith(_FILES) and not _NO_NAME.search(said)
-            return _of_file(said) if is_name else of_text(said)
-        except Unreadable as error:
+            is_name = source.endswith(_FILES) and not _NO_NAME.search(source)
+            return _load_schema_file(source) if is_name else from_text(source)
+        except InvalidSchema as error:
             raise ValueError(str(error)) from None
 
     @model_validator(mode="after")
-    def _is_written_by_some_schema(self) -> Protobuf:
+    def _check_schema_source(self) -> Protobuf:
         if self.registry is not None:
             if self.schema is not None:
                 raise ValueError("give schema or registry, not both: a registry has the schema of each value")
@@ -63,12 +63,12 @@ class Protobuf(Format, frozen=True):
             raise ValueError("message: beside schema give the message type, as message='orders.v1.Order'")
         try:
             message = schema_of(self.schema).message(self.message)
-        except Unreadable as error:
+        except InvalidSchema as error:
             raise ValueError(f"message: {error}") from None
         for column in self.written:
             assert isinstance(column.source, FieldPath), "it is written"
             route = route_of(message, column.source.names)
-            if isinstance(route, Astray):
+            if isinstance(route, UnresolvedPath):
                 raise ValueError(f"columns: column {column.name!r}: {route}")
         return self
 
@@ -86,7 +86,7 @@ class Protobuf(Format, frozen=True):
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.columnar.scan import OneSchema
-        from ratchet.formats.protobuf.decoder import ProtobufDecoder, RegisteredMessages, Written
+        from ratchet.formats.protobuf.decoder import MessageReader, ProtobufDecoder, RegisteredMessages
         from ratchet.formats.protobuf.framing import MessageFraming
         from ratchet.formats.registry.client import Registry
 
@@ -96,9 +96,9 @@ class Protobuf(Format, frozen=True):
             return ProtobufDecoder(self.written, known)
         assert self.schema is not None and self.message is not None, "both are there"
         message = schema_of(self.schema).message(self.message)
-        return ProtobufDecoder(self.written, OneSchema(Written(message, self.written)))
+        return ProtobufDecoder(self.written, OneSchema(MessageReader(message, self.written)))
 
 
-def _of_file(name: str) -> str:
+def _load_schema_file(name: str) -> str:
     """Load a file from the spec package as a base64 descriptor set."""
-    return of_file(*schema_file(name))
+    return from_file(*schema_file(name))

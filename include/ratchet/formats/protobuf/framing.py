@@ -16,9 +16,9 @@ from ratchet.formats.registry.framing import Framed, Framing
 from ratchet.values.unfit import excerpt
 
 _FIRST = (0,)
-_DEEPEST = 100
+_MAX_DEPTH = 100
 """Maximum nesting of message type declarations."""
-_LONGEST = 5
+_MAX_INDEX_BYTES = 5
 """Maximum size of an encoded index in bytes."""
 
 
@@ -41,52 +41,54 @@ class MessageFraming:
     def __init__(self, part: Literal["value", "key"]):
         self._framing = Framing(part, "BINARY", messages=True)
 
-    def framed(self, sent: pa.BinaryArray, headers: pa.ListArray | None) -> list[FramedMessage | NoRow]:
+    def framed(self, array: pa.BinaryArray, headers: pa.ListArray | None) -> list[FramedMessage | NoRow]:
         """Return the framing of each value, or NoRow if it is invalid."""
-        pairs = zip(sent.to_pylist(), self._framing.framed(sent, headers), strict=True)
-        return [of if isinstance(of, NoRow) else _message(value, of) for value, of in pairs]
+        pairs = zip(array.to_pylist(), self._framing.framed(array, headers), strict=True)
+        return [framing if isinstance(framing, NoRow) else _message(value, framing) for value, framing in pairs]
 
 
-def _message(value: bytes, of: Framed) -> FramedMessage | NoRow:
-    if of.named is not None:
-        if not of.named:
+def _message(value: bytes, framing: Framed) -> FramedMessage | NoRow:
+    if framing.message_name is not None:
+        if not framing.message_name:
             return NoRow("the value: its headers name a schema by Apicurio's id, and no message type of it")
-        return FramedMessage(of.schema, of.named, _behind_name(value, of.named.encode()))
-    said, start = (value, of.start) if of.behind is None else (of.behind, 0)
+        return FramedMessage(
+            framing.schema, framing.message_name, _skip_type_name(value, framing.message_name.encode())
+        )
+    data, start = (value, framing.start) if framing.suffix is None else (framing.suffix, 0)
     try:
-        indexes, end = _indexes(said, start)
+        indexes, end = _indexes(data, start)
     except (ValueError, IndexError):
-        shown = excerpt(said[start : start + 20].hex())
+        shown = excerpt(data[start : start + 20].hex())
         return NoRow(
-            f"the value: found {shown or 'nothing'} behind the id of schema {of.schema}, wanted the indexes of a "
+            f"the value: found {shown or 'nothing'} behind the id of schema {framing.schema}, wanted the indexes of a "
             "message type"
         )
-    return FramedMessage(of.schema, indexes, of.start if of.behind is not None else end)
+    return FramedMessage(framing.schema, indexes, framing.start if framing.suffix is not None else end)
 
 
-def _indexes(said: bytes, at: int) -> tuple[tuple[int, ...], int]:
+def _indexes(data: bytes, at: int) -> tuple[tuple[int, ...], int]:
     """Return the message indexes and their end offset. Raises ValueError or IndexError if they are malformed."""
-    count, at = _number(said, at)
-    if not 0 <= count <= _DEEPEST:
+    count, at = _varint(data, at)
+    if not 0 <= count <= _MAX_DEPTH:
         raise ValueError(count)
-    found: list[int] = []
+    result: list[int] = []
     for _ in range(count):
-        index, at = _number(said, at)
-        found.append(index)
-    return tuple(found) or _FIRST, at
+        index, at = _varint(data, at)
+        result.append(index)
+    return tuple(result) or _FIRST, at
 
 
-def _number(said: bytes, at: int) -> tuple[int, int]:
+def _varint(data: bytes, at: int) -> tuple[int, int]:
     raw = 0
-    for k in range(_LONGEST):
-        byte = said[at + k]
+    for k in range(_MAX_INDEX_BYTES):
+        byte = data[at + k]
         raw |= (byte & 127) << 7 * k
         if byte < 128:
             return (raw >> 1) ^ -(raw & 1), at + k + 1
     raise ValueError(raw)
 
 
-def _behind_name(value: bytes, name: bytes) -> int:
+def _skip_type_name(value: bytes, name: bytes) -> int:
     """Return the payload offset, skipping a leading message that holds only the type name."""
     front = bytes([len(name) + 2, 0x0A, len(name), *name]) if len(name) < 126 else b""
     return len(front) if front and value.startswith(front) else 0

@@ -23,8 +23,16 @@ from ratchet.formats.protobuf.types import (
     UINT32,
     UINT64,
 )
-from ratchet.formats.protobuf.well_known import is_known, is_moment, is_wrapper
-from ratchet.formats.registry.inference import OWN_KIND, WITHIN, Offer, Offered, Offering, Path, Unkept
+from ratchet.formats.protobuf.well_known import is_timestamp, is_well_known, is_wrapper
+from ratchet.formats.registry.inference import (
+    ELEMENT,
+    RECURSIVE_TYPE,
+    InferredSchema,
+    InferredType,
+    Path,
+    SchemaBuilder,
+    UnsupportedType,
+)
 from ratchet.spec import types
 from ratchet.spec.types import Array, Decimal, Floating, Integer, Map, Struct, Timestamp, Type
 
@@ -53,62 +61,64 @@ _KNOWN: dict[str, Type] = {
 }
 
 
-def offer_of(message: Descriptor) -> Offer:
-    return _Reading().offer(message)
+def infer(message: Descriptor) -> InferredSchema:
+    return _Inferrer().infer(message)
 
 
-class _Reading:
+class _Inferrer:
     def __init__(self) -> None:
-        self._offering = Offering()
-        self._around: list[str] = []
+        self._builder = SchemaBuilder()
+        self._ancestors: list[str] = []
         """Names of the enclosing message types, for detecting recursion."""
 
-    def offer(self, message: Descriptor) -> Offer:
-        return self._offering.made(self._offering.members((), self._fields(message)))
+    def infer(self, message: Descriptor) -> InferredSchema:
+        return self._builder.build(self._builder.members((), self._fields(message)))
 
-    def _fields(self, message: Descriptor) -> Iterator[tuple[str, Callable[[Path], Offered]]]:
-        self._around.append(message.full_name)
+    def _fields(self, message: Descriptor) -> Iterator[tuple[str, Callable[[Path], InferredType]]]:
+        self._ancestors.append(message.full_name)
         for each in message.fields:
-            yield each.name, lambda at, of=each: self._field(of, at)
-        self._around.pop()
+            yield each.name, lambda at, item=each: self._field(item, at)
+        self._ancestors.pop()
 
-    def _field(self, field: FieldDescriptor, path: Path) -> Offered:
+    def _field(self, field: FieldDescriptor, path: Path) -> InferredType:
         # An earlier schema version may lack any field, which is then null.
         if not field.has_presence:
-            self._offering.later(path)
+            self._builder.later(path)
         entry = entry_of(field)
         if entry is not None:
             if entry.fields_by_name["key"].type != STRING:
-                self._offering.remark(path, "its keys are no texts, and become such")
-            return Map(self._one(entry.fields_by_name["value"], (*path, WITHIN))), True
+                self._builder.remark(path, "its keys are no texts, and become such")
+            return Map(self._one(entry.fields_by_name["value"], (*path, ELEMENT))), True
         if field.is_repeated:
-            return Array(self._one(field, (*path, WITHIN))), True
+            return Array(self._one(field, (*path, ELEMENT))), True
         return self._one(field, path), True
 
     def _one(self, field: FieldDescriptor, path: Path) -> Type:
         if field.message_type is not None:
             return self._message(field.message_type, path)
         if field.type == ENUM:
-            self._offering.also(path, Integer)
+            self._builder.also(path, Integer)
         return _PLAIN.get(field.type, types.BINARY)
 
     def _message(self, message: Descriptor, path: Path) -> Type:
         name = message.full_name
-        if is_moment(message):
-            self._offering.remark(
+        if is_timestamp(message):
+            self._builder.remark(
                 path, "strict refuses a moment with digits beyond microseconds; timestamp alone cuts them"
             )
             return Timestamp(strict=True)
         if is_wrapper(message):
             return _PLAIN.get(message.fields_by_name["value"].type, types.BINARY)
-        if is_known(message) and name in _KNOWN:
-            self._offering.also(path, *((Floating,) if _KNOWN[name] == _DURATION else ()))
+        if is_well_known(message) and name in _KNOWN:
+            self._builder.also(path, *((Floating,) if _KNOWN[name] == _DURATION else ()))
             return _KNOWN[name]
-        if is_known(message) and name.endswith(".Decimal"):
-            raise Unkept("it is a decimal of any number of digits; declare it as decimal(p,s) with enough for yours")
-        if name in self._around:
-            raise Unkept(OWN_KIND)
+        if is_well_known(message) and name.endswith(".Decimal"):
+            raise UnsupportedType(
+                "it is a decimal of any number of digits; declare it as decimal(p,s) with enough for yours"
+            )
+        if name in self._ancestors:
+            raise UnsupportedType(RECURSIVE_TYPE)
         return self._struct(message, path)
 
     def _struct(self, message: Descriptor, path: Path) -> Struct:
-        return self._offering.struct(path, self._fields(message))
+        return self._builder.struct(path, self._fields(message))

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 from ratchet.formats.objects import shown
 from ratchet.formats.protobuf.routes import Route, entry_of
 from ratchet.formats.protobuf.types import BOOL, ENUM
-from ratchet.formats.protobuf.well_known import KNOWN, Odd, is_known
+from ratchet.formats.protobuf.well_known import CONVERTERS, InvalidValue, is_well_known
 from ratchet.spec.types import Integer, Type
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 Read = Callable[[Any], Any]
 
 
-def library() -> Any:
+def message_base() -> Any:
     """Return the base class of all messages.
 
     Call methods through it, as in `message_base().HasField(message, name)`, because a field may shadow a method.
@@ -44,17 +44,17 @@ _ABSENT = _Absent()
 
 def names_of(enum: EnumDescriptor) -> dict[int, str]:
     """Map each enum number to its first name."""
-    found: dict[int, str] = {}
+    result: dict[int, str] = {}
     for value in enum.values:
-        found.setdefault(value.number, value.name)
-    return found
+        result.setdefault(value.number, value.name)
+    return result
 
 
 class Readers:
     """Builds field accessors for the messages of one descriptor pool."""
 
     def __init__(self) -> None:
-        self._has: Callable[[Any, str], bool] = library().HasField
+        self._has: Callable[[Any, str], bool] = message_base().HasField
         self._messages: dict[str, Read] = {}
 
     def column(self, kind: Type, route: Route) -> Read:
@@ -64,7 +64,7 @@ class Readers:
         is_number = isinstance(kind, Integer) and last.type == ENUM and not last.is_repeated
         read = self._field(last, is_number)
 
-        def found(message: Any) -> Any:
+        def read_column(message: Any) -> Any:
             for step in outer:
                 if not has(message, step.name):
                     return None
@@ -74,15 +74,15 @@ class Readers:
                 if value is _ABSENT or value is None:
                     return None
                 if not isinstance(value, dict):
-                    return Odd(shown(value))
+                    return InvalidValue(shown(value))
                 value = value.get(name)
             return None if value is _ABSENT else value
 
-        return found
+        return read_column
 
     def _field(self, field: FieldDescriptor, is_number: bool = False) -> Read:
         """Return an accessor for a field, given its message. `is_number` keeps an enum numeric."""
-        name, lost, has = field.name, _lost(field), self._has
+        name, read_unknown, has = field.name, _unknown_enum_reader(field), self._has
         entry = entry_of(field)
         if entry is not None:
             one = self._one(entry.fields_by_name["value"])
@@ -98,35 +98,37 @@ class Readers:
                 return [one(each) for each in getattr(message, name)]
 
         elif field.has_presence:
-            one = _as_it_is if is_number else self._one(field)
+            one = _identity if is_number else self._one(field)
 
             def read(message: Any) -> Any:
                 return one(getattr(message, name)) if has(message, name) else _ABSENT
 
         else:
-            one = _as_it_is if is_number else self._one(field)
+            one = _identity if is_number else self._one(field)
 
             def read(message: Any) -> Any:
                 return one(getattr(message, name))
 
-        return read if lost is None else lambda message: lost(message) or read(message)
+        return read if read_unknown is None else lambda message: read_unknown(message) or read(message)
 
     def _one(self, field: FieldDescriptor) -> Read:
         """Return a converter for a single value of the field."""
         if field.enum_type is not None:
-            names, said = names_of(field.enum_type), field.enum_type.full_name
-            return lambda number: names.get(number) or Odd(f"the number {number}, which {said} has no name for")
-        return _as_it_is if field.message_type is None else self._message(field.message_type)
+            names, enum_name = names_of(field.enum_type), field.enum_type.full_name
+            return lambda number: (
+                names.get(number) or InvalidValue(f"the number {number}, which {enum_name} has no name for")
+            )
+        return _identity if field.message_type is None else self._message(field.message_type)
 
     def _message(self, message: Descriptor) -> Read:
         name = message.full_name
-        if is_known(message):
-            return KNOWN[name]
+        if is_well_known(message):
+            return CONVERTERS[name]
         if name not in self._messages:
             fields: list[tuple[str, Read]] = []
 
             def read(value: Any) -> Any:
-                cells = ((each, of(value)) for each, of in fields)
+                cells = ((each, accessor(value)) for each, accessor in fields)
                 return {each: cell for each, cell in cells if cell is not _ABSENT}
 
             # Register the reader before visiting the fields, since the type may be recursive.
@@ -135,7 +137,7 @@ class Readers:
         return self._messages[name]
 
 
-def _lost(field: FieldDescriptor) -> Read | None:
+def _unknown_enum_reader(field: FieldDescriptor) -> Read | None:
     """Return a function that finds a closed enum's unnamed number among a message's unknown fields."""
     entry = entry_of(field)
     enum = (field if entry is None else entry.fields_by_name["value"]).enum_type
@@ -143,19 +145,19 @@ def _lost(field: FieldDescriptor) -> Read | None:
         return None
     from google.protobuf.unknown_fields import UnknownFieldSet
 
-    said, number = enum.full_name, field.number
+    enum_name, number = enum.full_name, field.number
 
-    def read(message: Any) -> Odd | None:
+    def read(message: Any) -> InvalidValue | None:
         for each in UnknownFieldSet(message):
             if each.field_number == number:
                 shown_ = f"the number {each.data}" if isinstance(each.data, int) else "a number"
-                return Odd(f"{shown_}, which {said} has no name for")
+                return InvalidValue(f"{shown_}, which {enum_name} has no name for")
         return None
 
     return read
 
 
-def _as_it_is(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 

@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from ratchet.formats.columnar.arrays import Rows
-from ratchet.formats.columnar.scan import Walked
+from ratchet.formats.columnar.scan import ScanResult
 from ratchet.formats.protobuf.scanner import (
     BYTES,
     FAULTS,
@@ -21,7 +21,7 @@ from ratchet.formats.protobuf.scanner import (
     NUMBER,
     TEXT,
     ZIGZAG,
-    walk,
+    scan_values,
 )
 from ratchet.formats.protobuf.types import (
     BINARY,
@@ -80,57 +80,57 @@ class Leaf:
 
 
 @dataclass
-class _Place:
+class _MessageNode:
     """One occurrence of a message type on the path to captured fields. `slot` records its presence."""
 
     type: Descriptor
     slot: int = -1
     leaves: dict[int, Leaf] = field(default_factory=dict[int, Leaf])
-    below: dict[int, _Place] = field(default_factory=dict[int, "_Place"])
+    below: dict[int, _MessageNode] = field(default_factory=dict[int, "_MessageNode"])
 
     def slots(self, number: int) -> Iterator[int]:
         """Yield the slots of a field and its captured descendants."""
         if number in self.leaves:
             yield self.leaves[number].slot
         if number in self.below:
-            place = self.below[number]
-            yield place.slot
-            for inner in {*place.leaves, *place.below}:
-                yield from place.slots(inner)
+            node = self.below[number]
+            yield node.slot
+            for inner in {*node.leaves, *node.below}:
+                yield from node.slots(inner)
 
 
 class Program:
     """The scanner tables for one message type."""
 
     def __init__(self, message: Descriptor):
-        self._root = _Place(message)
+        self._root = _MessageNode(message)
         self._slots = 0
         self._table: tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]] | None = None
         self._fields: list[FieldDescriptor] = []
 
     def leaf(self, route: tuple[FieldDescriptor, ...]) -> Leaf:
         """Assign a scanner slot to the last field of a route, which must have no repeated field."""
-        place = self._root
+        node = self._root
         for step in route[:-1]:
             assert step.message_type is not None, "a way leads through messages"
-            if step.number not in place.below:
-                place.below[step.number] = _Place(step.message_type, self._slot())
-            place = place.below[step.number]
+            if step.number not in node.below:
+                node.below[step.number] = _MessageNode(step.message_type, self._slot())
+            node = node.below[step.number]
         last = route[-1]
-        if last.number not in place.leaves:
-            within = None if place is self._root else place.slot
-            place.leaves[last.number] = Leaf(self._slot(), last, within)
-        return place.leaves[last.number]
+        if last.number not in node.leaves:
+            within = None if node is self._root else node.slot
+            node.leaves[last.number] = Leaf(self._slot(), last, within)
+        return node.leaves[last.number]
 
-    def walked(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> Walked:
+    def scan(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> ScanResult:
         """Scan each value `data[starts[i]:ends[i]]`."""
         if self._table is None:
-            self._table = self._made()
-        found = Walked.of(self._slots, starts, ends)
-        walk(data, starts, ends, *self._table, found.faults, found.values, found.lengths, found.there)
-        return found
+            self._table = self._build_tables()
+        result = ScanResult.of(self._slots, starts, ends)
+        scan_values(data, starts, ends, *self._table, result.faults, result.values, result.lengths, result.present)
+        return result
 
-    def said(self, fault: NDArray[np.int64]) -> str:
+    def describe_fault(self, fault: NDArray[np.int64]) -> str:
         """Return the error text for one row of `faults`."""
         kind, row, at = fault.tolist()
         return f"{FAULTS[kind].format(self._fields[row].full_name)}, at byte {at}"
@@ -140,41 +140,41 @@ class Program:
         self._table = None
         return self._slots - 1
 
-    def _made(self) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]:
+    def _build_tables(self) -> tuple[NDArray[np.int64], NDArray[np.int64], NDArray[np.int64]]:
         """Build the scanner's `messages`, `fields` and `clears` tables."""
         messages: list[list[int]] = []
         rows: list[list[int]] = []
         clears: list[int] = []
         self._fields = []
         shared: dict[str, int] = {}
-        left = [(self._root, self._numbered(messages))]
+        pending = [(self._root, self._add_message(messages))]
 
-        def child(of: FieldDescriptor, place: _Place) -> int:
-            if of.message_type is None:
+        def child(descriptor: FieldDescriptor, node: _MessageNode) -> int:
+            if descriptor.message_type is None:
                 return -1
-            if of.number in place.below:
-                left.append((place.below[of.number], self._numbered(messages)))
-                return left[-1][1]
-            name = of.message_type.full_name
+            if descriptor.number in node.below:
+                pending.append((node.below[descriptor.number], self._add_message(messages)))
+                return pending[-1][1]
+            name = descriptor.message_type.full_name
             if name not in shared:
-                shared[name] = self._numbered(messages)
-                left.append((_Place(of.message_type), shared[name]))
+                shared[name] = self._add_message(messages)
+                pending.append((_MessageNode(descriptor.message_type), shared[name]))
             return shared[name]
 
         # Iterate instead of recursing, because type references can be arbitrarily deep.
-        while left:
-            place, number = left.pop()
+        while pending:
+            node, number = pending.pop()
             begin = len(rows)
-            for each in sorted(place.type.fields, key=lambda of: of.number):
+            for each in sorted(node.type.fields, key=lambda descriptor: descriptor.number):
                 kind, (low, high) = _KINDS[each.type]
                 others = [o for o in each.containing_oneof.fields if o is not each] if each.containing_oneof else []
-                cleared = [slot for other in others for slot in place.slots(other.number)]
-                slot = place.leaves[each.number].slot if each.number in place.leaves else -1
-                if each.number in place.below:
-                    slot = place.below[each.number].slot
+                cleared = [slot for other in others for slot in node.slots(other.number)]
+                slot = node.leaves[each.number].slot if each.number in node.leaves else -1
+                if each.number in node.below:
+                    slot = node.below[each.number].slot
                 is_packed = int(each.is_repeated and kind <= FIXED4)
                 rows.append(
-                    [each.number, kind, low, high, is_packed, child(each, place), slot, len(clears), len(cleared)]
+                    [each.number, kind, low, high, is_packed, child(each, node), slot, len(clears), len(cleared)]
                 )
                 clears += cleared
                 self._fields.append(each)
@@ -185,6 +185,6 @@ class Program:
             np.array(clears, np.int64),
         )
 
-    def _numbered(self, messages: list[list[int]]) -> int:
+    def _add_message(self, messages: list[list[int]]) -> int:
         messages.append([0, 0])
         return len(messages) - 1

@@ -22,24 +22,24 @@ class Route:
 
 
 @dataclass(frozen=True)
-class Astray:
+class UnresolvedPath:
     """A path that cannot be resolved. `names` lists the fields available where resolution failed."""
 
-    said: str
+    description: str
     names: tuple[str, ...]
 
     def __str__(self) -> str:
-        return f"{self.said}; it has {', '.join(self.names)}" if self.names else self.said
+        return f"{self.description}; it has {', '.join(self.names)}" if self.names else self.description
 
 
-def route_of(message: Descriptor, path: tuple[str, ...]) -> Route | Astray:
+def route_of(message: Descriptor, path: tuple[str, ...]) -> Route | UnresolvedPath:
     """Resolve a column path against a message type."""
     fields: list[FieldDescriptor] = []
     at: Descriptor | None = message
     for depth, name in enumerate(path):
         known: Mapping[str, FieldDescriptor] = {} if at is None else at.fields_by_name
         if name not in known:
-            return Astray(f"{_said(fields, message)} has no field {name!r}", tuple(known))
+            return UnresolvedPath(f"{_parent_name(fields, message)} has no field {name!r}", tuple(known))
         field = known[name]
         fields.append(field)
         at, rest = field.message_type, path[depth + 1 :]
@@ -47,17 +47,17 @@ def route_of(message: Descriptor, path: tuple[str, ...]) -> Route | Astray:
         if rest and (is_document or entry_of(field) is not None):
             return Route(tuple(fields), rest)
         if rest and field.is_repeated:
-            return Astray(f"{field.full_name} is repeated, and has no field {rest[0]!r}", ())
+            return UnresolvedPath(f"{field.full_name} is repeated, and has no field {rest[0]!r}", ())
     return Route(tuple(fields))
 
 
 def entry_of(field: FieldDescriptor) -> Descriptor | None:
     """Return the entry type of a map field, or None for other fields."""
-    of = field.message_type
-    return of if of is not None and of.GetOptions().map_entry else None
+    descriptor = field.message_type
+    return descriptor if descriptor is not None and descriptor.GetOptions().map_entry else None
 
 
-def _said(fields: list[FieldDescriptor], message: Descriptor) -> str:
+def _parent_name(fields: list[FieldDescriptor], message: Descriptor) -> str:
     if not fields:
         return message.full_name
     return fields[-1].full_name if fields[-1].message_type is None else fields[-1].message_type.full_name

@@ -13,7 +13,7 @@ from typing import Any
 import numba
 import numpy as np
 
-from ratchet.formats.columnar.utf8 import DATA, is_text
+from ratchet.formats.columnar.utf8 import DATA, is_utf8
 from ratchet.values.compiled import compiled
 
 types: Any = numba.types
@@ -30,7 +30,7 @@ TAG is the field number. LOW and HIGH bound a NUMBER or a decoded ZIGZAG. PACKED
 message row of a MESSAGE or GROUP. SLOT is the output slot, or -1. CLEARS and COUNT delimit the part of `clears` that
 lists the slots which this oneof member resets.
 """
-DEEPEST = 100
+MAX_DEPTH = 100
 """Maximum message nesting, the same as in the Protobuf libraries."""
 _LONGEST_TAG = _LONGEST_LENGTH = 5
 
@@ -40,7 +40,7 @@ FAULTS = {
     3: "{} in another wire type than its own",
     4: "a number of more than 64 bits",
     5: "a number that {} does not have",
-    6: f"more than {DEEPEST} messages within each other",
+    6: f"more than {MAX_DEPTH} messages within each other",
     7: "the end of a group that has not begun",
     8: "a text that is no UTF-8 in {}",
     9: f"a length that is written in more than {_LONGEST_LENGTH} bytes",
@@ -50,40 +50,40 @@ _I64, _TABLE, _U8 = types.int64[::1], types.Array(types.int64, 2, "C"), types.Ar
 
 
 @compiled(types.Tuple((types.uint64, types.int64))(DATA, types.int64, types.int64), inline="always")
-def _varint(data: Any, at: int, end: int) -> Any:
+def _varint(data: Any, offset: int, end: int) -> Any:
     """Return a varint and its end offset. On error the offset is the negated fault code."""
-    found, shift = np.uint64(0), np.uint64(0)
-    while at < end:
-        byte = np.uint64(data[at])
-        at += 1
+    value, shift = np.uint64(0), np.uint64(0)
+    while offset < end:
+        byte = np.uint64(data[offset])
+        offset += 1
         if shift == np.uint64(63) and byte > np.uint64(1):
             return np.uint64(0), np.int64(-4)
-        found |= (byte & np.uint64(127)) << shift
+        value |= (byte & np.uint64(127)) << shift
         if byte < np.uint64(128):
-            return found, np.int64(at)
+            return value, np.int64(offset)
         shift += np.uint64(7)
     return np.uint64(0), np.int64(-1)
 
 
 @compiled(types.UniTuple(types.int64, 2)(DATA, types.int64, types.int64, types.int64), inline="always")
-def _scalar(data: Any, at: int, end: int, kind: int) -> Any:
+def _scalar(data: Any, offset: int, end: int, kind: int) -> Any:
     """Return an integer or fixed-width bits, and the end offset. On error the offset is the negated fault code."""
     if kind == NUMBER or kind == ZIGZAG:
-        raw, at = _varint(data, at, end)
-        if kind == ZIGZAG and at >= 0:
-            return np.int64(raw >> np.uint64(1)) ^ -np.int64(raw & np.uint64(1)), at
-        return np.int64(raw), at
+        raw, offset = _varint(data, offset, end)
+        if kind == ZIGZAG and offset >= 0:
+            return np.int64(raw >> np.uint64(1)) ^ -np.int64(raw & np.uint64(1)), offset
+        return np.int64(raw), offset
     size = 8 if kind == FIXED8 else 4
-    if size > end - at:
+    if size > end - offset:
         return np.int64(0), np.int64(-1)
     bits = np.uint64(0)
     for k in range(size):
-        bits |= np.uint64(data[at + k]) << np.uint64(8 * k)
-    return np.int64(bits), np.int64(at + size)
+        bits |= np.uint64(data[offset + k]) << np.uint64(8 * k)
+    return np.int64(bits), np.int64(offset + size)
 
 
 @compiled(types.void(DATA, _I64, _I64, _TABLE, _TABLE, _I64, _TABLE, _TABLE, _TABLE, _U8))
-def walk(
+def scan_values(
     data: Any,
     starts: Any,
     ends: Any,
@@ -93,7 +93,7 @@ def walk(
     faults: Any,
     values: Any,
     lengths: Any,
-    there: Any,
+    present: Any,
 ) -> None:
     """Scan each value `data[starts[i]:ends[i]]` as a message of type `messages[0]`.
 
@@ -102,26 +102,26 @@ def walk(
     slot, `present[slot, i]` is set to 1 and `values[slot, i]` receives the last integer or bit pattern. For a
     length-delimited field it receives the offset, and the length goes to `lengths[slot, i]`.
     """
-    outer, ending, groups = np.empty(DEEPEST, np.int64), np.empty(DEEPEST, np.int64), np.empty(DEEPEST, np.int64)
+    outer, ending, groups = np.empty(MAX_DEPTH, np.int64), np.empty(MAX_DEPTH, np.int64), np.empty(MAX_DEPTH, np.int64)
     for i in range(len(starts)):
-        at, end, message, group = starts[i], ends[i], np.int64(0), np.int64(0)
+        offset, end, message, group = starts[i], ends[i], np.int64(0), np.int64(0)
         depth, fault, row, begin, hint = 0, np.int64(0), np.int64(-1), starts[i], np.int64(0)
         while True:
             # Step 1: leave a finished message. The top-level message ends with the value.
-            row, begin = np.int64(-1), at
-            if at == end and group == 0:
+            row, begin = np.int64(-1), offset
+            if offset == end and group == 0:
                 if depth == 0:
                     break
                 depth -= 1
                 message, end, group = outer[depth], ending[depth], groups[depth]
                 continue
             # Step 2: read the tag.
-            tag, at = _varint(data, at, end)
-            if at < 0:
-                fault = -at
+            tag, offset = _varint(data, offset, end)
+            if offset < 0:
+                fault = -offset
                 break
             number, wire = np.int64(tag >> np.uint64(3)), np.int64(tag & np.uint64(7))
-            if tag > np.uint64(0xFFFFFFFF) or at - begin > _LONGEST_TAG or number == 0 or wire > _FOUR:
+            if tag > np.uint64(0xFFFFFFFF) or offset - begin > _LONGEST_TAG or number == 0 or wire > _FOUR:
                 fault = np.int64(2)
                 break
             if wire == _END:
@@ -156,28 +156,28 @@ def walk(
                         fault = np.int64(3)
                         break
             # Step 4: read the value.
-            found, length = np.int64(0), np.int64(0)
+            value, length = np.int64(0), np.int64(0)
             if wire == _SIZED:
-                size_at = at
-                size, at = _varint(data, at, end)
-                if at < 0:
-                    fault = -at
+                size_at = offset
+                size, offset = _varint(data, offset, end)
+                if offset < 0:
+                    fault = -offset
                     break
-                if size > np.uint64(end - at):
+                if size > np.uint64(end - offset):
                     fault = np.int64(1)
                     break
-                if at - size_at > _LONGEST_LENGTH:
+                if offset - size_at > _LONGEST_LENGTH:
                     fault = np.int64(9)
                     break
-                found, length = at, np.int64(size)
+                value, length = offset, np.int64(size)
                 if is_packed:
-                    stop = at + length
-                    while at < stop:
-                        found, at = _scalar(data, at, stop, kind)
-                        if at < 0:
-                            fault = -at
+                    stop = offset + length
+                    while offset < stop:
+                        value, offset = _scalar(data, offset, stop, kind)
+                        if offset < 0:
+                            fault = -offset
                             break
-                        if kind <= ZIGZAG and (found < fields[row, LOW] or found > fields[row, HIGH]):
+                        if kind <= ZIGZAG and (value < fields[row, LOW] or value > fields[row, HIGH]):
                             fault = np.int64(5)
                             break
                     if fault:
@@ -185,32 +185,32 @@ def walk(
                 elif kind == MESSAGE:
                     pass
                 else:
-                    at += length
-                    if kind == TEXT and not is_text(data, found, at):
+                    offset += length
+                    if kind == TEXT and not is_utf8(data, value, offset):
                         fault = np.int64(8)
                         break
             elif wire != _START:
                 if row >= 0:
-                    found, at = _scalar(data, at, end, kind)
+                    value, offset = _scalar(data, offset, end, kind)
                 else:
-                    found, at = _scalar(
-                        data, at, end, FIXED8 if wire == _EIGHT else FIXED4 if wire == _FOUR else NUMBER
+                    value, offset = _scalar(
+                        data, offset, end, FIXED8 if wire == _EIGHT else FIXED4 if wire == _FOUR else NUMBER
                     )
-                if at < 0:
-                    fault = -at
+                if offset < 0:
+                    fault = -offset
                     break
-                if kind >= 0 and kind <= ZIGZAG and (found < fields[row, LOW] or found > fields[row, HIGH]):
+                if kind >= 0 and kind <= ZIGZAG and (value < fields[row, LOW] or value > fields[row, HIGH]):
                     fault = np.int64(5)
                     break
             if row >= 0:
                 for k in range(fields[row, CLEARS], fields[row, CLEARS] + fields[row, COUNT]):
-                    there[clears[k], i] = 0
+                    present[clears[k], i] = 0
                 slot = fields[row, SLOT]
                 if slot >= 0:
-                    values[slot, i], lengths[slot, i], there[slot, i] = found, length, 1
+                    values[slot, i], lengths[slot, i], present[slot, i] = value, length, 1
             # Step 5: enter a nested message.
             if kind == MESSAGE or wire == _START:
-                if depth == DEEPEST:
+                if depth == MAX_DEPTH:
                     fault = np.int64(6)
                     break
                 outer[depth], ending[depth], groups[depth] = message, end, group
@@ -218,7 +218,7 @@ def walk(
                 message = fields[row, CHILD] if row >= 0 else np.int64(-1)
                 group = number if wire == _START else np.int64(0)
                 if wire == _SIZED:
-                    end = at + length
+                    end = offset + length
         faults[i, 0], faults[i, 1], faults[i, 2] = fault, row, begin - starts[i]
         if not fault:
             faults[i, 1], faults[i, 2] = 0, 0

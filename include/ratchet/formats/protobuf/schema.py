@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any
 
 from ratchet.errors import IncompleteRead
 from ratchet.extras import require
-from ratchet.formats.binary import Unreadable
+from ratchet.formats.binary import InvalidSchema
 from ratchet.values.unfit import excerpt
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ _NAME = re.compile(r"(?!/)(?:(?!\.{1,2}/)[A-Za-z0-9_.@+~ -]+/)*[A-Za-z0-9_.@+~ -
 """An import path that cannot escape its directory."""
 _LONGEST_NAME = 500
 _BASE64 = re.compile(r"[A-Za-z0-9+/]+={0,2}", re.ASCII)
-_COMPLAINT = re.compile(r"\S+\.proto:")
+_DIAGNOSTIC = re.compile(r"\S+\.proto:")
 _META = """syntax = "proto3"; package confluent; import "google/protobuf/descriptor.proto";
 message Meta { string doc = 1; map<string, string> params = 2; repeated string tags = 3; repeated Rule rules = 4; }
 message Rule { string name = 1; string doc = 2; string expr = 3; string sql = 4; }
@@ -59,7 +59,7 @@ class Schema:
         from google.protobuf.descriptor_pool import DescriptorPool
 
         if not files.file:
-            raise Unreadable("it has no file")
+            raise InvalidSchema("it has no file")
         self._main: FileDescriptorProto = files.file[-1]
         self._names = [name for file in files.file for name in _messages(file.package, file.message_type)]
         self._pool = DescriptorPool()
@@ -69,7 +69,7 @@ class Schema:
             for file in files.file:
                 self._pool.FindFileByName(file.name)
         except (TypeError, KeyError, ValueError) as error:
-            raise Unreadable(f"its files do not fit together: {excerpt(str(error))}") from error
+            raise InvalidSchema(f"its files do not fit together: {excerpt(str(error))}") from error
 
     @property
     def own(self) -> tuple[str, ...]:
@@ -79,7 +79,7 @@ class Schema:
     def message(self, name: str) -> Descriptor:
         """Look up a message type by its full name."""
         if name not in self._names:
-            raise Unreadable(f"it has no message {excerpt(name)!r}; it has {excerpt(', '.join(self.own)) or 'none'}")
+            raise InvalidSchema(f"it has no message {excerpt(name)!r}; it has {excerpt(', '.join(self.own)) or 'none'}")
         return self._pool.FindMessageTypeByName(name)
 
     def at(self, indexes: Sequence[int]) -> Descriptor:
@@ -92,7 +92,7 @@ class Schema:
         for index in indexes:
             types = [each for each in types if not each.options.map_entry]
             if not 0 <= index < len(types):
-                raise Unreadable(f"it has no message at {list(indexes)}")
+                raise InvalidSchema(f"it has no message at {list(indexes)}")
             names.append(types[index].name)
             types = types[index].nested_type
         return self._pool.FindMessageTypeByName(".".join(names))
@@ -102,56 +102,56 @@ class Schema:
         return self.message(f"{self._main.package}.{name}" if self._main.package else name)
 
 
-def of_text(text: str) -> str:
+def from_text(text: str) -> str:
     """Convert .proto text or a base64 descriptor set to the form that a spec stores. Raises InvalidSchema."""
     if _BASE64.fullmatch(text):
         try:
-            return of_bytes(b64decode(text, validate=True))
+            return from_bytes(b64decode(text, validate=True))
         except NoBase64:
-            raise Unreadable("it is neither the text of a .proto file nor base64") from None
-    return _said(compiled(text, (), ()))
+            raise InvalidSchema("it is neither the text of a .proto file nor base64") from None
+    return _to_base64(run_protoc(text, (), ()))
 
 
-def of_file(path: Path, folders: Sequence[Path]) -> str:
+def from_file(path: Path, folders: Sequence[Path]) -> str:
     """Convert a .proto or descriptor set file to the form that a spec stores. `folders` is the import path."""
     if path.suffix != ".proto":
-        return of_bytes(path.read_bytes())
+        return from_bytes(path.read_bytes())
     try:
-        return _said(compiled(path.read_text(encoding="utf-8"), (), tuple(map(str, folders))))
+        return _to_base64(run_protoc(path.read_text(encoding="utf-8"), (), tuple(map(str, folders))))
     except UnicodeDecodeError:
-        raise Unreadable("it is no UTF-8") from None
+        raise InvalidSchema("it is no UTF-8") from None
 
 
-def of_bytes(sent: bytes) -> str:
+def from_bytes(serialized: bytes) -> str:
     """Validate a serialized descriptor set and return it in base64, the form that a spec stores."""
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
     from google.protobuf.message import DecodeError
 
     try:
-        files = FileDescriptorSet.FromString(sent)
+        files = FileDescriptorSet.FromString(serialized)
     except DecodeError:
-        raise Unreadable("it is no set of compiled files, as `protoc --descriptor_set_out` writes it") from None
+        raise InvalidSchema("it is no set of compiled files, as `protoc --descriptor_set_out` writes it") from None
     Schema(files)
-    return _said(_bare(files))
+    return _to_base64(_strip_source_info(files))
 
 
 @lru_cache(64)
-def schema_of(said: str) -> Schema:
+def schema_of(encoded: str) -> Schema:
     """Load a base64 descriptor set."""
     from google.protobuf.descriptor_pb2 import FileDescriptorSet
 
-    return Schema(FileDescriptorSet.FromString(b64decode(said)))
+    return Schema(FileDescriptorSet.FromString(b64decode(encoded)))
 
 
-def registered(text: str, references: Mapping[str, str]) -> Schema:
+def from_registry(text: str, references: Mapping[str, str]) -> Schema:
     """Load a registry's schema and its named references, given as text or as base64 file descriptors."""
     if _BASE64.fullmatch(text):
-        return Schema(_of_compiled(text, references))
-    return Schema(compiled(text, tuple(references.items()), ()))
+        return Schema(_from_descriptors(text, references))
+    return Schema(run_protoc(text, tuple(references.items()), ()))
 
 
 @lru_cache(64)
-def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str, ...]) -> FileDescriptorSet:
+def run_protoc(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str, ...]) -> FileDescriptorSet:
     """Run protoc on a file that may import the (name, text) pairs in `others` and the files in `folders`.
 
     Raises InvalidSchema with protoc's diagnostics.
@@ -163,16 +163,16 @@ def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str,
     with TemporaryDirectory(prefix="ratchet-protoc-") as home:
         own, known, out = (Path(home) / name for name in ("own", "known", "out"))
         for name, content in {**dict(others), MAIN: text}.items():
-            _put(own, name, content)
+            _write_file(own, name, content)
         for name, content in _KNOWN.items():
-            _put(known, name, content)
+            _write_file(known, name, content)
         (known / "google").mkdir()
         (known / "google" / "type").symlink_to(_google_types())
         paths = [f"-I{folder}" for folder in (own, *folders, known)]
         # -P prevents files in the working directory from shadowing Python modules.
         command = [sys.executable, "-P", "-m", "grpc_tools.protoc", *paths, "--include_imports"]
         try:
-            ended = subprocess.run(
+            process = subprocess.run(
                 [*command, f"--descriptor_set_out={out}", MAIN],
                 stdin=subprocess.DEVNULL,
                 capture_output=True,
@@ -180,77 +180,79 @@ def compiled(text: str, others: tuple[tuple[str, str], ...], folders: tuple[str,
             )
         except subprocess.TimeoutExpired:
             raise IncompleteRead(f"protoc has not read a schema within {SECONDS} s; the slice is tried again") from None
-        if ended.returncode < 0:
+        if process.returncode < 0:
             # A signal, for example from the OOM killer, does not mean that the schema is invalid.
-            raise IncompleteRead(f"protoc was ended by signal {-ended.returncode}; the slice is tried again")
-        if ended.returncode or not out.is_file():
-            raise Unreadable(f"protoc refuses it: {_complaint(ended, own)}")
-        return _bare(FileDescriptorSet.FromString(out.read_bytes()))
+            raise IncompleteRead(f"protoc was ended by signal {-process.returncode}; the slice is tried again")
+        if process.returncode or not out.is_file():
+            raise InvalidSchema(f"protoc refuses it: {_diagnostics(process, own)}")
+        return _strip_source_info(FileDescriptorSet.FromString(out.read_bytes()))
 
 
-def _put(folder: Path, name: str, content: str) -> None:
+def _write_file(folder: Path, name: str, content: str) -> None:
     if name != MAIN and (not _NAME.fullmatch(name) or len(name) > _LONGEST_NAME):
-        raise Unreadable(f"it imports {excerpt(name)!r}, which is no name of a .proto file")
+        raise InvalidSchema(f"it imports {excerpt(name)!r}, which is no name of a .proto file")
     path = folder / name
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(content, encoding="utf-8")
     except UnicodeEncodeError:
-        raise Unreadable("it has half of a surrogate pair") from None
+        raise InvalidSchema("it has half of a surrogate pair") from None
     except OSError as error:
-        raise Unreadable(f"it imports {excerpt(name)!r}, which cannot be beside the others: {error.strerror}") from None
+        raise InvalidSchema(
+            f"it imports {excerpt(name)!r}, which cannot be beside the others: {error.strerror}"
+        ) from None
 
 
-def _complaint(ended: subprocess.CompletedProcess[bytes], own: Path) -> str:
+def _diagnostics(process: subprocess.CompletedProcess[bytes], own: Path) -> str:
     # Remove the temporary path so that the message is deterministic.
-    lines = ended.stderr.decode(errors="replace").replace(f"{own}/", "").splitlines()
-    errors = [line for line in lines if _COMPLAINT.match(line) and ": warning:" not in line]
-    return excerpt("; ".join(errors)) or f"it ends with {ended.returncode}"
+    lines = process.stderr.decode(errors="replace").replace(f"{own}/", "").splitlines()
+    errors = [line for line in lines if _DIAGNOSTIC.match(line) and ": warning:" not in line]
+    return excerpt("; ".join(errors)) or f"it ends with {process.returncode}"
 
 
 def _google_types() -> Path:
     """Return the `google/type` directory of googleapis-common-protos."""
-    found = find_spec("google.type")
-    assert found is not None and found.submodule_search_locations, "it is installed beside ratchet"
-    return Path(next(iter(found.submodule_search_locations)))
+    result = find_spec("google.type")
+    assert result is not None and result.submodule_search_locations, "it is installed beside ratchet"
+    return Path(next(iter(result.submodule_search_locations)))
 
 
-def _of_compiled(text: str, references: Mapping[str, str]) -> FileDescriptorSet:
+def _from_descriptors(text: str, references: Mapping[str, str]) -> FileDescriptorSet:
     """Build a descriptor set from a base64 file descriptor and its imports."""
     from google.protobuf.descriptor_pb2 import FileDescriptorProto, FileDescriptorSet
     from google.protobuf.message import DecodeError
 
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     try:
         for name, each in {**references, MAIN: text}.items():
             if not _BASE64.fullmatch(each):
-                raise Unreadable(f"it is compiled, and {excerpt(name)!r}, which it imports, is text")
-            file = found[name] = FileDescriptorProto.FromString(b64decode(each, validate=True))
+                raise InvalidSchema(f"it is compiled, and {excerpt(name)!r}, which it imports, is text")
+            file = result[name] = FileDescriptorProto.FromString(b64decode(each, validate=True))
             file.name = name
     except (DecodeError, NoBase64):
-        raise Unreadable("it is neither the text of a .proto file nor a compiled one in base64") from None
-    missing = [name for file in found.values() for name in file.dependency if name not in found]
+        raise InvalidSchema("it is neither the text of a .proto file nor a compiled one in base64") from None
+    missing = [name for file in result.values() for name in file.dependency if name not in result]
     lines = "".join(f'import "{name}";\n' for name in dict.fromkeys(missing) if _NAME.fullmatch(name))
-    shipped = compiled(f'syntax = "proto3";\n{lines}', (), ()).file[:-1] if lines else []
+    shipped = run_protoc(f'syntax = "proto3";\n{lines}', (), ()).file[:-1] if lines else []
     # Imports must come first. The references are already in dependency order.
-    return _bare(FileDescriptorSet(file=[*shipped, *found.values()]))
+    return _strip_source_info(FileDescriptorSet(file=[*shipped, *result.values()]))
 
 
-def _bare(files: FileDescriptorSet) -> FileDescriptorSet:
+def _strip_source_info(files: FileDescriptorSet) -> FileDescriptorSet:
     for file in files.file:
         file.ClearField("source_code_info")
     return files
 
 
-def _said(files: FileDescriptorSet) -> str:
+def _to_base64(files: FileDescriptorSet) -> str:
     return b64encode(files.SerializeToString(deterministic=True)).decode()
 
 
 def _messages(outer: str, types: Sequence[DescriptorProto]) -> list[str]:
     """Return the full names of the types and their nested types."""
-    found: list[str] = []
+    result: list[str] = []
     for each in types:
         if not each.options.map_entry:
             name = f"{outer}.{each.name}" if outer else each.name
-            found += [name, *_messages(name, each.nested_type)]
-    return found
+            result += [name, *_messages(name, each.nested_type)]
+    return result

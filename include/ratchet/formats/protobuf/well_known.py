@@ -9,7 +9,7 @@ from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any
 
 from ratchet.formats.binary import decimal_of
-from ratchet.formats.nanoseconds import FineMoment
+from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.formats.protobuf.routes import entry_of
 from ratchet.formats.protobuf.types import (
     BINARY,
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 _LONGEST_SECONDS = 315_576_000_000
 """A Duration is up to 10,000 years."""
 _SECOND = 1_000_000_000
-_MOST_DIGITS, _MOST_BYTES = 1_000, 128
+_MAX_SCALE, _MAX_BYTES = 1_000, 128
 """Limits on a decimal's scale and encoded size."""
 _G, _T = "google.protobuf.", "google.type."
 _WRAPPERS = {
@@ -71,38 +71,38 @@ _SHAPES: dict[str, dict[str, int | str]] = {
 
 
 @dataclass(frozen=True)
-class Odd:
+class InvalidValue:
     """A placeholder for an invalid field value. It fits no column type."""
 
-    said: str
+    description: str
 
     def __str__(self) -> str:
-        return self.said
+        return self.description
 
 
-def is_known(message: Descriptor) -> bool:
+def is_well_known(message: Descriptor) -> bool:
     """Return whether a type and its nested types match a well-known type in both name and structure."""
-    left, seen = [message], {message.full_name}
-    while left:
-        at = left.pop()
+    pending, seen = [message], {message.full_name}
+    while pending:
+        at = pending.pop()
         known = {field.name: field for field in at.fields}
-        for name, said in _SHAPES.get(at.full_name, {"": ""}).items():
-            if name not in known or _shape(known[name]) != str(said):
+        for name, expected in _SHAPES.get(at.full_name, {"": ""}).items():
+            if name not in known or _shape(known[name]) != str(expected):
                 return False
             inner = known[name].message_type
             if inner is not None and inner.full_name not in seen:
                 seen.add(inner.full_name)
-                left.append(inner)
+                pending.append(inner)
     return True
 
 
-def is_moment(message: Descriptor) -> bool:
-    return message.full_name == f"{_G}Timestamp" and is_known(message)
+def is_timestamp(message: Descriptor) -> bool:
+    return message.full_name == f"{_G}Timestamp" and is_well_known(message)
 
 
 def is_wrapper(message: Descriptor) -> bool:
     """Return whether the type is one of Google's nullable wrappers, such as Int64Value."""
-    return message.full_name in _WRAPPERS and is_known(message)
+    return message.full_name in _WRAPPERS and is_well_known(message)
 
 
 def _shape(field: FieldDescriptor) -> str:
@@ -112,17 +112,17 @@ def _shape(field: FieldDescriptor) -> str:
     return kind if field.containing_oneof is None else f"{field.containing_oneof.name} {kind}"
 
 
-def _moment(message: Any) -> Any:
+def _timestamp(message: Any) -> Any:
     try:
-        return FineMoment.of(message.seconds, message.nanos)
+        return NanoDatetime.of(message.seconds, message.nanos)
     except (ValueError, OverflowError):
-        return Odd(f"{message.seconds} s and {message.nanos} ns, which is no moment of the years 1 to 9999")
+        return InvalidValue(f"{message.seconds} s and {message.nanos} ns, which is no moment of the years 1 to 9999")
 
 
 def _duration(message: Any) -> Any:
     seconds, nanos = message.seconds, message.nanos
     if abs(seconds) > _LONGEST_SECONDS or abs(nanos) >= _SECOND or seconds * nanos < 0:
-        return Odd(f"{seconds} s and {nanos} ns, which is no duration")
+        return InvalidValue(f"{seconds} s and {nanos} ns, which is no duration")
     return Exact(seconds * _SECOND + nanos).scaleb(-9).normalize() if nanos else Exact(seconds)
 
 
@@ -147,7 +147,7 @@ def _value(message: Any) -> Any:
         case "list_value":
             return _list(message.list_value)
         case _:
-            return Odd("a Value without one")
+            return InvalidValue("a Value without one")
 
 
 def _list(message: Any) -> Any:
@@ -158,36 +158,36 @@ def _date(message: Any) -> Any:
     try:
         return date(message.year, message.month, message.day)
     except (ValueError, OverflowError):
-        return Odd(f"year {message.year}, month {message.month}, day {message.day}, which is no date")
+        return InvalidValue(f"year {message.year}, month {message.month}, day {message.day}, which is no date")
 
 
 def _time(message: Any) -> Any:
     parts = (message.hours, message.minutes, message.seconds, message.nanos)
     if all(0 <= part < most for part, most in zip(parts, (24, 60, 60, _SECOND), strict=True)):
         return "{:02}:{:02}:{:02}.{:09}".format(*parts).rstrip("0").rstrip(".")
-    return Odd("{} h, {} min, {} s and {} ns, which is no time of a day".format(*parts))
+    return InvalidValue("{} h, {} min, {} s and {} ns, which is no time of a day".format(*parts))
 
 
-def _own_value(message: Any) -> Any:
+def _unwrap(message: Any) -> Any:
     return message.value
 
 
 def _decimal(message: Any) -> Any:
-    if abs(message.scale) > _MOST_DIGITS or len(message.value) > _MOST_BYTES:
-        return Odd(f"a decimal of {len(message.value)} bytes and scale {message.scale}")
+    if abs(message.scale) > _MAX_SCALE or len(message.value) > _MAX_BYTES:
+        return InvalidValue(f"a decimal of {len(message.value)} bytes and scale {message.scale}")
     return decimal_of(message.value, message.scale)
 
 
-KNOWN: dict[str, Callable[[Any], Any]] = {
-    **dict.fromkeys(_WRAPPERS, _own_value),
-    f"{_G}Timestamp": _moment,
+CONVERTERS: dict[str, Callable[[Any], Any]] = {
+    **dict.fromkeys(_WRAPPERS, _unwrap),
+    f"{_G}Timestamp": _timestamp,
     f"{_G}Duration": _duration,
     f"{_G}Struct": _struct,
     f"{_G}Value": _value,
     f"{_G}ListValue": _list,
     f"{_T}Date": _date,
     f"{_T}TimeOfDay": _time,
-    f"{_T}Decimal": _own_value,
+    f"{_T}Decimal": _unwrap,
     "confluent.type.Decimal": _decimal,
 }
 """Converters by full type name."""

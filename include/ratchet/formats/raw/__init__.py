@@ -22,7 +22,7 @@ class Text(Format, frozen=True):
     @field_validator("columns")
     @classmethod
     def _is_one_text(cls, columns: str) -> str:
-        if isinstance(_whole(columns, 'Text("line string")').type, Binary):
+        if isinstance(_value_column(columns, 'Text("line string")').type, Binary):
             raise ValueError('a text is no bytes; declare Bytes("payload binary")')
         return columns
 
@@ -44,7 +44,7 @@ class Bytes(Format, frozen=True):
     @field_validator("columns")
     @classmethod
     def _is_one_binary(cls, columns: str) -> str:
-        if not isinstance(_whole(columns, 'Bytes("payload binary")').type, Binary):
+        if not isinstance(_value_column(columns, 'Bytes("payload binary")').type, Binary):
             raise ValueError('bytes are no text; declare a binary column, or Text("line string")')
         return columns
 
@@ -58,7 +58,7 @@ class Bytes(Format, frozen=True):
         return RawDecoder(self.written)
 
 
-def _whole(columns: str, example: str) -> Column:
+def _value_column(columns: str, example: str) -> Column:
     """Return the single column that reads the value. Other columns may read record metadata."""
     written = [column for column in parse_columns(columns) if isinstance(column.source, FieldPath)]
     if len(written) != 1 or written[0].origin is not None:

@@ -6,7 +6,7 @@ import numpy as np
 import pyarrow as pa
 
 from ratchet.formats.cells import Cells
-from ratchet.formats.columnar.fallback import Reading, decided, in_doubt
+from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.columnar.text import vector
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
@@ -25,14 +25,14 @@ class RawDecoder:
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         numbers = np.arange(len(values))
         vectors = [vector(self._column.type, values)]
-        doubtful = in_doubt(vectors, [self._column.nullable], numbers)
-        found = decided(
+        doubtful = fallback_indexes(vectors, [self._column.nullable], numbers)
+        result = merge_with_fallback(
             len(values), self._schema, vectors, numbers, doubtful, lambda number: self._read(values[number].as_py())
         )
-        names = frozenset([self._column.name] if found.columns.num_rows else [])
-        return Decoded(found.columns, found.parents, found.errors, names, {}, found.cut)
+        names = frozenset([self._column.name] if result.columns.num_rows else [])
+        return Decoded(result.columns, result.parents, result.errors, names, {}, result.cut)
 
-    def _read(self, value: bytes) -> Reading:
+    def _read(self, value: bytes) -> ValueRows:
         column, cells = self._column, Cells()
         try:
             cell = cells.of_text(column.type, value)
@@ -40,4 +40,4 @@ class RawDecoder:
             raise NoRow(unfit.said(f"column {column.name}")) from None
         if cell is None and not column.nullable:
             raise NoRow(f"column {column.name}: found null, wanted {column.type} not null")
-        return Reading([[cell]], cells.cut)
+        return ValueRows([[cell]], cells.cut)

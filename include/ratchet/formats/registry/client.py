@@ -28,12 +28,12 @@ ANSWER_SECONDS = 10
 """Read timeout."""
 RETRY_SECONDS = 15
 """How long transient failures are retried."""
-_DEEPEST = 50
+_MAX_REFERENCES = 50
 """Maximum length of a chain of references."""
 _ACCEPTED = "application/vnd.schemaregistry.v1+json, application/json"
 _UNKNOWN = (40401, 40402, 40403)
 """Registry error codes for an unknown subject, version and schema."""
-_ALWAYS_THERE = "/schemas/types"
+_PROBE_PATH = "/schemas/types"
 """An endpoint that every registry has, unlike the one for GUIDs."""
 
 SchemaId = int | UUID
@@ -41,22 +41,22 @@ SchemaId = int | UUID
 
 
 @dataclass(frozen=True)
-class Registered:
+class RegisteredSchema:
     """A registered schema with its references."""
 
     text: str
     kind: str
     """`"AVRO"`, `"JSON"` or `"PROTOBUF"`."""
-    references: tuple[Registered, ...] = ()
+    references: tuple[RegisteredSchema, ...] = ()
     name: str = ""
     """The name under which the referring schema imports this one."""
 
-    def behind(self) -> tuple[Registered, ...]:
+    def dependencies(self) -> tuple[RegisteredSchema, ...]:
         """Return all transitive references once each, in dependency order."""
-        found: dict[Registered, None] = {}
+        ordered: dict[RegisteredSchema, None] = {}
         for each in self.references:
-            found |= dict.fromkeys((*each.behind(), each))
-        return tuple(found)
+            ordered |= dict.fromkeys((*each.dependencies(), each))
+        return tuple(ordered)
 
 
 @dataclass(frozen=True)
@@ -66,13 +66,13 @@ class Version:
     subject: str
     number: int
     id: int
-    schema: Registered
+    schema: RegisteredSchema
 
     def __str__(self) -> str:
         return f"version {self.number} of subject {self.subject}"
 
 
-_known: dict[tuple[str, str, SchemaId], Registered] = {}
+_known: dict[tuple[str, str, SchemaId], RegisteredSchema] = {}
 """Schemas by URL, subject and id. An id is unique only within a context, which the registry finds by the subject."""
 
 
@@ -86,18 +86,18 @@ class Registry:
     def __init__(self, connection: str, endpoint: Endpoint, subject: str = ""):
         parts = urlsplit(endpoint.url)
         self._connection, self._url = connection, endpoint.url.rstrip("/")
-        self._shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+        self._where = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
         self._session = requests.Session()
         self._session.headers["Accept"] = _ACCEPTED
-        token, authority = self._of_extra(endpoint, "token"), self._of_extra(endpoint, "ca")
+        token, authority = self._extra_string(endpoint, "token"), self._extra_string(endpoint, "ca")
         if token is not None:
             self._session.auth = _Authorization(f"Bearer {token}")
         elif endpoint.login is not None:
             pair = f"{endpoint.login}:{endpoint.password or ''}"
             self._session.auth = _Authorization(f"Basic {b64encode(pair.encode()).decode()}")
         # Passed with each request, because requests lets environment variables override `Session.verify`.
-        self._authority = True if authority is None else authority
-        context = self._of_extra(endpoint, "context")
+        self._verify = True if authority is None else authority
+        context = self._extra_string(endpoint, "context")
         self._context = f":.{context.strip(':').removeprefix('.')}:" if context else ""
         self._subject = self._context + subject
         self._unknown_ids: list[int] = endpoint.extra.get("unknown_ids", [])
@@ -109,21 +109,21 @@ class Registry:
         """Return the registry for a decoder, which looks ids up under the subject of its topic."""
         return cls(connection, use.endpoint(connection), f"{use.topic}-{use.part}" if use.topic else "")
 
-    def schema(self, number: SchemaId) -> Registered:
+    def schema(self, number: SchemaId) -> RegisteredSchema:
         """Fetch a schema. Raises NoRow if the id is unknown, or is a GUID and the registry does not support those."""
         known = _known.get((self._url, self._subject, number))
         if known is None:
-            found = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
-            if found is None:
-                raise NoRow(f"the value: schema {number} is not in the registry at {self._shown}{_hint(number)}")
+            response = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
+            if response is None:
+                raise NoRow(f"the value: schema {number} is not in the registry at {self._where}{_hint(number)}")
             known = _known[self._url, self._subject, number] = self._registered(
-                found, f"schema {number}", self._subject
+                response, f"schema {number}", self._subject
             )
         return known
 
     def _by_id(self, number: int) -> dict[str, Any] | None:
         def request(subject: str) -> requests.Response:
-            return self._answered(f"/schemas/ids/{number}" + (f"?subject={quote(subject, safe='')}" if subject else ""))
+            return self._request(f"/schemas/ids/{number}" + (f"?subject={quote(subject, safe='')}" if subject else ""))
 
         response = request(self._subject)
         # Producers with another subject name strategy do not register under the topic's subject.
@@ -143,183 +143,183 @@ class Registry:
             ) from None
 
     def _by_guid(self, guid: UUID) -> dict[str, Any] | None:
-        found = self._answered(f"/schemas/guids/{guid}")
-        is_unknown_page = found.status_code == 404 and _code(_json(found)) not in _UNKNOWN
+        response = self._request(f"/schemas/guids/{guid}")
+        is_unknown_page = response.status_code == 404 and _code(_json(response)) not in _UNKNOWN
         # A registry without GUID support makes the record invalid. Any other server means a wrong connection.
-        if is_unknown_page and isinstance(_json(self._answered(_ALWAYS_THERE)), list):
+        if is_unknown_page and isinstance(_json(self._request(_PROBE_PATH)), list):
             raise NoRow(
-                f"the value: found schema {guid}, and the registry at {self._shown} knows no GUIDs; have producers "
+                f"the value: found schema {guid}, and the registry at {self._where} knows no GUIDs; have producers "
                 "write ids in front of the value, by Confluent's PrefixSchemaIdSerializer"
             )
-        return self._read(found)
+        return self._read(response)
 
     def version(self, subject: str, number: int | None = None) -> Version:
         """Fetch a version of a subject, by default the latest. Raises SettingsError if it does not exist."""
         qualified = _qualified(subject, self._context)
         path = f"/subjects/{quote(qualified, safe='')}/versions/{'latest' if number is None else number}"
-        found = self._asked(path)
-        said = (
+        response = self._get(path)
+        label = (
             f"subject {excerpt(subject)!r}" if number is None else f"version {number} of subject {excerpt(subject)!r}"
         )
-        if found is None:
+        if response is None:
             raise SettingsError(
-                f"connection {self._connection!r}: {said} is not in the registry at {self._shown}; name the subject "
+                f"connection {self._connection!r}: {label} is not in the registry at {self._where}; name the subject "
                 "under which the producers' schemas are registered"
             )
-        is_number, its_id = found.get("version"), found.get("id")
-        if not isinstance(is_number, int) or not isinstance(its_id, int):
-            raise self._no_registry(f"its answer for {said} has no number and id")
+        version_number, schema_id = response.get("version"), response.get("id")
+        if not isinstance(version_number, int) or not isinstance(schema_id, int):
+            raise self._no_registry(f"its answer for {label} has no number and id")
         try:
-            return Version(subject, is_number, its_id, self._registered(found, said, qualified))
+            return Version(subject, version_number, schema_id, self._registered(response, label, qualified))
         except NoRow as reason:
             raise SettingsError(f"connection {self._connection!r}: {str(reason).removeprefix('the value: ')}") from None
 
     def register(self, subject: str, schema: str) -> int:
         """Return the id of an Avro schema, registering it if needed. Raises SettingsError if it is rejected."""
-        path, sent = f"/subjects/{quote(_qualified(subject, self._context), safe='')}", {"schema": schema}
+        path, payload = f"/subjects/{quote(_qualified(subject, self._context), safe='')}", {"schema": schema}
         # Look it up first, so that read-only credentials can use an existing schema.
-        found = self._taken(self._answered(path, sent), subject)
-        if found is None:
-            found = self._taken(self._answered(f"{path}/versions", sent), subject)
-        number = (found or {}).get("id")
+        response = self._read_post_response(self._request(path, payload), subject)
+        if response is None:
+            response = self._read_post_response(self._request(f"{path}/versions", payload), subject)
+        number = (response or {}).get("id")
         if not isinstance(number, int) or isinstance(number, bool) or not 0 <= number < 1 << 31:
             raise self._no_registry(f"its answer for a schema of subject {excerpt(subject)!r} has no id of 4 bytes")
         return number
 
-    def _taken(self, found: requests.Response, subject: str) -> dict[str, Any] | None:
+    def _read_post_response(self, response: requests.Response, subject: str) -> dict[str, Any] | None:
         """Parse the response to a posted schema. Returns None if the schema is not registered."""
-        if found.status_code in (409, 422):
-            said = _json(found)
-            why = cast("dict[str, Any]", said).get("message") if isinstance(said, dict) else found.text
+        if response.status_code in (409, 422):
+            body = _json(response)
+            reason = cast("dict[str, Any]", body).get("message") if isinstance(body, dict) else response.text
             raise SettingsError(
-                f"connection {self._connection!r}: the registry at {self._shown} does not take the schema for subject "
-                f"{excerpt(subject)!r}: it answers {found.status_code}: {excerpt(str(why))}"
+                f"connection {self._connection!r}: the registry at {self._where} does not take the schema for subject "
+                f"{excerpt(subject)!r}: it answers {response.status_code}: {excerpt(str(reason))}"
             )
-        return self._read(found)
+        return self._read(response)
 
-    def _registered(self, said: dict[str, Any], name: str, own_subject: str, depth: int = 0) -> Registered:
-        if depth > _DEEPEST:
-            raise NoRow(f"the value: {name} is reached by more than {_DEEPEST} references")
-        text = said.get("schema")
+    def _registered(self, body: dict[str, Any], name: str, own_subject: str, depth: int = 0) -> RegisteredSchema:
+        if depth > _MAX_REFERENCES:
+            raise NoRow(f"the value: {name} is reached by more than {_MAX_REFERENCES} references")
+        text = body.get("schema")
         if not isinstance(text, str):
             raise self._no_registry(f"its answer for {name} has no schema")
-        references: list[Registered] = []
-        for reference in cast("list[dict[str, Any]]", said.get("references") or []):
-            referrer = _qualified(str(said.get("subject") or ""), own_subject)
+        references: list[RegisteredSchema] = []
+        for reference in cast("list[dict[str, Any]]", body.get("references") or []):
+            referrer = _qualified(str(body.get("subject") or ""), own_subject)
             subject, version = _qualified(str(reference.get("subject")), referrer), reference.get("version")
             # Old records still need versions that have been soft-deleted since.
-            found = self._asked(f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true")
-            if found is None:
+            response = self._get(f"/subjects/{quote(subject, safe='')}/versions/{version}?deleted=true")
+            if response is None:
                 raise NoRow(
                     f"the value: {name} refers to version {version} of subject {excerpt(subject)!r}, which is not in "
-                    f"the registry at {self._shown}"
+                    f"the registry at {self._where}"
                 )
-            said_as = f"version {version} of subject {excerpt(subject)!r}"
-            of = self._registered(found, said_as, subject, depth + 1)
-            references.append(replace(of, name=str(reference.get("name"))))
-        return Registered(text, str(said.get("schemaType") or "AVRO"), tuple(references))
+            label = f"version {version} of subject {excerpt(subject)!r}"
+            dependency = self._registered(response, label, subject, depth + 1)
+            references.append(replace(dependency, name=str(reference.get("name"))))
+        return RegisteredSchema(text, str(body.get("schemaType") or "AVRO"), tuple(references))
 
-    def _asked(self, path: str) -> dict[str, Any] | None:
+    def _get(self, path: str) -> dict[str, Any] | None:
         """Return a resource as JSON, or None if the registry reports that it does not exist."""
-        return self._read(self._answered(path))
+        return self._read(self._request(path))
 
-    def _answered(self, path: str, sent: dict[str, str] | None = None) -> requests.Response:
+    def _request(self, path: str, payload: dict[str, str] | None = None) -> requests.Response:
         """Send a GET, or a POST if there is a body, retrying transient failures."""
-        limits, authority = (CONNECT_SECONDS, ANSWER_SECONDS), self._authority
+        limits, authority = (CONNECT_SECONDS, ANSWER_SECONDS), self._verify
 
         def answer() -> requests.Response:
-            if sent is None:
-                found = self._session.get(self._url + path, timeout=limits, verify=authority)
+            if payload is None:
+                response = self._session.get(self._url + path, timeout=limits, verify=authority)
             else:
                 # Following a redirect could drop the body.
-                found = self._session.post(
-                    self._url + path, json=sent, timeout=limits, verify=authority, allow_redirects=False
+                response = self._session.post(
+                    self._url + path, json=payload, timeout=limits, verify=authority, allow_redirects=False
                 )
-            if found.status_code == 429 or found.status_code >= 500:
-                raise _NotNow(found)
-            return found
+            if response.status_code == 429 or response.status_code >= 500:
+                raise _TransientResponse(response)
+            return response
 
         retrying = Retrying(
-            retry=retry_if_exception(_may_pass),
+            retry=retry_if_exception(_is_transient),
             stop=stop_after_delay(RETRY_SECONDS),
             wait=wait_random_exponential(0.2, max=3),
             retry_error_callback=_last,
         )
         try:
             return retrying(answer)
-        except (requests.RequestException, _NotNow, OSError, ValueError) as error:
-            raise self._failed(error) from error
+        except (requests.RequestException, _TransientResponse, OSError, ValueError) as error:
+            raise self._translate_error(error) from error
 
-    def _read(self, found: requests.Response) -> dict[str, Any] | None:
-        if found.status_code in (401, 403):
-            refused = SettingsError if found.status_code == 401 else NotGranted
-            right = "reading" if found.request.method == "GET" else "reading and registering"
+    def _read(self, response: requests.Response) -> dict[str, Any] | None:
+        if response.status_code in (401, 403):
+            refused = SettingsError if response.status_code == 401 else NotGranted
+            right = "reading" if response.request.method == "GET" else "reading and registering"
             raise refused(
-                f"connection {self._connection!r}: the registry at {self._shown} answers {found.status_code} "
-                f"{found.reason}; correct its login and password, or the token in its extra, or grant it {right}"
+                f"connection {self._connection!r}: the registry at {self._where} answers {response.status_code} "
+                f"{response.reason}; correct its login and password, or the token in its extra, or grant it {right}"
             )
-        said = _json(found)
-        if found.status_code == 200 and isinstance(said, dict):
-            return cast("dict[str, Any]", said)
-        if found.status_code == 404 and _code(said) in _UNKNOWN:
+        body = _json(response)
+        if response.status_code == 200 and isinstance(body, dict):
+            return cast("dict[str, Any]", body)
+        if response.status_code == 404 and _code(body) in _UNKNOWN:
             return None
-        raise self._no_registry(f"it answers {found.status_code} {found.reason}: {excerpt(found.text)}")
+        raise self._no_registry(f"it answers {response.status_code} {response.reason}: {excerpt(response.text)}")
 
-    def _failed(self, error: Exception) -> RatchetError:
+    def _translate_error(self, error: Exception) -> RatchetError:
         """Translate a request failure into a ratchet error."""
         match error:
-            case _NotNow():
-                why = f"it answers {error.answer.status_code} {error.answer.reason}"
-            case requests.exceptions.SSLError() if not _may_pass(error):
+            case _TransientResponse():
+                reason = f"it answers {error.response.status_code} {error.response.reason}"
+            case requests.exceptions.SSLError() if not _is_transient(error):
                 return SettingsError(
-                    f"connection {self._connection!r}: TLS to the registry at {self._shown} fails: {_cause(error)}; "
+                    f"connection {self._connection!r}: TLS to the registry at {self._where} fails: {_cause(error)}; "
                     'name the file of its authority in the extra, as {"ca": "/etc/ssl/registry.pem"}'
                 )
             case requests.exceptions.Timeout():
-                why = f"it is silent for {ANSWER_SECONDS} s"
+                reason = f"it is silent for {ANSWER_SECONDS} s"
             case requests.exceptions.ConnectionError() | requests.exceptions.ChunkedEncodingError():
-                why = _cause(error)
+                reason = _cause(error)
             case _:
                 # Retrying cannot fix an invalid URL, a redirect loop or a missing CA file.
                 return SettingsError(
-                    f"connection {self._connection!r}: the registry at {self._shown} cannot be asked: {_cause(error)}; "
+                    f"connection {self._connection!r}: the registry at {self._where} cannot be asked: {_cause(error)}; "
                     "correct the connection's host, or what its extra says"
                 )
         return RegistryUnreachable(
-            f"connection {self._connection!r}: the registry of schemas at {self._shown} does not answer: {why}; check "
-            "that it runs, and that the connection is right"
+            f"connection {self._connection!r}: the registry of schemas at {self._where} does not answer: {reason}; "
+            "check that it runs, and that the connection is right"
         )
 
-    def _no_registry(self, why: str) -> SettingsError:
+    def _no_registry(self, reason: str) -> SettingsError:
         return SettingsError(
-            f"connection {self._connection!r}: what is at {self._shown} is no registry with Confluent's interface: "
-            f"{why}; correct its URL, which of Apicurio's ends with /apis/ccompat/v7"
+            f"connection {self._connection!r}: what is at {self._where} is no registry with Confluent's interface: "
+            f"{reason}; correct its URL, which of Apicurio's ends with /apis/ccompat/v7"
         )
 
-    def _of_extra(self, endpoint: Endpoint, name: str) -> str | None:
-        said = endpoint.extra.get(name)
-        if said is not None and not isinstance(said, str):
+    def _extra_string(self, endpoint: Endpoint, name: str) -> str | None:
+        value = endpoint.extra.get(name)
+        if value is not None and not isinstance(value, str):
             raise SettingsError(f"connection {self._connection!r}: {name!r} in its extra is no text")
-        return said
+        return value
 
 
 class _Authorization:
     """Sets the Authorization header. As the session's `auth`, it takes precedence over .netrc."""
 
-    def __init__(self, said: str):
-        self._said = said
+    def __init__(self, value: str):
+        self._header = value
 
     def __call__(self, request: requests.PreparedRequest) -> requests.PreparedRequest:
-        request.headers["Authorization"] = self._said
+        request.headers["Authorization"] = self._header
         return request
 
 
-class _NotNow(Exception):
+class _TransientResponse(Exception):
     """The registry responded with 429 or a server error."""
 
     def __init__(self, answer: requests.Response):
         super().__init__()
-        self.answer = answer
+        self.response = answer
 
 
 def _qualified(subject: str, referrer: str) -> str:
@@ -335,16 +335,16 @@ def _json(answer: requests.Response) -> object:
         return None
 
 
-def _code(said: object) -> object:
-    return cast("dict[str, Any]", said).get("error_code") if isinstance(said, dict) else None
+def _code(body: object) -> object:
+    return cast("dict[str, Any]", body).get("error_code") if isinstance(body, dict) else None
 
 
-def _may_pass(error: BaseException) -> bool:
+def _is_transient(error: BaseException) -> bool:
     if isinstance(error, requests.exceptions.SSLError):
         # A restarting server can interrupt the handshake, but an untrusted certificate is permanent.
         return not any(isinstance(each, ssl.SSLCertVerificationError) for each in _chain(error))
     transient = requests.exceptions.ConnectionError | requests.exceptions.Timeout
-    return isinstance(error, transient | requests.exceptions.ChunkedEncodingError | _NotNow)
+    return isinstance(error, transient | requests.exceptions.ChunkedEncodingError | _TransientResponse)
 
 
 def _chain(error: BaseException | None) -> Iterator[BaseException]:

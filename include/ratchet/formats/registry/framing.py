@@ -17,9 +17,9 @@ from ratchet.formats.port import NoRow
 from ratchet.formats.registry.client import SchemaId
 from ratchet.values.unfit import excerpt
 
-_GREATEST = 2**31 - 1
+_MAX_ID = 2**31 - 1
 """For larger ids a registry responds as if the endpoint did not exist."""
-_BEHIND_ID, _BEHIND_GUID = 5, 17
+_ID_END, _GUID_END = 5, 17
 _WANTED = "a byte 0 and the 4 bytes of a schema's id in front of it"
 
 
@@ -33,8 +33,8 @@ class Framed:
 
     schema: SchemaId
     start: int
-    behind: bytes | None = None
-    named: str | None = None
+    suffix: bytes | None = None
+    message_name: str | None = None
 
 
 class Framing:
@@ -53,19 +53,19 @@ class Framing:
         self._names = {self._confluent, self._content, self._global, self._encoding, self._type}
         self._read, self._messages = encoding, messages
 
-    def framed(self, sent: pa.BinaryArray, headers: pa.ListArray | None) -> list[Framed | NoRow]:
+    def framed(self, array: pa.BinaryArray, headers: pa.ListArray | None) -> list[Framed | NoRow]:
         """Return the framing of each value, or NoRow if it is invalid."""
-        values = sent.to_pylist()
+        values = array.to_pylist()
         if headers is None or not pc.sum(pc.list_value_length(headers)).as_py():
-            return [_possible(_in_front(value)) for value in values]
-        found: list[Framed | NoRow] = []
-        for value, of in zip(values, headers.to_pylist(), strict=True):
-            mine = {h["key"]: h["value"] or b"" for h in of or () if h["key"] in self._names}
+            return [_check_id(_from_prefix(value)) for value in values]
+        result: list[Framed | NoRow] = []
+        for value, record_headers in zip(values, headers.to_pylist(), strict=True):
+            relevant = {h["key"]: h["value"] or b"" for h in record_headers or () if h["key"] in self._names}
             try:
-                found.append(_possible(self._in_headers(mine) or _in_front(value)))
+                result.append(_check_id(self._in_headers(relevant) or _from_prefix(value)))
             except NoRow as reason:
-                found.append(reason)
-        return found
+                result.append(reason)
+        return result
 
     def _in_headers(self, headers: Mapping[str, bytes]) -> Framed | None:
         """Return the framing from the headers, if any. The last of duplicate headers wins."""
@@ -74,15 +74,15 @@ class Framing:
             raise NoRow(
                 f"the value: its header {self._encoding} says {excerpt(encoding)}; only {self._read} can be read"
             )
-        said = headers.get(self._confluent)
-        if said is not None:
-            return self._by_confluent(said)
-        said = headers.get(self._content)
-        if said is not None:
-            if len(said) != 8:
-                raise NoRow(f"the value: its header {self._content} has {len(said)} bytes, wanted an id of 8")
+        data = headers.get(self._confluent)
+        if data is not None:
+            return self._by_confluent(data)
+        data = headers.get(self._content)
+        if data is not None:
+            if len(data) != 8:
+                raise NoRow(f"the value: its header {self._content} has {len(data)} bytes, wanted an id of 8")
             named = headers.get(self._type, b"").decode(errors="replace")
-            return Framed(int.from_bytes(said, "big", signed=True), 0, named=named)
+            return Framed(int.from_bytes(data, "big", signed=True), 0, message_name=named)
         if self._global in headers:
             raise NoRow(
                 f"the value: its header {self._global} has an id of Apicurio's own, which Confluent's interface does "
@@ -90,26 +90,26 @@ class Framing:
             )
         return None
 
-    def _by_confluent(self, said: bytes) -> Framed:
-        if said[:1] == b"\x00" and self._is_long(said, _BEHIND_ID):
-            return Framed(int.from_bytes(said[1:_BEHIND_ID], "big"), 0, behind=said[_BEHIND_ID:])
-        if said[:1] == b"\x01" and self._is_long(said, _BEHIND_GUID):
-            return Framed(UUID(bytes=said[1:_BEHIND_GUID]), 0, behind=said[_BEHIND_GUID:])
-        raise NoRow(f"the value: its header {self._confluent} has {len(said)} bytes that are no id of a schema")
+    def _by_confluent(self, data: bytes) -> Framed:
+        if data[:1] == b"\x00" and self._is_long(data, _ID_END):
+            return Framed(int.from_bytes(data[1:_ID_END], "big"), 0, suffix=data[_ID_END:])
+        if data[:1] == b"\x01" and self._is_long(data, _GUID_END):
+            return Framed(UUID(bytes=data[1:_GUID_END]), 0, suffix=data[_GUID_END:])
+        raise NoRow(f"the value: its header {self._confluent} has {len(data)} bytes that are no id of a schema")
 
-    def _is_long(self, said: bytes, length: int) -> bool:
-        return len(said) >= length if self._messages else len(said) == length
+    def _is_long(self, data: bytes, length: int) -> bool:
+        return len(data) >= length if self._messages else len(data) == length
 
 
-def _possible(found: Framed | NoRow) -> Framed | NoRow:
+def _check_id(result: Framed | NoRow) -> Framed | NoRow:
     """Replace a framing whose id is out of range with NoRow."""
-    if isinstance(found, Framed) and isinstance(found.schema, int) and not 0 <= found.schema <= _GREATEST:
-        return NoRow(f"the value: found schema {found.schema}, and ids are up to {_GREATEST:,}")
-    return found
+    if isinstance(result, Framed) and isinstance(result.schema, int) and not 0 <= result.schema <= _MAX_ID:
+        return NoRow(f"the value: found schema {result.schema}, and ids are up to {_MAX_ID:,}")
+    return result
 
 
-def _in_front(value: bytes) -> Framed | NoRow:
-    if len(value) >= _BEHIND_ID and value[0] == 0:
-        return Framed(int.from_bytes(value[1:_BEHIND_ID], "big"), _BEHIND_ID)
+def _from_prefix(value: bytes) -> Framed | NoRow:
+    if len(value) >= _ID_END and value[0] == 0:
+        return Framed(int.from_bytes(value[1:_ID_END], "big"), _ID_END)
     first = f"a first byte {value[0]:#04x}" if value and value[0] else f"{len(value)} bytes"
     return NoRow(f"the value: found {first}, wanted {_WANTED}")

@@ -27,18 +27,18 @@ from ratchet.spec.types import (
 )
 
 Path = tuple[str, ...]
-Offered = tuple[Type, bool]
+InferredType = tuple[Type, bool]
 """A field's type and whether it is nullable."""
 
-WITHIN = "[]"
+ELEMENT = "[]"
 """The path step for an array element or a map value."""
 _INSTEAD = 'declare a column as: name type from "…"'
-OWN_KIND = "it is within one of its own kind; declare it as json"
+RECURSIVE_TYPE = "it is within one of its own kind; declare it as json"
 _DIGITS = {16: 5, 32: 10, 64: 19}
 """Maximum decimal digits by integer width."""
 
 
-class Unkept(Exception):
+class UnsupportedType(Exception):
     """No column type holds the field without loss. The message gives the reason."""
 
 
@@ -51,16 +51,16 @@ class Remark:
     left_out: bool
 
     def __str__(self) -> str:
-        path = "".join(f"{'' if name == WITHIN or not i else '.'}{_shown(name)}" for i, name in enumerate(self.path))
+        path = "".join(f"{'' if name == ELEMENT or not i else '.'}{_shown(name)}" for i, name in enumerate(self.path))
         return f"{path} is left out: {self.said}" if self.left_out else f"{path}: {self.said}"
 
 
 def _shown(name: str) -> str:
-    return name if name == WITHIN else quoted(name)
+    return name if name == ELEMENT else quoted(name)
 
 
 @dataclass(frozen=True)
-class Offer:
+class InferredSchema:
     """The fields inferred from a schema.
 
     `also` lists alternative type classes by path. `later` lists fields that are null only in records written before the
@@ -86,36 +86,36 @@ class Offer:
     def at(self, path: Path) -> Member | None:
         """Return the field at a path, or None. Any path inside a JSON field is valid."""
         first, *rest = (self.members[0].name,) if self.is_whole and len(path) == 1 else path
-        found = next((member for member in self.members if member.name == first), None)
+        result = next((member for member in self.members if member.name == first), None)
         for name in rest:
-            match found and found.type:
+            match result and result.type:
                 case Struct(members):
-                    found = next((member for member in members if member.name == name), None)
+                    result = next((member for member in members if member.name == name), None)
                 case Map(value):
-                    found = Member(name, value)
+                    result = Member(name, value)
                 case Json():
-                    found = Member(name, Json())
+                    result = Member(name, Json())
                 case _:
                     return None
-        return found
+        return result
 
     def within(self, path: Path) -> list[Path]:
         """Return the paths of a record's fields, with omitted fields last. `()` is the top level."""
-        of = self.at(path) if path else None
-        members = self.members if not path else of.type.members if of and isinstance(of.type, Struct) else ()
-        lost = [of.path for of in self.remarks if of.left_out and of.path[:-1] == path]
+        item = self.at(path) if path else None
+        members = self.members if not path else item.type.members if item and isinstance(item.type, Struct) else ()
+        lost = [item.path for item in self.remarks if item.left_out and item.path[:-1] == path]
         return [*((*path, member.name) for member in members), *lost]
 
     def leaves_out(self, path: Path) -> bool:
         """Return whether the field or one of its parents exists but was omitted."""
-        return any(of.left_out and of.path == path[: len(of.path)] for of in self.remarks)
+        return any(item.left_out and item.path == path[: len(item.path)] for item in self.remarks)
 
-    def fits(self, path: Path, kind: Type, offered: Type) -> bool:
+    def fits(self, path: Path, kind: Type, inferred: Type) -> bool:
         """Return whether `kind` is an acceptable column type for the field at `path`."""
-        return holds(kind, offered) or isinstance(kind, self.also.get(path, ()))
+        return holds(kind, inferred) or isinstance(kind, self.also.get(path, ()))
 
 
-class Offering:
+class SchemaBuilder:
     """Collects remarks and alternative types while a schema is traversed."""
 
     def __init__(self) -> None:
@@ -127,69 +127,71 @@ class Offering:
         """Record that a field always has a value in this schema, but may be missing from earlier versions."""
         self._later.add(path)
 
-    def remark(self, path: Path, said: str) -> None:
-        self._remarks.append(Remark(path, said, False))
+    def remark(self, path: Path, description: str) -> None:
+        self._remarks.append(Remark(path, description, False))
 
     def also(self, path: Path, *kinds: type[Type]) -> None:
         self._also[path] = kinds
 
-    def members(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], Offered]]]) -> tuple[Member, ...]:
+    def members(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], InferredType]]]) -> tuple[Member, ...]:
         """Infer a record's fields, omitting unsupported ones with a remark."""
-        found: dict[str, Member] = {}
-        for name, offered in fields:
+        result: dict[str, Member] = {}
+        for name, inferred in fields:
             at = (*path, name)
             try:
                 if len(path) > DEEPEST:
-                    raise Unkept(f"it is within more than {DEEPEST} types; declare one around it as json")
+                    raise UnsupportedType(f"it is within more than {DEEPEST} types; declare one around it as json")
                 key = name.lower() if path else column_name(name)
                 if key is None:
-                    raise Unkept(f"its name makes no column; {_INSTEAD}")
-                if key in found:
-                    raise Unkept(f"its name and that of {quoted(found[key].name)} make one; {_INSTEAD}")
-                kind, nullable = offered(at)
-            except Unkept as why:
-                self._remarks.append(Remark(at, str(why), True))
+                    raise UnsupportedType(f"its name makes no column; {_INSTEAD}")
+                if key in result:
+                    raise UnsupportedType(f"its name and that of {quoted(result[key].name)} make one; {_INSTEAD}")
+                kind, nullable = inferred(at)
+            except UnsupportedType as reason:
+                self._remarks.append(Remark(at, str(reason), True))
                 continue
-            found[key] = Member(name, kind, nullable)
-        return tuple(found.values())
+            result[key] = Member(name, kind, nullable)
+        return tuple(result.values())
 
-    def struct(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], Offered]]]) -> Struct:
+    def struct(self, path: Path, fields: Iterable[tuple[str, Callable[[Path], InferredType]]]) -> Struct:
         """Like `members`, but return a struct type. Raises UnsupportedType if no field remains."""
         members = self.members(path, fields)
         if not members:
-            raise Unkept("it has no field that can be kept")
+            raise UnsupportedType("it has no field that can be kept")
         return Struct(members)
 
-    def one_of(self, kinds: list[Type], said: str) -> Type:
+    def one_of(self, kinds: list[Type], description: str) -> Type:
         """Return the type that can hold all the others. Raises UnsupportedType if there is none."""
         for kind in kinds:
             if all(holds(kind, other) for other in kinds):
                 return kind
-        raise Unkept(f"it is {said}, and no type holds all of them; declared as json it is kept as each was sent")
+        raise UnsupportedType(
+            f"it is {description}, and no type holds all of them; declared as json it is kept as each was sent"
+        )
 
-    def made(self, members: tuple[Member, ...], is_whole: bool = False) -> Offer:
-        return Offer(members, tuple(self._remarks), self._also, frozenset(self._later), is_whole)
+    def build(self, members: tuple[Member, ...], is_whole: bool = False) -> InferredSchema:
+        return InferredSchema(members, tuple(self._remarks), self._also, frozenset(self._later), is_whole)
 
 
 def column_name(name: str) -> str | None:
     """Convert a field name to snake case. Returns None if the result is not a valid column name."""
-    made = re.sub(r"\W", "_", re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name)).lower()
-    return made if IDENTIFIER.fullmatch(made) else None
+    snake_case = re.sub(r"\W", "_", re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name)).lower()
+    return snake_case if IDENTIFIER.fullmatch(snake_case) else None
 
 
-def holds(kind: Type, offered: Type) -> bool:
+def holds(kind: Type, inferred: Type) -> bool:
     """Return whether `kind` holds every value of the inferred type, or is a type to parse those values as."""
-    match kind, offered:
+    match kind, inferred:
         case Json(), _:
             return True
         case Integer(bits), Integer(other):
             return bits >= other
         case Decimal(precision, scale), Integer(bits):
             return precision - scale >= _DIGITS[bits]
-        case Decimal(precision, scale), Decimal(digits, behind):
-            return scale >= behind and precision - scale >= digits - behind
+        case Decimal(precision, scale), Decimal(digits, other_scale):
+            return scale >= other_scale and precision - scale >= digits - other_scale
         case Floating(bits), Floating(other) | Integer(other):
-            return bits >= other if isinstance(offered, Floating) else bits > other
+            return bits >= other if isinstance(inferred, Floating) else bits > other
         case Timestamp(), Timestamp():
             return True
         case Timestamp(unit, _), Integer():
@@ -198,17 +200,17 @@ def holds(kind: Type, offered: Type) -> bool:
             return True
         case ((String() | Binary()), Uuid()):
             return True
-        case (Array(inner), Array(of)) | (Map(inner), Map(of)):
-            return holds(inner, of)
+        case (Array(inner), Array(item)) | (Map(inner), Map(item)):
+            return holds(inner, item)
         case Map(inner), Struct(members):
             return all(holds(inner, member.type) for member in members)
         case Struct(members), Struct(others):
             known = {member.name: member for member in others}
             return all(
-                (of := known.get(member.name)) is not None
-                and holds(member.type, of.type)
-                and (member.nullable or not of.nullable)
+                (item := known.get(member.name)) is not None
+                and holds(member.type, item.type)
+                and (member.nullable or not item.nullable)
                 for member in members
             )
         case _:
-            return kind == offered
+            return kind == inferred
