@@ -146,14 +146,14 @@ def test_many_that_go_on_at_once_send_each_row_once_and_wait_for_each_other(sent
     fenced = []
     with pytest.raises(SettingsError):
         commit(sent.ledger, sent.spec, begun[0].claim)
-    said = TransactionalProducer._said
+    said = TransactionalProducer._translate
 
     def counted(self, error) -> Exception:
         found = said(self, error)
         fenced.extend([found] if isinstance(found, ProducerFenced) else [])
         return found
 
-    monkeypatch.setattr(TransactionalProducer, "_said", counted)
+    monkeypatch.setattr(TransactionalProducer, "_translate", counted)
 
     failed = at_once(sent.ledger, sent.spec, sent.opens)
     sent.is_whole()
@@ -242,11 +242,11 @@ def test_a_fence_of_which_the_client_says_nothing_is_told_as_one(sent):
     # What has nothing to do with Kafka is no fence and no outage, and nothing of its transaction is seen.
     later.begin()
     later.put(sent.topic, b"unseen", b"k")
-    with pytest.raises(SystemError, match="of Python"), later._told():
+    with pytest.raises(SystemError, match="of Python"), later._translating_errors():
         raise SystemError("of Python")
     assert [record.value for record in sent.records()] == [b"sent"]
     # Now it has nothing to abort.
-    with pytest.raises(SystemError, match="of Python"), later._told():
+    with pytest.raises(SystemError, match="of Python"), later._translating_errors():
         raise SystemError("of Python")
     for each in (earlier, later):
         each.close()

@@ -37,12 +37,12 @@ REASON = typer.Option("--reason", help="Why; it is kept in the history.", show_d
 DRY_RUN = typer.Option("--dry-run", help="Say what would be done, and change nothing.")
 
 
-def _pipelines(begun: str) -> list[str]:
+def _pipelines(prefix: str) -> list[str]:
     """Complete pipeline names for the shell, omitting invalid specs."""
     from ratchet.spec.loading import read_specs
 
     try:
-        return [name for name in read_specs()[0] if name.startswith(begun)]
+        return [name for name in read_specs()[0] if name.startswith(prefix)]
     except (ImportError, RatchetError):
         return []
 
@@ -72,11 +72,11 @@ def variables() -> Mapping[str, str]:
     # An empty variable counts as set.
     if any(name in os.environ for name in _SERVERS):
         return os.environ
-    found = published(DEMO)
-    if found is None:
+    stack = published(DEMO)
+    if stack is None:
         return os.environ
     typer.echo("using the stack of this project", err=True)
-    return {**os.environ, **found.variables}
+    return {**os.environ, **stack.variables}
 
 
 def uses_airflow() -> bool:
@@ -112,8 +112,8 @@ def ledger_of_environment(lock_seconds: float = 0) -> Iterator[Ledger]:
     from ratchet.ledger.connection import Ledger
 
     # Fail at once: the operator sees the cause and can retry.
-    with Ledger(ledger_url(), waits=False, lock_seconds=lock_seconds) as opened:
-        yield opened
+    with Ledger(ledger_url(), waits=False, lock_seconds=lock_seconds) as ledger:
+        yield ledger
 
 
 def who() -> str:
@@ -128,12 +128,12 @@ def say(outcome: Outcome, as_json: bool) -> None:
     print_done(outcome, lines_of(outcome), as_json)
 
 
-def print_done(done: DataclassInstance, said: list[str], as_json: bool) -> None:
+def print_done(result: DataclassInstance, lines: list[str], as_json: bool) -> None:
     """Print a result's summary lines, or its fields and those lines as JSON."""
     if as_json:
-        print_json({**asdict(done), "said": said})
+        print_json({**asdict(result), "said": lines})
     else:
-        print_lines(said)
+        print_lines(lines)
 
 
 def print_json(document: object) -> None:
@@ -144,32 +144,32 @@ def print_json_each(documents: Iterable[object]) -> None:
     """Print a JSON array, holding one element in memory at a time."""
     typer.echo("[", nl=False)
     for number, document in enumerate(documents):
-        said = json.dumps(document, indent=2, default=plain, ensure_ascii=False)
-        typer.echo((",\n" if number else "\n") + indent(said, "  "), nl=False)
+        text = json.dumps(document, indent=2, default=plain, ensure_ascii=False)
+        typer.echo((",\n" if number else "\n") + indent(text, "  "), nl=False)
     typer.echo("\n]")
 
 
-def print_tried(found: Iterable[DataclassInstance], fails: bool, as_json: bool) -> None:
+def print_tried(results: Iterable[DataclassInstance], fails: bool, as_json: bool) -> None:
     """Finish a dry run whose results were printed as it ran. Exits with status 1 if `fails`."""
     if as_json:
-        print_json([asdict(of) for of in found])
+        print_json([asdict(result) for result in results])
     else:
         typer.echo("this was a dry run: nothing was changed")
     if fails:
         raise typer.Exit(1)
 
 
-def moment_given(said: str | None, option: str = "--at") -> datetime | None:
+def moment_given(text: str | None, option: str = "--at") -> datetime | None:
     """Parse an optional timestamp, which must have a time zone."""
-    if said is None:
+    if text is None:
         return None
     try:
-        moment = datetime.fromisoformat(said)
+        timestamp = datetime.fromisoformat(text)
     except ValueError:
-        moment = None
-    if moment is None or moment.tzinfo is None:
-        raise SettingsError(f"{option} {said} is no moment with a time zone; give it as 2024-05-01T10:00:00+00:00")
-    return moment
+        timestamp = None
+    if timestamp is None or timestamp.tzinfo is None:
+        raise SettingsError(f"{option} {text} is no moment with a time zone; give it as 2024-05-01T10:00:00+00:00")
+    return timestamp
 
 
 def check_order(first: int, last: int) -> None:
@@ -216,11 +216,11 @@ def _registries(spec: Pipeline, names: Iterable[str]) -> dict[str, Endpoint]:
 def opener(spec: Pipeline) -> Open:
     """Return a function that opens the pipeline's destinations, or raises SettingsError for a missing connection."""
 
-    def opens(destination: Destination, owner: Owner) -> Reach:
+    def open_destination(destination: Destination, owner: Owner) -> Reach:
         by = connection_of(spec, destination)
         return destination.open(owner, by, _registries(spec, destination.registries))
 
-    return opens
+    return open_destination
 
 
 def connection_of(spec: Pipeline, destination: Destination) -> str:
@@ -257,15 +257,15 @@ def endpoint(name: str, user: str, example: str) -> Endpoint:
     if uses_airflow() and CONNECTIONS not in variables():
         return settings.connections().endpoint(name)
     try:
-        given = endpoints_of(CONNECTIONS, json.loads(variables().get(CONNECTIONS) or "{}"))
+        entries = endpoints_of(CONNECTIONS, json.loads(variables().get(CONNECTIONS) or "{}"))
     except (ValueError, RecursionError):
         raise SettingsError(f"{CONNECTIONS}: what it holds is no JSON") from None
-    if name not in given:
+    if name not in entries:
         raise SettingsError(
             f"{user}: connection {name!r} is not in {CONNECTIONS}; set that to a JSON object of endpoints, "
             f'for example {{"{name}": {example}}}'
         )
-    return given[name]
+    return entries[name]
 
 
 def servers(spec: Pipeline) -> Servers:
@@ -290,7 +290,7 @@ def kafka_properties() -> dict[str, str]:
             "RATCHET_KAFKA names no Kafka; set it to a JSON object of client properties, all texts, "
             'for example {"bootstrap.servers": "HOST:9092"}'
         )
-    given = configured(properties)
-    if given.ignored:
-        typer.echo(f"RATCHET_KAFKA: {given}", err=True)
-    return given.properties
+    config = configured(properties)
+    if config.ignored:
+        typer.echo(f"RATCHET_KAFKA: {config}", err=True)
+    return config.properties

@@ -12,7 +12,7 @@ import pyarrow as pa
 from psycopg import sql
 from pyarrow import csv
 
-from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations import sql_encoding
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import Content
 from ratchet.errors import DestinationRefused, StageMismatch
@@ -33,23 +33,31 @@ def arrow_rows(content: Content, columns: Sequence[Column], where: str) -> Gener
     # A number goes first, because the CSV reader would strip a byte-order mark from a leading string.
     plain = sorted((c for c in columns if not _is_nested(c.type)), key=lambda column: column.name != TXID.name)
     nested = tuple(as_rendered(column) for column in columns if _is_nested(column.type))
-    asked = [_plain(column.type, sql.Identifier(column.name)) for column in plain]
-    names, types = [column.name for column in plain], [_carried(column.type) for column in plain]
+    expressions = [_scalar_expression(column.type, sql.Identifier(column.name)) for column in plain]
+    names, types = [column.name for column in plain], [_csv_type(column.type) for column in plain]
     checked = [*nested, *(column for column in plain if isinstance(column.type, Date))]
     if checked:
-        asked, names, types = [*asked, rendered.unfit_of(checked)], [*names, _UNFIT], [*types, pa.string()]
+        expressions, names, types = (
+            [*expressions, sql_encoding.unfit_of(checked)],
+            [*names, _UNFIT],
+            [*types, pa.string()],
+        )
     decoder = JsonDecoder(nested) if nested else None
     if nested:
-        asked, names, types = [*asked, rendered.json_of(nested)], [*names, _NESTED], [*types, pa.binary()]
+        expressions, names, types = (
+            [*expressions, sql_encoding.json_of(nested)],
+            [*names, _NESTED],
+            [*types, pa.binary()],
+        )
     schema = arrow_schema(tuple(columns))
-    with closing(content.as_csv(asked)) as chunks:
+    with closing(content.as_csv(expressions)) as chunks:
         for chunk in chunks:
-            found = read_csv(chunk, names, types, where)
+            arrays = read_csv(chunk, names, types, where)
             if checked:
-                _check(found.pop(_UNFIT), where)
+                _check(arrays.pop(_UNFIT), where)
             if decoder is not None:
-                found |= _decoded(decoder, found.pop(_NESTED), where)
-            cells = [found[field.name] for field in schema]
+                arrays |= _decode_nested(decoder, arrays.pop(_NESTED), where)
+            cells = [arrays[field.name] for field in schema]
             yield pa.RecordBatch.from_arrays(
                 [c if c.type == field.type else c.view(field.type) for c, field in zip(cells, schema, strict=True)],
                 schema=schema,
@@ -60,17 +68,17 @@ def _is_nested(kind: Type) -> bool:
     return isinstance(kind, Array | Map | Struct | Binary)
 
 
-def _plain(kind: Type, value: sql.Composable) -> sql.Composable:
+def _scalar_expression(kind: Type, value: sql.Composable) -> sql.Composable:
     match kind:
         case Date() | Timestamp():
-            return rendered.number_of(kind, value)
+            return sql_encoding.number_of(kind, value)
         case Time():
             return sql.SQL("to_char({}, 'HH24:MI:SS.US')").format(value)
         case _:
             return value
 
 
-def _carried(kind: Type) -> pa.DataType:
+def _csv_type(kind: Type) -> pa.DataType:
     """Return the type to parse from CSV, in which dates and timestamps are numbers."""
     match kind:
         case Date():
@@ -86,7 +94,7 @@ def read_csv(chunk: bytes, names: list[str], types: list[pa.DataType], where: st
     # Number the columns, because a user's column may have the same name as an internal one.
     numbered = [str(number) for number in range(len(names))]
     try:
-        read = csv.read_csv(
+        table = csv.read_csv(
             pa.BufferReader(chunk),
             csv.ReadOptions(column_names=numbered, block_size=len(chunk) + 1, use_threads=False),
             csv.ParseOptions(newlines_in_values=True),
@@ -103,19 +111,19 @@ def read_csv(chunk: bytes, names: list[str], types: list[pa.DataType], where: st
     except pa.ArrowInvalid as error:
         # The original message may quote a value.
         raise DestinationRefused(f"{where}: a row cannot be read as Arrow; nothing was sent") from error
-    return {name: column.combine_chunks() for name, column in zip(names, read.columns, strict=True)}
+    return {name: column.combine_chunks() for name, column in zip(names, table.columns, strict=True)}
 
 
 def _check(unfit: pa.Array, where: str) -> None:
-    named = unfit.drop_null()
-    if len(named):
+    column_names = unfit.drop_null()
+    if len(column_names):
         raise DestinationRefused(
-            f"{where}: column {named[0]} has a day outside of the years 1 to 9999, or NaN or an infinity in an array; "
-            "nothing was sent; have the transform keep such rows out"
+            f"{where}: column {column_names[0]} has a day outside of the years 1 to 9999, or NaN or an infinity in an "
+            "array; nothing was sent; have the transform keep such rows out"
         )
 
 
-def _decoded(decoder: JsonDecoder, values: pa.Array, where: str) -> dict[str, pa.Array]:
+def _decode_nested(decoder: JsonDecoder, values: pa.Array, where: str) -> dict[str, pa.Array]:
     decoded = decoder.decode(values)
     if decoded.errors.null_count < len(values):
         raise StageMismatch(f"{where}: a row of the ledger cannot be read; nothing was sent")

@@ -21,7 +21,7 @@ from ratchet.values.withheld import postgres_said
 UTF8 = "set local client_encoding to 'UTF8'"
 """COPY uses the session's encoding, which defaults to that of each database."""
 _AT_A_TIME = 5_000
-_BYTES_AT_A_TIME = 1 << 20
+_CHUNK_BYTES = 1 << 20
 
 
 class TrialEnded(StageMismatch):
@@ -60,7 +60,7 @@ class Content:
         """
         query = self._query(columns, in_order=self._is_sorted)
         statement = sql.SQL("copy ({}) to stdout (format binary)").format(query)
-        with self._told(), self.conn.cursor() as cursor:
+        with self._translating_errors(), self.conn.cursor() as cursor:
             cursor.execute(UTF8)
             with cursor.copy(statement) as rows:
                 yield from rows
@@ -73,20 +73,20 @@ class Content:
         """
         query = self._query(columns, in_order=self._is_sorted)
         statement = sql.SQL("copy ({}) to stdout (format csv)").format(query)
-        with self._told(), self.conn.cursor() as cursor:
+        with self._translating_errors(), self.conn.cursor() as cursor:
             cursor.execute(UTF8)
             # The precision of floats depends on session settings.
             cursor.execute("set local extra_float_digits = 1")
             with cursor.copy(statement) as rows:
                 # COPY yields single rows, which are too small to parse efficiently.
-                held = bytearray()
+                buffer = bytearray()
                 for row in rows:
-                    held += row
-                    if len(held) >= _BYTES_AT_A_TIME:
-                        yield bytes(held)
-                        held.clear()
-                if held:
-                    yield bytes(held)
+                    buffer += row
+                    if len(buffer) >= _CHUNK_BYTES:
+                        yield bytes(buffer)
+                        buffer.clear()
+                if buffer:
+                    yield bytes(buffer)
             self._finish(cursor.rowcount)
 
     def selected(self, columns: Sequence[sql.Composable]) -> Generator[tuple[Any, ...]]:
@@ -95,23 +95,23 @@ class Content:
         Unlike during a COPY, the session is idle between fetches, so PostgreSQL's idle timeout disconnects a suspended
         process.
         """
-        with self._told(), self.conn.cursor(name="step") as cursor:
+        with self._translating_errors(), self.conn.cursor(name="step") as cursor:
             if self.skipped:
                 self.conn.execute(UTF8)
             cursor.itersize = _AT_A_TIME
             cursor.execute(self._query(columns, in_order=True))
-            found = 0
+            row_count = 0
             for row in cursor:
-                found += 1
+                row_count += 1
                 yield row
-            self._finish(found)
+            self._finish(row_count)
 
     def matching(
         self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
     ) -> list[tuple[Any, ...]]:
         """Evaluate expressions for up to `limit` rows that meet a condition."""
         query = sql.SQL("select {} from (select * from {}) offered where {} limit {}")
-        with self._told():
+        with self._translating_errors():
             self.conn.execute(UTF8)
             selected = sql.SQL(", ").join(columns)
             return self.conn.execute(query.format(selected, self._offered, condition, limit)).fetchall()
@@ -124,7 +124,7 @@ class Content:
     def index_of(self, row_id: str) -> int | None:
         """Return the index that a row has in trials, or None if it is not offered."""
         query = sql.SQL("select n - 1 from (select row_number() over ({}), {} from {}) numbered (n, found) where found")
-        with self._told():
+        with self._translating_errors():
             self.conn.execute(UTF8)
             matches = row_ids.among([row_id], self.key, self.fields)
             row = self.conn.execute(query.format(self._order, matches, self._offered)).fetchone()
@@ -156,9 +156,9 @@ class Content:
             rows = window.format(rows, self._order, self.trial.start, len(self.trial))
         return rows
 
-    def _finish(self, found: int) -> None:
+    def _finish(self, row_count: int) -> None:
         self.end_trial()
-        self._check(found)
+        self._check(row_count)
 
     @property
     def _is_sorted(self) -> bool:
@@ -171,11 +171,11 @@ class Content:
         # A state table has no rows above the head.
         return sql.SQL("{} where _txid <= {}").format(sql.Identifier(*self.relation), self.until)
 
-    def _check(self, found: int) -> None:
+    def _check(self, row_count: int) -> None:
         """Raise if the row count is not the expected one."""
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         """Translate errors of the ledger's database, so that they are not attributed to the destination."""
         try:
             yield
@@ -183,9 +183,9 @@ class Content:
             raise LedgerUnreachable(f"the ledger did not answer while rows were read: {error}") from error
         except psycopg.Error as error:
             # The original message may quote a value.
-            said = postgres_said(error, private=True)
+            message = postgres_said(error, private=True)
             raise StageMismatch(
-                f"{'.'.join(self.relation)}: its rows cannot be read: {said}; nothing was sent"
+                f"{'.'.join(self.relation)}: its rows cannot be read: {message}; nothing was sent"
             ) from error
 
 
@@ -206,16 +206,16 @@ class Puts(Content):
     """The range of steps, exclusive at the start and inclusive at the end."""
 
     @property
-    def _taken(self) -> sql.Composed:
+    def _replaced_keys(self) -> sql.Composed:
         """A SELECT for the keys of deltas that revisions in these steps have replaced."""
-        read = [
+        key_parts = [
             sql.SQL("(key)[{}]::{}").format(number, sql.SQL(_type_of(column)))
             for number, column in enumerate(self.key, 1)
         ]
         return sql.SQL(
             "select {} from ratchet.exchanged join ratchet.steps using (pipeline, txid, revision) where pipeline = {} "
             "and schema = {} and name = {} and step > {} and step <= {}"
-        ).format(sql.SQL(", ").join(read), self.pipeline, *self.relation, *self.steps)
+        ).format(sql.SQL(", ").join(key_parts), self.pipeline, *self.relation, *self.steps)
 
     @property
     def _rows(self) -> sql.Composed:
@@ -228,7 +228,7 @@ class Puts(Content):
             sql.Identifier(*self.delta),
             list(self.txids),
             list(self.writers),
-            self._taken,
+            self._replaced_keys,
             sql.Identifier(*self.relation),
             names,
         )
@@ -262,11 +262,11 @@ class Change(Content):
             sql.Identifier(*self.relation), self.txid, list(self.writers)
         )
 
-    def _check(self, found: int) -> None:
-        if found != self.rows:
+    def _check(self, row_count: int) -> None:
+        if row_count != self.rows:
             raise StageMismatch(
-                f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(found, 'row')} of it, "
-                f"and its votes say {self.rows:,}: rows have expired, were erased, or are missing, which `ratchet "
+                f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(row_count, 'row')} of "
+                f"it, and its votes say {self.rows:,}: rows have expired, were erased, or are missing, which `ratchet "
                 "verify` tells; nothing was sent; `ratchet attach NAME DESTINATION --anew --reason …` sends what is "
                 "there, `ratchet detach NAME DESTINATION --reason …` lets the line go on"
             )

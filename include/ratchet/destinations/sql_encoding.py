@@ -36,24 +36,24 @@ _NULL = sql.SQL("null::text")
 _FORMULA_STARTS = "=+-@\t\r\n\uff1d\uff0b\uff0d\uff20"
 
 
-def of_rows(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
+def append_key_and_header(keyed: Column | None, pipeline: str, txid: int) -> list[Expression]:
     """Return the record key and the header, which holds the row's source position as JSON."""
     # Concatenated, because a JSON function would double the query time.
-    said = sql.SQL(
+    header = sql.SQL(
         "{} || _source || ',\"partition\":' || _partition || ',\"offset\":' || _offset || ',\"n\":' || _n || '}}'"
     )
-    begun = _begun({"pipeline": pipeline, "txid": txid}, "source")
-    return [_NULL if keyed is None else key_of(keyed), said.format(begun)]
+    prefix = _json_prefix({"pipeline": pipeline, "txid": txid}, "source")
+    return [_NULL if keyed is None else key_of(keyed), header.format(prefix)]
 
 
-def of_keys(key: Sequence[Column], pipeline: str, step: int) -> list[Expression]:
+def keyed_key_and_header(key: Sequence[Column], pipeline: str, step: int) -> list[Expression]:
     """Return the record key and header for a keyed sink.
 
     A composite key is a JSON object. The header has the step and the row's latest txid, which is null for a deletion.
     """
-    said = sql.SQL("{} || coalesce(_txid::text, 'null') || '}}'")
-    said = said.format(_begun({"pipeline": pipeline, "step": step}, "txid"))
-    return [key_of(key[0]) if len(key) == 1 else json_of(key), said]
+    header = sql.SQL("{} || coalesce(_txid::text, 'null') || '}}'")
+    header = header.format(_json_prefix({"pipeline": pipeline, "step": step}, "txid"))
+    return [key_of(key[0]) if len(key) == 1 else json_of(key), header]
 
 
 def json_of(fields: Sequence[Column]) -> Expression:
@@ -66,7 +66,7 @@ def json_of(fields: Sequence[Column]) -> Expression:
 
 
 def csv_of(fields: Sequence[Column], spreadsheet_safe: bool = False) -> Expression:
-    """Encode the columns as a CSV line. Null is an empty field; types that can be empty or contain commas are quoted."""
+    """Encode the columns as a CSV line. Null is empty; types that can be empty or contain commas are quoted."""
     cells = [sql.SQL("coalesce({}, '')").format(_field(column, spreadsheet_safe)) for column in fields]
     return sql.SQL(" || ',' || ").join(cells)
 
@@ -100,7 +100,7 @@ def unfit_of(fields: Sequence[Column]) -> Expression:
     return sql.SQL("case {} end").format(sql.SQL(" ").join(whens)) if whens else _NULL
 
 
-def _begun(members: dict[str, str | int], following: str) -> Expression:
+def _json_prefix(members: dict[str, str | int], following: str) -> Expression:
     """Return the start of a JSON object, up to the value of the member `following`."""
     return sql.Literal(json.dumps(members, separators=(",", ":"))[:-1] + f',"{following}":')
 

@@ -101,18 +101,20 @@ def document() -> str:
     for heading, kinds in SECTIONS.items():
         lines += ["", f"## {heading}"]
         for kind in kinds:
-            lines += ["", f"### {kind.__name__}", "", *sentences(inspect.getdoc(kind)), *_by_place(kind)]
+            lines += ["", f"### {kind.__name__}", "", *sentences(inspect.getdoc(kind)), *_positional_note(kind)]
             lines += ["", *_fields(kind)]
     lines += [*_AIRFLOW, "", "### DAG arguments", "", *_passed(DagArguments)]
     lines += ["", "### Task arguments", "", "Put these in `default_args`.", "", *_passed(TaskArguments)]
     lines += ["", "### Unsupported arguments", "", *table("Argument", "Reason or alternative")]
-    lines += [row(f"`{name}`", said) for name, said in {**DagArguments.instead, **TaskArguments.instead}.items()]
+    lines += [row(f"`{name}`", reason) for name, reason in {**DagArguments.instead, **TaskArguments.instead}.items()]
     return "\n".join(lines) + "\n"
 
 
 def meanings(kind: type[BaseModel]) -> dict[str, str]:
     """Map each field to its docstring, including inherited fields."""
-    return dict(pair for base in reversed(kind.__mro__) if issubclass(base, Declaration) for pair in _said(base))
+    return dict(
+        pair for base in reversed(kind.__mro__) if issubclass(base, Declaration) for pair in _field_docstrings(base)
+    )
 
 
 def shown(kind: type[BaseModel]) -> dict[str, FieldInfo]:
@@ -121,26 +123,26 @@ def shown(kind: type[BaseModel]) -> dict[str, FieldInfo]:
     return dict(sorted(fields.items(), key=lambda item: not item[1].is_required()))
 
 
-def _said(kind: type[BaseModel]) -> Iterator[tuple[str, str]]:
+def _field_docstrings(kind: type[BaseModel]) -> Iterator[tuple[str, str]]:
     (body,) = (node.body for node in ast.parse(inspect.getsource(kind)).body if isinstance(node, ast.ClassDef))
-    for field, behind in zip(body, body[1:], strict=False):
-        match field, behind:
+    for field, following in zip(body, body[1:], strict=False):
+        match field, following:
             case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str() as doc)):
                 yield name, inspect.cleandoc(doc)
             case _:
                 pass
 
 
-def _by_place(kind: type[Declaration]) -> list[str]:
+def _positional_note(kind: type[Declaration]) -> list[str]:
     names = [f"`{name}`" for name in kind.positional()]
     return [f"Positional arguments: {', '.join(names)}."] if names else []
 
 
 def _fields(kind: type[Declaration]) -> Iterator[str]:
-    said = meanings(kind)
+    descriptions = meanings(kind)
     yield from table("Field", "Type", "Default", "Description")
     for name, field in shown(kind).items():
-        yield row(f"`{name}`", _type_of(field), _default(field), said[name])
+        yield row(f"`{name}`", _type_of(field), _default(field), descriptions[name])
 
 
 def _passed(kind: type[BaseModel]) -> Iterator[str]:
@@ -150,10 +152,10 @@ def _passed(kind: type[BaseModel]) -> Iterator[str]:
 
 
 def _type_of(field: FieldInfo) -> str:
-    return _words(Annotated[field.annotation, field] if field.metadata else field.annotation)
+    return _describe_type(Annotated[field.annotation, field] if field.metadata else field.annotation)
 
 
-def _words(kind: Any) -> str:
+def _describe_type(kind: Any) -> str:
     """Describe a type and its bounds in words."""
     inner = get_args(kind)
     match get_origin(kind):
@@ -161,16 +163,16 @@ def _words(kind: Any) -> str:
             return _LINKS.get(kind, "any")
         case origin if origin is Annotated:
             limits = [limit for part in inner[1:] for limit in _limits(part)]
-            return ", ".join([_words(inner[0]), *limits])
+            return ", ".join([_describe_type(inner[0]), *limits])
         case origin if origin is Literal:
             return " or ".join(f"`{_plain(value)}`" for value in inner)
         case origin if origin in (Union, UnionType):
             # The default column already shows None for an optional field.
-            return " or ".join(_words(part) for part in inner if part is not NoneType)
+            return " or ".join(_describe_type(part) for part in inner if part is not NoneType)
         case origin if origin is dict:
             return "dict"
         case _:
-            return f"list of {_words(inner[0])}"
+            return f"list of {_describe_type(inner[0])}"
 
 
 def _limits(part: Any) -> Iterator[str]:

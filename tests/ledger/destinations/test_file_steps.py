@@ -14,7 +14,7 @@ import pytest
 
 from ratchet.destinations.content import Change
 from ratchet.destinations.files import log as file_log
-from ratchet.destinations.files.client import Tree
+from ratchet.destinations.files.client import FilesClient
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved, SettingsError, StageMismatch
 from ratchet.ledger.connection import driver_of
@@ -145,7 +145,7 @@ def test_who_was_stopped_while_it_shows_a_version_shows_nothing_of_later_ones(fi
     files.run("a")
     files.run("b")
     decided(files, "a", clear_number=1)
-    there, go_on, unshown = threading.Event(), threading.Event(), Tree._unshown
+    there, go_on, unshown = threading.Event(), threading.Event(), FilesClient._pending_moves
 
     def stopped(self, version):
         for number, place in enumerate(unshown(self, version)):
@@ -156,7 +156,7 @@ def test_who_was_stopped_while_it_shows_a_version_shows_nothing_of_later_ones(fi
             yield place
 
     thread = threading.Thread(target=follow, args=(files.ledger, files.spec, files.opens))
-    monkeypatch.setattr(Tree, "_unshown", stopped)
+    monkeypatch.setattr(FilesClient, "_pending_moves", stopped)
     thread.start()
     assert there.wait(60)
     with files.open() as other, pytest.raises(Undecided):
@@ -173,7 +173,7 @@ def test_who_was_stopped_while_it_shows_a_version_shows_nothing_of_later_ones(fi
 _KILLED = """
 import os, signal, sys
 from pathlib import Path
-from ratchet.destinations import file_log, file_rows, file_tree
+from ratchet.destinations.files import client as file_tree, log as file_log, rows as file_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from tests.ledger.destinations.lakes import Where
@@ -196,7 +196,7 @@ def around(of, name, at):
 around(file_tree.Writers, "write", "rows")
 around(os, "link", "link")
 around(Path, "rename", "renaming")
-around(file_tree.Tree, "_tidy", "tidying")
+around(file_tree.FilesClient, "_clean_up", "tidying")
 with Ledger(url) as ledger:
     of = FilesOf(ledger, Where(path), None)
     follow(ledger, of.spec, of.opens)
@@ -361,17 +361,17 @@ def test_a_record_that_is_none_is_told(files):
 @pytest.mark.invariant("I1")
 def test_whoever_changes_files_shows_first_what_another_has_left(files, monkeypatch, does):
     files.run("a")
-    show = Tree._show
+    show = FilesClient._publish
 
     def fails(self, version):
         if version.step == 2:
             raise OSError(5, "Input/output error")
         show(self, version)
 
-    monkeypatch.setattr(Tree, "_show", fails)
+    monkeypatch.setattr(FilesClient, "_publish", fails)
     with pytest.raises(DestinationUnreachable, match="Input/output error"):
         files.run("a", clear_number=1, drop=2)
-    monkeypatch.setattr(Tree, "_show", show)
+    monkeypatch.setattr(FilesClient, "_publish", show)
     assert files.record(2).takes and len(files.hidden("incoming")) == 1
     with files.open() as outside, files.ledger.snapshot() as conn:
         of = driver_of(conn), ("ratchet_delta", "public.rows"), 2, files.spec.sinks[0].fields

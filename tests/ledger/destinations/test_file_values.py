@@ -115,8 +115,8 @@ def test_what_a_text_does_not_hold_is_refused(files, form):
 @pytest.mark.parametrize("form", ["parquet", "csv", "json"])
 def test_files_are_divided_by_columns_that_they_then_lack(bare, log, tmp_path, form, monkeypatch):
     # Fewer files are open than there are directories, and little is held.
-    monkeypatch.setattr(file_writers, "_OPEN", 2)
-    monkeypatch.setattr(file_writers, "_HELD", 0)
+    monkeypatch.setattr(file_writers, "_MAX_OPEN_FILES", 2)
+    monkeypatch.setattr(file_writers, "_BUFFER_BYTES", 0)
     more = {"format": form, "partition_by": ("b", "d", "t")}
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, "a int, b string, d date, t boolean", more)
     migrate(bare.url, [files.spec])

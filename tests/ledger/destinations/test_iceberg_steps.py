@@ -28,7 +28,7 @@ later = partial(pytest.param, marks=pytest.mark.all)
 ROOT = Path(__file__).parents[3]
 _OTHER = """
 import inspect, json, os, signal, sys
-from ratchet.destinations import iceberg_catalog, iceberg_files, iceberg_table
+from ratchet.destinations.iceberg import catalog as iceberg_catalog, client as iceberg_table, files as iceberg_files
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from pyiceberg.catalog.rest import RestCatalog
@@ -56,7 +56,7 @@ properties = json.loads(properties)
 of = RestCatalog if properties["type"] == "rest" else SqlCatalog
 if where == "while it reads": rows, iceberg_table.arrow_rows = iceberg_table.arrow_rows, half
 if where == "when the rows are written": wrapped(iceberg_files.DataFiles, "write", False)
-if where == "before the commit": wrapped(iceberg_table._Once, "once", True)
+if where == "before the commit": wrapped(iceberg_table._SingleAttempt, "commit_once", True)
 if where == "behind the check": wrapped(SqlCatalog, "_write_metadata", False)
 if where == "behind the commit": wrapped(of, "commit_table", False)
 if where == "within the commit":
@@ -231,7 +231,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(iceberg):
 @pytest.mark.invariant("I1")
 def test_memory_does_not_grow_with_a_step(in_postgresql, monkeypatch):
     monkeypatch.setattr(iceberg_files, "BYTES", 1 << 20)
-    monkeypatch.setattr(iceberg_files, "BYTES_DIVIDED", 1 << 18)
+    monkeypatch.setattr(iceberg_files, "PARTITION_BYTES", 1 << 18)
     in_postgresql.columns, in_postgresql.more = "a bigint, b string", {"partition_by": "bucket(2, a)"}
     migrate(in_postgresql.ledger.url, [in_postgresql.spec])
     begun = in_postgresql.prepared("a", of=lambda at: {"a": at["_offset"], "b": f"{at['_offset']}" * 1_000_000})

@@ -13,9 +13,9 @@ from pyiceberg.catalog.sql import SqlCatalog
 
 from ratchet import DeltaLake, Iceberg, Pipeline, Table
 from ratchet.destinations.delta_lake import client as lake
-from ratchet.destinations.delta_lake.client import Lake
+from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.destinations.port import Destination, Owner, Reach
-from ratchet.destinations.postgres.client import Elsewhere as Outside
+from ratchet.destinations.postgres.client import PostgresClient as Outside
 from ratchet.ledger.connection import Ledger
 
 from ..staging import Log
@@ -45,7 +45,7 @@ class Walk(KeyedWalk):
         )
 
     def fail(self, monkeypatch: Any) -> None:
-        for of, name in ((lake, "write_deltalake"), (Lake, "_merged"), (SqlCatalog, "commit_table")):
+        for of, name in ((lake, "write_deltalake"), (DeltaLakeClient, "_merge"), (SqlCatalog, "commit_table")):
             monkeypatch.setattr(of, name, self.at_times(getattr(of, name), OSError))
         monkeypatch.setattr(Outside, "_put", self.at_times(Outside._put, psycopg.OperationalError))
 

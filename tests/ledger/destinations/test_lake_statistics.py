@@ -8,7 +8,7 @@ import pytest
 from deltalake import QueryBuilder
 from deltalake.table import TableAlterer
 
-from ratchet.destinations.delta_lake.client import Lake
+from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.errors import DestinationRefused
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.follow import follow
@@ -42,7 +42,7 @@ def test_filters_find_long_decimals(bare, log, tmp_path, monkeypatch, release, m
     migrate(bare.url, [lake.spec])
     with monkeypatch.context() as patch:
         if release == "0.1":
-            patch.setattr(Lake, "_correct_statistics", lambda *_: False, raising=False)
+            patch.setattr(DeltaLakeClient, "_correct_statistics", lambda *_: False, raising=False)
         lake.run("a", of=lambda _: VALUES | others)
     lake.run("b", of=lambda _: VALUES | others)
     assert_filters_find(lake.delta(), 40)
@@ -78,7 +78,7 @@ def test_a_step_sent_while_statistics_are_corrected_is_not_sent_twice(on_disk, m
     def overtake(alterer, properties):
         monkeypatch.undo()
         with monkeypatch.context() as older_release:
-            older_release.setattr(Lake, "_correct_statistics", lambda *_: False)
+            older_release.setattr(DeltaLakeClient, "_correct_statistics", lambda *_: False)
             overtaken.extend(follow(on_disk.ledger, on_disk.spec, on_disk.opens))
         alterer.set_table_properties(properties)
 
@@ -91,7 +91,7 @@ def test_a_step_sent_while_statistics_are_corrected_is_not_sent_twice(on_disk, m
 def test_a_long_decimal_key_is_updated_in_place(bare, elsewhere, log, tmp_path, monkeypatch):
     keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log, key="k decimal(38,18) not null")
     with monkeypatch.context() as older_release:
-        older_release.setattr(Lake, "_correct_statistics", lambda *_: False, raising=False)
+        older_release.setattr(DeltaLakeClient, "_correct_statistics", lambda *_: False, raising=False)
         keyed.run("a", {0: row(VALUES["x"], 1)})
     keyed.run("b", {0: row(VALUES["x"], 2)})
     assert keyed.there() == [(VALUES["x"], 2, 2)]

@@ -13,7 +13,7 @@ import pyarrow as pa
 import pytest
 
 from ratchet.destinations.arrow_rows import arrow_rows
-from ratchet.destinations.delta_lake.client import Lake
+from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.destinations.port import Mark
 from ratchet.errors import (
     DestinationRefused,
@@ -108,16 +108,16 @@ def test_who_finds_another_mark_while_it_writes_changes_nothing(lake, monkeypatc
     if replaces:
         lake.run("a", clear_number=1, drop=1)
     before, at = lake.rows(), lake.mark()
-    write = Lake._write
+    write = DeltaLakeClient._write
 
     def late(self, table, *given):
         # Between the look at the mark and the change, another process has sent the same step.
-        monkeypatch.setattr(Lake, "_write", write)
+        monkeypatch.setattr(DeltaLakeClient, "_write", write)
         with lake.open() as other:
             assert other.restart(at, Mark(at.step + 1, 77), None)
         return write(self, table, *given)
 
-    monkeypatch.setattr(Lake, "_write", late)
+    monkeypatch.setattr(DeltaLakeClient, "_write", late)
     spec = lake.spec
     begun = start(lake.ledger, spec, lake.log, "a" if replaces else "b", 2 if replaces else 0)
     prepare(lake.ledger, spec, begun)
@@ -130,7 +130,7 @@ def test_who_finds_another_mark_while_it_writes_changes_nothing(lake, monkeypatc
 @pytest.mark.invariant("I1")
 def test_a_step_is_written_once_more_behind_what_somebody_else_has_changed(lake, monkeypatch, times):
     lake.run("a")
-    write, changed = Lake._write, []
+    write, changed = DeltaLakeClient._write, []
 
     def late(self, table, *given):
         if len(changed) < times:
@@ -138,7 +138,7 @@ def test_a_step_is_written_once_more_behind_what_somebody_else_has_changed(lake,
             lake.delta().alter.set_table_properties({f"their.{len(changed)}": "1"}, raise_if_not_exists=False)
         return write(self, table, *given)
 
-    monkeypatch.setattr(Lake, "_write", late)
+    monkeypatch.setattr(DeltaLakeClient, "_write", late)
     begun = start(lake.ledger, lake.spec, lake.log, "b")
     prepare(lake.ledger, lake.spec, begun)
     if times < 5:
@@ -153,7 +153,7 @@ def test_a_step_is_written_once_more_behind_what_somebody_else_has_changed(lake,
 
 _KILLED = """
 import os, signal, sys
-from ratchet.destinations import lake
+from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from tests.ledger.destinations.lakes import LakeOf, Where

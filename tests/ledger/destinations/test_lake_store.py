@@ -81,12 +81,12 @@ def test_a_table_in_a_store_has_the_rows_of_its_sink_and_of_revisions_those_of_t
 
 _SENDER = """
 import json, sys
-from ratchet.destinations import lake
+from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from tests.ledger.destinations.lakes import LakeOf, Where
 url, name, options = sys.argv[1:]
-write, apply, said = lake.write_deltalake, lake.Lake.apply, []
+write, apply, said = lake.write_deltalake, lake.DeltaLakeClient.apply, []
 def late(*given, **named):
     print("ready", flush=True)
     sys.stdin.readline()
@@ -94,7 +94,7 @@ def late(*given, **named):
 def noted(*given):
     said.append(apply(*given))
     return said[-1]
-lake.write_deltalake, lake.Lake.apply = late, noted
+lake.write_deltalake, lake.DeltaLakeClient.apply = late, noted
 with Ledger(url) as ledger:
     of = LakeOf(ledger, Where(name, json.loads(options)), None)
     for _ in sys.stdin:

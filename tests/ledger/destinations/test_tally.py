@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from ratchet.destinations.postgres.client import Elsewhere as Outside
+from ratchet.destinations.postgres.client import PostgresClient as Outside
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate

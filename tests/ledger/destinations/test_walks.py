@@ -12,7 +12,7 @@ from sqlalchemy import text
 
 from ratchet import Append, Files, Table
 from ratchet.destinations.delta_lake import client as lake
-from ratchet.destinations.files.client import Tree
+from ratchet.destinations.files.client import FilesClient
 from ratchet.destinations.files.log import FileLog
 from ratchet.destinations.port import Destination, Owner
 from ratchet.protocol.follow import follow
@@ -50,7 +50,7 @@ class Walk(LineWalk):
 
     def declared(self) -> list[Destination]:
         """The destinations besides the table, which fail at times from now on."""
-        for of, name in ((lake, "write_deltalake"), (FileLog, "add"), (Tree, "_write"), (Path, "rename")):
+        for of, name in ((lake, "write_deltalake"), (FileLog, "add"), (FilesClient, "_write"), (Path, "rename")):
             self.monkeypatch.setattr(of, name, self.at_times(getattr(of, name)))
         lakes = [self.places[0].declared(partition_by="a"), self.places[1].declared()]
         files = [Files(str(self.path / "three"), partition_by="a"), Files(str(self.path / "four"), format="csv")]

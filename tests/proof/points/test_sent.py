@@ -17,21 +17,34 @@ from .trial import Outcome, Trial
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(3000)]
 
-MOVED = "commit: protocol.follow._take > destinations.postgres.client.Elsewhere.apply: UPDATE ratchet_marks.marks"
-APPLIED = "commit: destinations.postgres.client.Elsewhere.apply > destinations.postgres.client.Elsewhere._begin: COMMIT"
-WRITTEN = (
-    "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client._written: WRITE a version"
+MOVED = "commit: protocol.follow._take > destinations.postgres.client.PostgresClient.apply: UPDATE ratchet_marks.marks"
+APPLIED = (
+    "commit: destinations.postgres.client.PostgresClient.apply > "
+    "destinations.postgres.client.PostgresClient._begin: COMMIT"
 )
-LINKED = "commit: destinations.files.client.Tree.apply > destinations.files.client.Tree._add: LINK a record"
-SHOWN = "commit: destinations.files.client.Tree._add > destinations.files.client.Tree._show: RENAME a directory"
+WRITTEN = (
+    "commit: destinations.delta_lake.client.DeltaLakeClient._write > "
+    "destinations.delta_lake.client._write_rows: WRITE a version"
+)
+LINKED = (
+    "commit: destinations.files.client.FilesClient.apply > destinations.files.client.FilesClient._add: LINK a record"
+)
+SHOWN = (
+    "commit: destinations.files.client.FilesClient._add > "
+    "destinations.files.client.FilesClient._publish: RENAME a directory"
+)
 NOTED = "commit: protocol.follow._bring > ledger.steps.reached: UPDATE ratchet.destinations"
-SENT = "commit: destinations.kafka.client.TopicOutside.apply > destinations.kafka.client.TopicOutside._send: SEND #2"
-MARKED = "commit: protocol.follow._take > destinations.kafka.client.TopicOutside.apply: PUT"
-ENDED = "commit: protocol.follow._take > destinations.kafka.client.TopicOutside.apply: COMMIT"
+SENT = (
+    "commit: destinations.kafka.client.KafkaTopicClient.apply > "
+    "destinations.kafka.client.KafkaTopicClient._send: SEND #2"
+)
+MARKED = "commit: protocol.follow._take > destinations.kafka.client.KafkaTopicClient.apply: PUT"
+ENDED = "commit: protocol.follow._take > destinations.kafka.client.KafkaTopicClient.apply: COMMIT"
 COMMITTED = "commit: protocol.commit._commit > protocol.commit._commit_in_turn: COMMIT"
 WROTE = "spark worker: spark.writing.Writing.__call__ > sinks.writer.Writer.finish: COMMIT"
 MERGED = (
-    "commit: destinations.delta_lake.client.Lake._write > destinations.delta_lake.client.Lake._merged: MERGE a version"
+    "commit: destinations.delta_lake.client.DeltaLakeClient._write > "
+    "destinations.delta_lake.client.DeltaLakeClient._merge: MERGE a version"
 )
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.sending._puts > protocol.sending._touching: SELECT ratchet.slices"

@@ -39,9 +39,9 @@ class DeltaLake(DeltaLakeConfig, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("delta", f"Destination {self.address}")
-        from ratchet.destinations.delta_lake.client import Lake
+        from ratchet.destinations.delta_lake.client import DeltaLakeClient
 
-        yield Lake(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
+        yield DeltaLakeClient(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
 
     def erasure_advice(self, *, keyed: bool) -> str:
         vacuum = f"DeltaTable({self.name!r}).vacuum(dry_run=False, full=True)"

@@ -25,7 +25,7 @@ from ratchet.checks.partitions import NULL_PARTITION
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
-from ratchet.destinations.delta_lake.errors import passes, said
+from ratchet.destinations.delta_lake.errors import is_transient, summarize
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
@@ -36,19 +36,19 @@ from ratchet.values.arrow import arrow_schema
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner."""
-_UNTRIED = {"deletionVectors"}
-_TRIES = 5
+_UNTESTED_FEATURES = {"deletionVectors"}
+_ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
 T = TypeVar("T")
-_Writes = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
+_WriteFunction = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
 """Writes rows as one table version. The flag states whether the table has exactly their columns."""
 
 
-class _ChangedMeanwhile(DestinationUnreachable):
+class _ConcurrentChange(DestinationUnreachable):
     """A user or a concurrent table creation changed the table without moving the marker."""
 
 
-class Lake(Outside):
+class DeltaLakeClient(Outside):
     """A Delta Lake table in a directory or an object store."""
 
     GONE = (
@@ -56,67 +56,67 @@ class Lake(Outside):
         "like that, or a connection to another store, and who makes the table anew would write into its place)"
     )
 
-    def __init__(self, declared: DeltaLakeConfig, owner: Owner, store: ObjectStore | None = None):
-        self._declared, self._owner = declared, owner
-        self._store, self._storage = store, Storage.of(declared.name, store)
+    def __init__(self, config: DeltaLakeConfig, owner: Owner, store: ObjectStore | None = None):
+        self._config, self._owner = config, owner
+        self._store, self._storage = store, Storage.of(config.name, store)
         self._step = f"ratchet:{owner.pipeline}:{owner.sink}"
         self._token = f"{self._step}:token"
 
     def mark(self) -> Mark | None:
-        with self._told():
+        with self._translating_errors():
             table = self._table()
             return None if table is None else self._mark(table)
 
     def start(self, mark: Mark) -> None:
-        with self._told():
-            _again(partial(self._start, mark))
+        with self._translating_errors():
+            _retry_conflicts(partial(self._start, mark))
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
-        with self._told():
-            return _again(partial(self._apply, at, to, change))
+        with self._translating_errors():
+            return _retry_conflicts(partial(self._apply, at, to, change))
 
     def counted(self) -> Iterator[tuple[int, int]]:
-        with self._told():
+        with self._translating_errors():
             table = self._table()
             if table is None:
                 return
-            asked = "select _txid, count(*) as rows from held where _txid is not null group by _txid"
-            for batch in QueryBuilder().register("held", table).execute(asked):
-                found = pa.record_batch(batch)
-                yield from zip(*(column.to_pylist() for column in found.columns), strict=True)
+            query = "select _txid, count(*) as rows from held where _txid is not null group by _txid"
+            for batch in QueryBuilder().register("held", table).execute(query):
+                counts = pa.record_batch(batch)
+                yield from zip(*(column.to_pylist() for column in counts.columns), strict=True)
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
-        with self._told():
-            return _again(partial(self._restart, at, to, content))
+        with self._translating_errors():
+            return _retry_conflicts(partial(self._restart, at, to, content))
 
     def _start(self, mark: Mark) -> None:
-        table = self._made()
+        table = self._ensure_table()
         if self._mark(table) is None:
-            self._own(table, None, mark)
+            self._set_mark(table, None, mark)
 
     def _apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         table = self._table()
         if table is None or self._mark(table) != at:
             return False
         if isinstance(change, Puts):
-            self._see_that_it_merges(table)
+            self._check_merge_support(table)
         if change.trial is None and self._correct_statistics(table, change):
             return self._apply(at, to, change)
         if isinstance(change, Puts):
-            return self._write(table, at, to, change, self._merged) and self._moved_to(at, to)
-        gone = f"_txid = {change.txid}" if change.replaces else None
-        return self._write(table, at, to, change, partial(_written, gone=gone))
+            return self._write(table, at, to, change, self._merge) and self._ensure_mark(at, to)
+        predicate = f"_txid = {change.txid}" if change.replaces else None
+        return self._write(table, at, to, change, partial(_write_rows, predicate=predicate))
 
     def _restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
-        table = self._made()
+        table = self._ensure_table()
         if self._mark(table) != at:
             return False
         if content is None:
-            return self._own(table, at, to)
+            return self._set_mark(table, at, to)
         if self._correct_statistics(table, content):
             return self._restart(at, to, content)
         # Rows that users inserted have no txid, and are kept.
-        return self._write(table, at, to, content, partial(_written, gone="_txid is not null"))
+        return self._write(table, at, to, content, partial(_write_rows, predicate="_txid is not null"))
 
     def _correct_statistics(self, table: DeltaTable, content: Content) -> bool:
         """Exclude decimals from data skipping, and return whether that took a commit.
@@ -127,13 +127,13 @@ class Lake(Outside):
         if columns is None:
             return False
         # A table that refuses the rows must stay unchanged.
-        self._fit(table, content.columns)
-        self._divided(table)
+        self._check_columns(table, content.columns)
+        self._string_partitions(table)
         version, mark = table.version(), self._mark(table)
         try:
             table.alter.set_table_properties({STATS_COLUMNS: columns})
         except CommitFailedError as error:
-            self._after(version, mark, error)
+            self._handle_failed_commit(version, mark, error)
         return True
 
     def _table(self) -> DeltaTable | None:
@@ -143,17 +143,17 @@ class Lake(Outside):
         except TableNotFoundError:
             return None
         properties = table.metadata().configuration
-        whose = properties.get(PIPELINE), properties.get(SINK)
-        if whose not in ((None, None), (self._owner.pipeline, self._owner.sink)):
+        ownership = properties.get(PIPELINE), properties.get(SINK)
+        if ownership not in ((None, None), (self._owner.pipeline, self._owner.sink)):
             raise DestinationRefused(
-                f"{self._where} is a destination of {whose[0]}: {whose[1]} already; name another directory, or unset "
-                f"the table's properties {PIPELINE} and {SINK} where that is over, and delete its rows"
+                f"{self._where} is a destination of {ownership[0]}: {ownership[1]} already; name another directory, or "
+                f"unset the table's properties {PIPELINE} and {SINK} where that is over, and delete its rows"
             )
         return table
 
-    def _made(self) -> DeltaTable:
+    def _ensure_table(self) -> DeltaTable:
         """Create the table if it is missing. An existing one must be empty or belong to this sink."""
-        if self._store is not None and not self._store.compares():
+        if self._store is not None and not self._store.supports_conditional_put():
             raise DestinationRefused(
                 f"{self._where}: the store does not honour If-None-Match: it has put an object over one that was "
                 "there, and of two commits at once one would be lost; nothing was sent; use a store that does"
@@ -166,7 +166,7 @@ class Lake(Outside):
                 return DeltaTable.create(
                     self._storage.place,
                     schema,  # pyright: ignore[reportArgumentType]
-                    partition_by=list(self._declared.partition_by) or None,
+                    partition_by=list(self._config.partition_by) or None,
                     configuration={PIPELINE: self._owner.pipeline, SINK: self._owner.sink},
                     raise_if_key_not_exists=False,
                     storage_options=self._storage.options,
@@ -176,7 +176,7 @@ class Lake(Outside):
                 if table is None:
                     raise
         if self._mark(table) is None and PIPELINE not in table.metadata().configuration:
-            self._fit(table, self._owner.columns)
+            self._check_columns(table, self._owner.columns)
             if table.file_uris():
                 raise DestinationRefused(
                     f"{self._where} has rows already, and none is this pipeline's; name another directory, or delete "
@@ -190,35 +190,35 @@ class Lake(Outside):
         step, token = table.transaction_version(self._step), table.transaction_version(self._token)
         return None if step is None or token is None else Mark(step, token)
 
-    def _own(self, table: DeltaTable, at: Mark | None, to: Mark) -> bool:
+    def _set_mark(self, table: DeltaTable, at: Mark | None, to: Mark) -> bool:
         """Set the marker without changing rows. Returns False if another writer got there first."""
         before = table.version()
         nothing = pa.RecordBatchReader.from_batches(pa.schema(table.schema().to_arrow()), iter(()))
         try:
-            write_deltalake(table, nothing, mode="append", commit_properties=self._moved(to))
+            write_deltalake(table, nothing, mode="append", commit_properties=self._commit_properties(to))
         except CommitFailedError as error:
-            return self._after(before, at, error)
+            return self._handle_failed_commit(before, at, error)
         return True
 
-    def _write(self, table: DeltaTable, at: Mark | None, to: Mark, content: Content, written: _Writes) -> bool:
-        is_alike = self._fit(table, content.columns)
-        divided = self._divided(table)
+    def _write(self, table: DeltaTable, at: Mark | None, to: Mark, content: Content, write: _WriteFunction) -> bool:
+        same_columns = self._check_columns(table, content.columns)
+        string_partitions = self._string_partitions(table)
         columns = content.columns
         if isinstance(content, Puts):
             # The non-key columns of a deleted key are null.
             columns = tuple(c if c in content.key else replace(c, nullable=True) for c in columns)
-        rows = _Rows(arrow_rows(content, columns, self._where), divided, self._where)
+        rows = _Rows(arrow_rows(content, columns, self._where), string_partitions, self._where)
         reader = pa.RecordBatchReader.from_batches(arrow_schema(columns), rows)
-        moved, before = self._moved(to, content.until), table.version()
+        commit_properties, before = self._commit_properties(to, content.until), table.version()
         try:
             if content.trial is not None:
                 # The library writes and commits in one call, so a trial runs only ratchet's own checks.
                 for _ in rows:
                     pass
                 content.end_trial()
-            written(table, reader, is_alike, moved)
+            write(table, reader, same_columns, commit_properties)
         except CommitFailedError as error:
-            return self._after(before, at, error)
+            return self._handle_failed_commit(before, at, error)
         except Exception:
             if rows.failed is not None:
                 # The library wraps the original error in its own.
@@ -231,7 +231,9 @@ class Lake(Outside):
             raise rows.failed
         return True
 
-    def _merged(self, table: DeltaTable, reader: pa.RecordBatchReader, is_alike: bool, moved: CommitProperties) -> None:
+    def _merge(
+        self, table: DeltaTable, reader: pa.RecordBatchReader, same_columns: bool, commit_properties: CommitProperties
+    ) -> None:
         """Upsert or delete the row of each changed key. Rows under other keys are left alone."""
         keys, columns = (
             [f"`{column.name}`" for column in self._owner.key],
@@ -243,8 +245,8 @@ class Lake(Outside):
             " and ".join(f"at.{key} = puts.{key}" for key in keys),
             source_alias="puts",
             target_alias="at",
-            merge_schema=not is_alike,
-            commit_properties=moved,
+            merge_schema=not same_columns,
+            commit_properties=commit_properties,
         )
         merging = merging.when_matched_delete("puts._txid is null")
         merging = merging.when_matched_update({c: v for c, v in values.items() if c not in keys})
@@ -254,23 +256,23 @@ class Lake(Outside):
     def _key_names(self) -> list[str]:
         return [column.name for column in self._owner.key]
 
-    def _moved_to(self, at: Mark, to: Mark) -> bool:
+    def _ensure_mark(self, at: Mark, to: Mark) -> bool:
         """Ensure that the marker is `to`, and return whether it is. A merge that changes no row commits nothing."""
         table = self._table()
         if table is None:
             return False
         mark = self._mark(table)
-        return mark == to or (mark == at and self._own(table, at, to))
+        return mark == to or (mark == at and self._set_mark(table, at, to))
 
-    def _see_that_it_merges(self, table: DeltaTable) -> None:
-        features = sorted({*(table.protocol().reader_features or ())} & _UNTRIED)
+    def _check_merge_support(self, table: DeltaTable) -> None:
+        features = sorted({*(table.protocol().reader_features or ())} & _UNTESTED_FEATURES)
         if features:
             raise DestinationRefused(
                 f"{self._where} has {', '.join(features)}, with which it is not tried whether rows of keys give way; "
                 "nothing was sent; name another directory"
             )
 
-    def _after(self, version: int, at: Mark | None, error: CommitFailedError) -> Literal[False]:
+    def _handle_failed_commit(self, version: int, at: Mark | None, error: CommitFailedError) -> Literal[False]:
         """Return False if another writer has moved the marker, and otherwise raise for the failed commit."""
         now = self._table()
         if now is None or self._mark(now) != at:
@@ -278,42 +280,42 @@ class Lake(Outside):
         if now.version() == version:
             # There was no conflict, so the table itself rejects this write.
             raise self._refused(error) from error
-        raise _ChangedMeanwhile(
+        raise _ConcurrentChange(
             f"{self._where}: somebody else has changed the table meanwhile; the step is tried again"
         ) from error
 
-    def _moved(self, to: Mark, txid: int | None = None) -> CommitProperties:
-        said = {"ratchet.pipeline": self._owner.pipeline, "ratchet.step": to.step}
+    def _commit_properties(self, to: Mark, txid: int | None = None) -> CommitProperties:
+        metadata = {"ratchet.pipeline": self._owner.pipeline, "ratchet.step": to.step}
         return CommitProperties(
-            custom_metadata=said if txid is None else {**said, "ratchet.txid": txid},
+            custom_metadata=metadata if txid is None else {**metadata, "ratchet.txid": txid},
             app_transactions=[Transaction(self._step, to.step), Transaction(self._token, to.token)],
         )
 
-    def _fit(self, table: DeltaTable, columns: tuple[Column, ...]) -> bool:
+    def _check_columns(self, table: DeltaTable, columns: tuple[Column, ...]) -> bool:
         """Check that existing columns have exactly the written types, and return whether the column sets are equal."""
-        held, renamed = pa.schema(table.schema().to_arrow()), dict(self._owner.renamed)
-        spelt = {name.casefold(): name for name in held.names}
-        otherwise = "`ratchet detach` it and name another directory, or move the table away and `ratchet attach --anew`"
+        table_schema, renamed = pa.schema(table.schema().to_arrow()), dict(self._owner.renamed)
+        by_folded_name = {name.casefold(): name for name in table_schema.names}
+        remedy = "`ratchet detach` it and name another directory, or move the table away and `ratchet attach --anew`"
         for field in arrow_schema(columns):
             name = field.name
-            found = spelt.get(name.casefold())
-            if found is None and renamed.get(name) in held.names:
-                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {otherwise}")
-            if found is not None and found != name:
+            existing_name = by_folded_name.get(name.casefold())
+            if existing_name is None and renamed.get(name) in table_schema.names:
+                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {remedy}")
+            if existing_name is not None and existing_name != name:
                 raise DestinationRefused(
-                    f"{self._where} has a column {found}, and {name} differs from it only in case; {otherwise}"
+                    f"{self._where} has a column {existing_name}, and {name} differs from it only in case; {remedy}"
                 )
-            if found is not None and held.field(name).type != field.type:
+            if existing_name is not None and table_schema.field(name).type != field.type:
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {held.field(name).type}, and is written as {field.type}; "
-                    f"{otherwise}"
+                    f"{self._where}: column {name} is {table_schema.field(name).type}, and is written as {field.type}; "
+                    f"{remedy}"
                 )
-        return set(held.names) == {column.name for column in columns}
+        return set(table_schema.names) == {column.name for column in columns}
 
-    def _divided(self, table: DeltaTable) -> list[str]:
+    def _string_partitions(self, table: DeltaTable) -> list[str]:
         """Return the string partition columns. Raises DestinationRefused for an unsupported partition type."""
-        held = pa.schema(table.schema().to_arrow())
-        kinds = {name: held.field(name).type for name in table.metadata().partition_columns}
+        table_schema = pa.schema(table.schema().to_arrow())
+        kinds = {name: table_schema.field(name).type for name in table.metadata().partition_columns}
         for name, kind in kinds.items():
             if not (pa.types.is_integer(kind) or kind in (pa.bool_(), pa.date32(), pa.string())):
                 raise DestinationRefused(
@@ -324,37 +326,37 @@ class Lake(Outside):
 
     @property
     def _where(self) -> str:
-        return f"{self._owner}: {self._declared.address}"
+        return f"{self._owner}: {self._config.address}"
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except RatchetError:
             raise
         except Exception as error:
             # The library also raises plain exceptions, which must not hold up other destinations.
-            if passes(error) or isinstance(error, CommitFailedError | TableNotFoundError):
-                raise no_answer(self._where, self._said(error)) from error
+            if is_transient(error) or isinstance(error, CommitFailedError | TableNotFoundError):
+                raise no_answer(self._where, self._summarize(error)) from error
             raise self._refused(error) from error
 
     def _refused(self, error: Exception) -> DestinationRefused:
-        return no_entry(self._where, self._said(error), self._owner, self._declared.address)
+        return no_entry(self._where, self._summarize(error), self._owner, self._config.address)
 
-    def _said(self, error: Exception) -> str:
-        return said(error, self._owner.private)
+    def _summarize(self, error: Exception) -> str:
+        return summarize(error, self._owner.private)
 
 
 class _Rows(Iterator[pa.RecordBatch]):
     """An iterator that another thread consumes. It records the error that ended it."""
 
-    def __init__(self, batches: Generator[pa.RecordBatch], divided: Sequence[str], where: str):
-        self._batches, self._divided, self._where = batches, divided, where
-        self._taking, self._is_closed = Lock(), False
+    def __init__(self, batches: Generator[pa.RecordBatch], string_partitions: Sequence[str], where: str):
+        self._batches, self._string_partitions, self._where = batches, string_partitions, where
+        self._lock, self._is_closed = Lock(), False
         self.failed: Exception | None = None
 
     def __next__(self) -> pa.RecordBatch:
-        with self._taking:
+        with self._lock:
             if self._is_closed:
                 # StopIteration would look like a complete read.
                 raise RuntimeError("it was closed")
@@ -370,12 +372,12 @@ class _Rows(Iterator[pa.RecordBatch]):
 
     def close(self) -> None:
         """Release the cursor. Later reads raise an error."""
-        with self._taking:
+        with self._lock:
             self._is_closed = True
             self._batches.close()
 
     def _check(self, batch: pa.RecordBatch) -> None:
-        for name in self._divided:
+        for name in self._string_partitions:
             if name in batch.schema.names and pc.any(pc.equal(batch.column(name), "")).as_py():
                 raise DestinationRefused(
                     f"{self._where}: column {name}, by which the table is divided, has an empty text, which Delta Lake "
@@ -388,23 +390,32 @@ class _Rows(Iterator[pa.RecordBatch]):
                 )
 
 
-def _again(change: Callable[[], T]) -> T:
+def _retry_conflicts(change: Callable[[], T]) -> T:
     """Run a change, and retry it if the table was modified concurrently."""
-    for _ in range(_TRIES - 1):
-        with suppress(_ChangedMeanwhile):
+    for _ in range(_ATTEMPTS - 1):
+        with suppress(_ConcurrentChange):
             return change()
     return change()
 
 
-def _written(
-    table: DeltaTable, reader: pa.RecordBatchReader, is_alike: bool, moved: CommitProperties, gone: str | None
+def _write_rows(
+    table: DeltaTable,
+    reader: pa.RecordBatchReader,
+    same_columns: bool,
+    commit_properties: CommitProperties,
+    predicate: str | None,
 ) -> None:
     """Append rows, replacing those that match the predicate if there is one."""
     # Tables with column mapping accept rows only without schema merging.
-    schema_mode = None if is_alike else "merge"
-    if gone is None:
-        write_deltalake(table, reader, mode="append", schema_mode=schema_mode, commit_properties=moved)
+    schema_mode = None if same_columns else "merge"
+    if predicate is None:
+        write_deltalake(table, reader, mode="append", schema_mode=schema_mode, commit_properties=commit_properties)
     else:
         write_deltalake(
-            table, reader, mode="overwrite", predicate=gone, schema_mode=schema_mode, commit_properties=moved
+            table,
+            reader,
+            mode="overwrite",
+            predicate=predicate,
+            schema_mode=schema_mode,
+            commit_properties=commit_properties,
         )

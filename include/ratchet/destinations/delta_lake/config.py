@@ -9,8 +9,8 @@ from typing import ClassVar, Literal
 from pydantic import field_validator, model_validator
 
 from ratchet.destinations.port import Destination
-from ratchet.destinations.storage.local import directory_of, undivided
-from ratchet.destinations.storage.s3 import check_connection, is_in_store, spelt
+from ratchet.destinations.storage.local import normalize_directory, partition_problem
+from ratchet.destinations.storage.s3 import check_connection, is_in_store, normalize_url
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -28,19 +28,19 @@ class DeltaLakeConfig(Destination, ABC, frozen=True):
 
     @field_validator("name")
     @classmethod
-    def _is_place(cls, name: str) -> str:
+    def _normalize_name(cls, name: str) -> str:
         # Normalized, so that each table has exactly one address.
-        return spelt(name) if is_in_store(name) else directory_of(name)
+        return normalize_url(name) if is_in_store(name) else normalize_directory(name)
 
     @model_validator(mode="after")
-    def _has_its_connection(self) -> DeltaLakeConfig:
+    def _check_store(self) -> DeltaLakeConfig:
         check_connection(self.name, self.store)
         return self
 
     @field_validator("partition_by", mode="before")
     @classmethod
-    def _is_list(cls, given: object) -> object:
-        return (given,) if isinstance(given, str) else given
+    def _accept_one_column(cls, value: object) -> object:
+        return (value,) if isinstance(value, str) else value
 
     @property
     def reached_by(self) -> ReachedBy:
@@ -55,5 +55,5 @@ class DeltaLakeConfig(Destination, ABC, frozen=True):
         return f"delta:{self.name}"
 
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
-        unfit = undivided(self.partition_by, fields)
+        unfit = partition_problem(self.partition_by, fields)
         return f"{self.address}: {unfit}" if unfit else None

@@ -19,19 +19,19 @@ _DATA_FILE = "/part-00000-00000000-0000-0000-0000-000000000000-c000.snappy.parqu
 _QUICK = {"timeout": "5s", "max_retries": "1", "retry_timeout": "5s"}
 
 
-def declared_rules(declared: DeltaLakeConfig) -> list[Rule]:
+def declared_rules(config: DeltaLakeConfig) -> list[Rule]:
     """Return the rules of the table that ratchet would create."""
-    return [OutputValues(format="delta"), *_partition_rules(declared.name, declared.partition_by, {})]
+    return [OutputValues(format="delta"), *_partition_rules(config.name, config.partition_by, {})]
 
 
-def read_rules(declared: DeltaLakeConfig, owner: Owner, store: ObjectStore | None) -> list[Rule] | None:
+def read_rules(config: DeltaLakeConfig, owner: Owner, store: ObjectStore | None) -> list[Rule] | None:
     """Return the rules of the existing table, or None if there is none yet."""
     from deltalake import DeltaTable
     from deltalake.exceptions import TableNotFoundError
 
-    from ratchet.destinations.delta_lake.errors import said
+    from ratchet.destinations.delta_lake.errors import summarize
 
-    storage = Storage.of(declared.name, store)
+    storage = Storage.of(config.name, store)
     options = storage.options and storage.options | _QUICK
     try:
         table = DeltaTable(storage.place, storage_options=options)
@@ -40,11 +40,11 @@ def read_rules(declared: DeltaLakeConfig, owner: Owner, store: ObjectStore | Non
         return None
     except Exception as error:
         # delta-rs raises some errors without a class of its own.
-        raise DestinationUnreachable(f"{owner}: {declared.address}: {said(error, owner.private)}") from error
+        raise DestinationUnreachable(f"{owner}: {config.address}: {summarize(error, owner.private)}") from error
     required = tuple(field.name for field in fields if not field.nullable)
     return [
         OutputValues(format="delta"),
-        *_partition_rules(declared.name, metadata.partition_columns, metadata.configuration),
+        *_partition_rules(config.name, metadata.partition_columns, metadata.configuration),
         *([NotNull(columns=required)] if required else []),
     ]
 

@@ -37,9 +37,9 @@ class Files(FilesConfig, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         # Loading a spec must not import Arrow.
-        from ratchet.destinations.files.client import Tree
+        from ratchet.destinations.files.client import FilesClient
 
-        yield Tree(self, owner)
+        yield FilesClient(self, owner)
 
     def erasure_advice(self, *, keyed: bool) -> str:
         return "Then remove file system snapshots and backups."

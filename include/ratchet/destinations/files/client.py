@@ -23,15 +23,25 @@ from secrets import token_hex
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.files import rows as file_rows
 from ratchet.destinations.files.config import LEVELS, FilesConfig
-from ratchet.destinations.files.log import HIDDEN, SEEN, File, FileLog, Layout, Unlinked, Unreadable, Version, sync
+from ratchet.destinations.files.log import (
+    DATA_DIRECTORY,
+    HIDDEN,
+    CorruptRecord,
+    File,
+    FileLog,
+    HardLinksUnsupported,
+    Layout,
+    Version,
+    sync,
+)
 from ratchet.destinations.files.writers import Writers
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
 from ratchet.errors import DestinationRefused, RatchetError
 
-_OTHERWISE = "`ratchet detach` it and name another directory, or `ratchet attach --anew`, which writes all files again"
+_REMEDY = "`ratchet detach` it and name another directory, or `ratchet attach --anew`, which writes all files again"
 
 
-class Tree(Outside):
+class FilesClient(Outside):
     """A directory of data files and its log."""
 
     GONE = (
@@ -39,74 +49,74 @@ class Tree(Outside):
         "like that, and who makes the directory anew would write into its place)"
     )
 
-    def __init__(self, declared: FilesConfig, owner: Owner):
-        self._declared, self._owner = declared, owner
-        self._root = Path(declared.name)
+    def __init__(self, config: FilesConfig, owner: Owner):
+        self._config, self._owner = config, owner
+        self._root = Path(config.name)
         self._log = FileLog(self._root)
-        self._seen, self._removed = self._root / SEEN, self._root / HIDDEN / "removed"
+        self._data, self._removed = self._root / DATA_DIRECTORY, self._root / HIDDEN / "removed"
 
     def mark(self) -> Mark | None:
-        with self._told():
+        with self._translating_errors():
             newest = self._newest()
             if newest is None:
                 return None
-            self._show(newest)
+            self._publish(newest)
             return newest.mark
 
     def look(self) -> Mark | None:
-        with self._told():
+        with self._translating_errors():
             newest = self._newest()
             if newest is None:
                 return None
-            if any(place.exists() for place in self._unshown(newest)):
+            if any(path.exists() for path in self._pending_moves(newest)):
                 raise Undecided
             return newest.mark
 
     def start(self, mark: Mark) -> None:
-        with self._told():
+        with self._translating_errors():
             if self._newest() is None:
                 self._check_free(_names(self._root))
                 self._log.add(self._version(0, mark))
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         assert isinstance(change, Change), "a spec has no files for rows of keys"
-        with self._told():
+        with self._translating_errors():
             newest = self._newest()
             if newest is None or newest.mark != at:
                 return False
-            self._show(newest)
-            self._fit(newest.layout, change)
-            taken = self._directories_of(change.txid) if change.replaces else ()
-            return self._add(newest, to, change, taken, change.txid)
+            self._publish(newest)
+            self._check_columns(newest.layout, change)
+            replaced = self._directories_of(change.txid) if change.replaces else ()
+            return self._add(newest, to, change, replaced, change.txid)
 
     def counted(self) -> Iterator[tuple[int, int]]:
         """Count from the log. A file that is missing or has the wrong size counts as empty."""
-        with self._told():
+        with self._translating_errors():
             for directory in self._versions():
                 version = self._log.read(int(directory.partition("=")[2]))
                 for file in version.files:
                     txid = int(PurePath(file.path).parts[0].partition("=")[2])
-                    yield txid, file.rows if _has(self._seen / directory / file.path, file.bytes) else 0
+                    yield txid, file.rows if _has_size(self._data / directory / file.path, file.bytes) else 0
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
-        with self._told():
+        with self._translating_errors():
             newest = self._newest()
             if (newest and newest.mark) != at:
                 return False
             if newest is None:
-                self._check_free({*_names(self._root), *_names(self._seen)} - {SEEN, *self._versions()})
+                self._check_free({*_names(self._root), *_names(self._data)} - {DATA_DIRECTORY, *self._versions()})
             else:
-                self._show(newest)
+                self._publish(newest)
             if content is None:
-                return self._log.add(self._version(self._after(newest), to, layout=newest and newest.layout))
+                return self._log.add(self._version(self._next_number(newest), to, layout=newest and newest.layout))
             return self._add(newest, to, content, tuple(self._versions()), None)
 
     def _check_free(self, names: Iterable[str]) -> None:
         """Raise DestinationRefused if any of the names is visible to readers."""
-        there = [name for name in names if not name.startswith(("_", "."))]
-        if there:
+        visible = [name for name in names if not name.startswith(("_", "."))]
+        if visible:
             raise DestinationRefused(
-                f"{self._where} has {there[0]} already, and is no directory of this pipeline; name another one, or "
+                f"{self._where} has {visible[0]} already, and is no directory of this pipeline; name another one, or "
                 "move away what is in it"
             )
 
@@ -114,7 +124,7 @@ class Tree(Outside):
         """Return the latest version. Raises DestinationRefused if another sink owns the directory."""
         try:
             newest = self._log.newest()
-        except Unreadable as error:
+        except CorruptRecord as error:
             raise DestinationRefused(
                 f"{self._where}: {error}; put it back from a copy, or move the directory away and `ratchet attach "
                 "--anew`"
@@ -127,10 +137,10 @@ class Tree(Outside):
         return newest
 
     def _version(self, number: int, to: Mark, **more: object) -> Version:
-        whose = {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "step": to.step, "token": to.token}
-        return Version.model_validate({"number": number, **whose, **more})
+        ownership = {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "step": to.step, "token": to.token}
+        return Version.model_validate({"number": number, **ownership, **more})
 
-    def _after(self, newest: Version | None) -> int:
+    def _next_number(self, newest: Version | None) -> int:
         """Return a version number that no directory uses, even if the log has been lost."""
         if newest is not None:
             return newest.number + 1
@@ -140,9 +150,9 @@ class Tree(Outside):
         self, newest: Version | None, to: Mark, content: Content, takes: tuple[str, ...], txid: int | None
     ) -> bool:
         """Write the rows and commit their version. Returns False, changing nothing, if another writer won."""
-        number, layout = self._after(newest), self._layout(content)
+        number, layout = self._next_number(newest), self._layout(content)
         if txid is not None and newest is not None and newest.layout is not None:
-            layout = layout.with_those_of(newest.layout)
+            layout = layout.with_columns_of(newest.layout)
         name = f"{number}-{token_hex(8)}"
         try:
             files = self._write(self._log.incoming / name, content)
@@ -150,28 +160,28 @@ class Tree(Outside):
             more = {"txid": txid, "layout": layout, "brings": brings, "takes": takes, "files": files}
             version = self._version(number, to, **more)
             # If this fails the files must stay, because the record may exist.
-            made = self._log.add(version)
+            committed = self._log.add(version)
         except OSError:
             if self._log.newest() == newest:
                 raise
             # The writer that won has removed the unfinished files.
             return False
-        if made:
-            self._show(version)
-            self._tidy(version)
+        if committed:
+            self._publish(version)
+            self._clean_up(version)
         else:
             _remove(self._log.incoming / name)
-        return made
+        return committed
 
     def _write(self, directory: Path, content: Content) -> tuple[File, ...]:
         """Write the rows into a new directory, and remove it on failure."""
-        form, by = self._declared.format, self._declared.partition_by
-        header = file_rows.header_of(content.fields, by) if form == "csv" else b""
-        writers = Writers(directory, form, header)
+        file_format, by = self._config.format, self._config.partition_by
+        header = file_rows.header_of(content.fields, by) if file_format == "csv" else b""
+        writers = Writers(directory, file_format, header)
         try:
-            with closing(file_rows.rows_of(content, self._declared, self._where)) as rows:
-                for place, batch in rows:
-                    writers.write(place, batch)
+            with closing(file_rows.rows_of(content, self._config, self._where)) as rows:
+                for path, batch in rows:
+                    writers.write(path, batch)
             content.end_trial()
             files = writers.finish()
             if files:
@@ -184,58 +194,60 @@ class Tree(Outside):
 
     def _layout(self, content: Content) -> Layout:
         columns = {column.name: str(column.type) for column in content.fields}
-        return Layout(format=self._declared.format, partition_by=self._declared.partition_by, columns=columns)
+        return Layout(format=self._config.format, partition_by=self._config.partition_by, columns=columns)
 
-    def _fit(self, before: Layout | None, content: Content) -> None:
+    def _check_columns(self, before: Layout | None, content: Content) -> None:
         """Check that readers of the existing files can also read the new ones."""
         now = self._layout(content)
         if before is None:
             return
         if before.format != now.format:
-            raise DestinationRefused(f"{self._where} has files in {before.format}, not in {now.format}; {_OTHERWISE}")
+            raise DestinationRefused(f"{self._where} has files in {before.format}, not in {now.format}; {_REMEDY}")
         if before.partition_by != now.partition_by:
-            said = [", ".join(layout.partition_by) or "nothing" for layout in (before, now)]
-            raise DestinationRefused(f"{self._where} is divided by {said[0]}, not by {said[1]}; {_OTHERWISE}")
-        renamed, spelt = dict(self._owner.renamed), {name.casefold(): name for name in before.columns}
+            partitionings = [", ".join(layout.partition_by) or "nothing" for layout in (before, now)]
+            raise DestinationRefused(
+                f"{self._where} is divided by {partitionings[0]}, not by {partitionings[1]}; {_REMEDY}"
+            )
+        renamed, by_folded_name = dict(self._owner.renamed), {name.casefold(): name for name in before.columns}
         for name, kind in now.columns.items():
-            found = spelt.get(name.casefold())
-            if found is None and renamed.get(name) in before.columns:
-                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {_OTHERWISE}")
-            if found is not None and found != name:
+            existing_name = by_folded_name.get(name.casefold())
+            if existing_name is None and renamed.get(name) in before.columns:
+                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {_REMEDY}")
+            if existing_name is not None and existing_name != name:
                 raise DestinationRefused(
-                    f"{self._where} has a column {found}, and {name} differs from it only in case; {_OTHERWISE}"
+                    f"{self._where} has a column {existing_name}, and {name} differs from it only in case; {_REMEDY}"
                 )
-            if found is not None and before.columns[name] != kind:
+            if existing_name is not None and before.columns[name] != kind:
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {before.columns[name]}, and is written as {kind}; {_OTHERWISE}"
+                    f"{self._where}: column {name} is {before.columns[name]}, and is written as {kind}; {_REMEDY}"
                 )
 
     def _versions(self) -> list[str]:
         level = f"{LEVELS[0]}="
-        return [name for name in _names(self._seen) if name.startswith(level) and name.removeprefix(level).isdigit()]
+        return [name for name in _names(self._data) if name.startswith(level) and name.removeprefix(level).isdigit()]
 
     def _directories_of(self, txid: int) -> tuple[str, ...]:
-        places = (f"{version}/{LEVELS[1]}={txid}" for version in self._versions())
-        return tuple(place for place in places if (self._seen / place).is_dir())
+        paths = (f"{version}/{LEVELS[1]}={txid}" for version in self._versions())
+        return tuple(path for path in paths if (self._data / path).is_dir())
 
-    def _unshown(self, version: Version) -> Iterator[Path]:
+    def _pending_moves(self, version: Version) -> Iterator[Path]:
         """Yield the directories to remove and then the one to publish. Each exists until it has been moved."""
-        yield from (self._seen / place for place in version.takes)
+        yield from (self._data / path for path in version.takes)
         if version.brings is not None:
             yield self._log.incoming / version.brings
 
-    def _show(self, version: Version) -> None:
+    def _publish(self, version: Version) -> None:
         """Finish a version's renames, in an order that never shows a row twice."""
         removed = self._removed / str(version.number)
-        for number, place in enumerate(self._unshown(version)):
-            if place.exists():
-                comes = place.parent == self._log.incoming
-                to = self._seen / version.directory if comes else removed / str(number)
+        for number, path in enumerate(self._pending_moves(version)):
+            if path.exists():
+                is_incoming = path.parent == self._log.incoming
+                to = self._data / version.directory if is_incoming else removed / str(number)
                 to.parent.mkdir(parents=True, exist_ok=True)
-                _rename(place, to)
-                sync(self._seen)
+                _rename(path, to)
+                sync(self._data)
 
-    def _tidy(self, newest: Version) -> None:
+    def _clean_up(self, newest: Version) -> None:
         """Delete hidden files up to this version. A writer that still uses them has already lost."""
         for directory in (self._removed, self._log.incoming):
             with suppress(OSError):
@@ -244,22 +256,22 @@ class Tree(Outside):
                     # Network file systems create entries of their own.
                     if number.isdigit() and int(number) <= newest.number:
                         _remove(directory / name)
-        for version in {place.partition("/")[0] for place in newest.takes}:
+        for version in {path.partition("/")[0] for path in newest.takes}:
             # A version is empty once all its transactions have been revised.
             with suppress(OSError):
-                (self._seen / version).rmdir()
+                (self._data / version).rmdir()
 
     @property
     def _where(self) -> str:
-        return f"{self._owner}: {self._declared.address}"
+        return f"{self._owner}: {self._config.address}"
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except (RatchetError, Undecided):
             raise
-        except Unlinked as error:
+        except HardLinksUnsupported as error:
             raise DestinationRefused(
                 f"{self._where}: the file system makes no hard links ({error}), by which one of two writers is told; "
                 "name a directory on another one"
@@ -268,7 +280,7 @@ class Tree(Outside):
             raise no_answer(self._where, str(error.strerror or error)) from error
 
 
-def _has(path: Path, size: int) -> bool:
+def _has_size(path: Path, size: int) -> bool:
     """Whether the file exists with this size in bytes."""
     try:
         return path.stat().st_size == size
@@ -284,19 +296,19 @@ def _names(directory: Path) -> list[str]:
         return []
 
 
-def _rename(place: Path, to: Path) -> None:
+def _rename(path: Path, to: Path) -> None:
     try:
-        place.rename(to)
+        path.rename(to)
     except FileNotFoundError:
         # Another writer may have renamed it already.
-        if place.exists():
+        if path.exists():
             raise
 
 
-def _remove(place: Path) -> None:
+def _remove(path: Path) -> None:
     """Remove a file or directory, ignoring errors."""
-    if place.is_dir():
-        shutil.rmtree(place, ignore_errors=True)
+    if path.is_dir():
+        shutil.rmtree(path, ignore_errors=True)
     else:
         with suppress(OSError):
-            place.unlink()
+            path.unlink()

@@ -10,7 +10,7 @@ from pydantic import field_validator, model_validator
 
 from ratchet.destinations.compatibility import unfit_for_json
 from ratchet.destinations.port import Destination
-from ratchet.destinations.storage.local import directory_of, undivided
+from ratchet.destinations.storage.local import normalize_directory, partition_problem
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -47,11 +47,11 @@ class FilesConfig(Destination, ABC, frozen=True):
                 f"{name!r}: an object store shows files one by one, so that readers would see half a commit; use "
                 "DeltaLake there, or give a directory, such as /lake/orders"
             )
-        return directory_of(name)
+        return normalize_directory(name)
 
     @field_validator("partition_by", mode="before")
     @classmethod
-    def _is_list(cls, given: object) -> object:
+    def _accept_one_column(cls, given: object) -> object:
         return (given,) if isinstance(given, str) else given
 
     @property
@@ -72,7 +72,7 @@ class FilesConfig(Destination, ABC, frozen=True):
                 f"{self.address}: a row of a key cannot give way in files that readers list; use DeltaLake or Iceberg, "
                 "or send the rows of an Append"
             )
-        unfit = undivided(self.partition_by, fields)
+        unfit = partition_problem(self.partition_by, fields)
         if unfit:
             return f"{self.address}: {unfit}"
         for column in fields:

@@ -12,10 +12,10 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from ratchet.destinations.files.config import LEVELS
 from ratchet.destinations.port import Mark
 
-SEEN, HIDDEN = "data", "_ratchet"
+DATA_DIRECTORY, HIDDEN = "data", "_ratchet"
 """The subdirectories for readers and for internal use."""
 _NO_LINKS = errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS
-_A_SHARD = 1_000
+_RECORDS_PER_SHARD = 1_000
 """Records per directory, so that finding the newest does not list them all."""
 
 
@@ -37,7 +37,7 @@ class Layout(BaseModel):
     columns: dict[str, str]
     """Maps column names to their declared types."""
 
-    def with_those_of(self, before: Layout) -> Layout:
+    def with_columns_of(self, before: Layout) -> Layout:
         """Return this layout extended by the columns of earlier files."""
         return self.model_copy(update={"columns": before.columns | self.columns})
 
@@ -71,11 +71,11 @@ class Version(BaseModel):
         return f"{LEVELS[0]}={self.number}"
 
 
-class Unreadable(Exception):
+class CorruptRecord(Exception):
     """A log record is corrupt."""
 
 
-class Unlinked(Exception):
+class HardLinksUnsupported(Exception):
     """The file system does not support hard links."""
 
 
@@ -100,51 +100,51 @@ class FileLog:
         The record is written to a temporary file and then hard-linked, which fails if the name exists.
         """
         self.incoming.mkdir(parents=True, exist_ok=True)
-        place = self._place(version.number)
-        place.parent.mkdir(parents=True, exist_ok=True)
-        written = self.incoming / f"{version.number}-{token_hex(8)}"
-        with written.open("xb") as file:
+        path = self._path(version.number)
+        path.parent.mkdir(parents=True, exist_ok=True)
+        temporary = self.incoming / f"{version.number}-{token_hex(8)}"
+        with temporary.open("xb") as file:
             file.write(version.model_dump_json(indent=1).encode())
             file.flush()
             os.fsync(file.fileno())
         try:
-            os.link(written, place)
+            os.link(temporary, path)
         except FileExistsError:
             # A network file system retries after a lost response, and then finds its own link.
-            if written.stat().st_nlink == 1:
+            if temporary.stat().st_nlink == 1:
                 return False
         except OSError as error:
             if error.errno in _NO_LINKS:
-                raise Unlinked(error.strerror) from error
+                raise HardLinksUnsupported(error.strerror) from error
             raise
         finally:
-            written.unlink(missing_ok=True)
-        for directory in (place.parent, self._records):
+            temporary.unlink(missing_ok=True)
+        for directory in (path.parent, self._records):
             sync(directory)
         return True
 
     def read(self, number: int) -> Version:
         """Return a version's record. Raises CorruptRecord or OSError."""
-        place = self._place(number)
+        path = self._path(number)
         try:
-            version = Version.model_validate_json(place.read_bytes())
+            version = Version.model_validate_json(path.read_bytes())
         except ValidationError as error:
-            raise Unreadable(f"{place} is no record of a version") from error
+            raise CorruptRecord(f"{path} is no record of a version") from error
         if version.number != number:
-            raise Unreadable(f"{place} is the record of version {version.number}")
+            raise CorruptRecord(f"{path} is the record of version {version.number}")
         return version
 
-    def _place(self, number: int) -> Path:
-        return self._records / _name(number // _A_SHARD) / _name(number)
+    def _path(self, number: int) -> Path:
+        return self._records / _name(number // _RECORDS_PER_SHARD) / _name(number)
 
 
 def sync(directory: Path) -> None:
     """Make a directory's entries survive a machine crash."""
-    opened = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(opened)
+        os.fsync(descriptor)
     finally:
-        os.close(opened)
+        os.close(descriptor)
 
 
 def _name(number: int) -> str:

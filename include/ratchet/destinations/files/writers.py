@@ -13,27 +13,27 @@ import pyarrow.parquet as pq
 from ratchet.destinations.files.config import FileFormat
 from ratchet.destinations.files.log import File, sync
 
-_HELD = 64 << 20
+_BUFFER_BYTES = 64 << 20
 """Rows are buffered up to this size, to make writes large."""
-_OPEN = 64
+_MAX_OPEN_FILES = 64
 
 
 class Writers:
     """Creates a directory and writes files below it. Methods may raise OSError."""
 
-    def __init__(self, root: Path, form: FileFormat, header: bytes):
-        self._root, self._form, self._header = root, form, header
+    def __init__(self, root: Path, file_format: FileFormat, header: bytes):
+        self._root, self._format, self._header = root, file_format, header
         self._waiting: dict[str, list[pa.RecordBatch]] = {}
-        self._held = 0
+        self._buffered_bytes = 0
         self._open: dict[str, _Writer] = {}
         self._count = 0
         self._done: list[File] = []
 
-    def write(self, place: str, rows: pa.RecordBatch) -> None:
+    def write(self, partition: str, rows: pa.RecordBatch) -> None:
         """Buffer rows for a directory relative to the root."""
-        self._waiting.setdefault(place, []).append(rows)
-        self._held += rows.nbytes
-        if self._held > _HELD:
+        self._waiting.setdefault(partition, []).append(rows)
+        self._buffered_bytes += rows.nbytes
+        if self._buffered_bytes > _BUFFER_BYTES:
             self._flush()
 
     def finish(self) -> tuple[File, ...]:
@@ -52,27 +52,27 @@ class Writers:
         self._open.clear()
 
     def _flush(self) -> None:
-        for place, batches in self._waiting.items():
-            self._of(place, batches[0].schema).write(pa.Table.from_batches(batches))
-        self._waiting, self._held = {}, 0
+        for partition, batches in self._waiting.items():
+            self._writer_for(partition, batches[0].schema).write(pa.Table.from_batches(batches))
+        self._waiting, self._buffered_bytes = {}, 0
 
-    def _of(self, place: str, schema: pa.Schema) -> _Writer:
+    def _writer_for(self, partition: str, schema: pa.Schema) -> _Writer:
         # Reinsert it, so that the least recently used file is closed first.
-        writer = self._open.pop(place, None) or self._opened(place, schema)
-        self._open[place] = writer
+        writer = self._open.pop(partition, None) or self._open_writer(partition, schema)
+        self._open[partition] = writer
         return writer
 
-    def _opened(self, place: str, schema: pa.Schema) -> _Writer:
-        if len(self._open) == _OPEN:
+    def _open_writer(self, partition: str, schema: pa.Schema) -> _Writer:
+        if len(self._open) == _MAX_OPEN_FILES:
             self._end(next(iter(self._open)))
-        path = f"{place}/part-{self._count:05d}.{self._form}"
+        path = f"{partition}/part-{self._count:05d}.{self._format}"
         self._count += 1
-        (self._root / place).mkdir(parents=True, exist_ok=True)
+        (self._root / partition).mkdir(parents=True, exist_ok=True)
         file = (self._root / path).open("xb")
-        return _Parquet(path, file, schema) if self._form == "parquet" else _Lines(path, file, self._header)
+        return _Parquet(path, file, schema) if self._format == "parquet" else _Lines(path, file, self._header)
 
-    def _end(self, place: str) -> None:
-        self._done.append(self._open.pop(place).finish())
+    def _end(self, partition: str) -> None:
+        self._done.append(self._open.pop(partition).finish())
 
 
 class _Writer(ABC):

@@ -36,10 +36,10 @@ class Iceberg(IcebergConfig, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("iceberg", f"Destination {self.address}")
-        from ratchet.destinations.iceberg.client import IcebergTable
+        from ratchet.destinations.iceberg.client import IcebergClient
 
-        with IcebergTable.connected(self, owner, by) as outside:
-            yield outside
+        with IcebergClient.connected(self, owner, by) as client:
+            yield client
 
     def erasure_advice(self, *, keyed: bool) -> str:
         return (

@@ -55,22 +55,22 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
 
     Raises SettingsError, which begins with `where` and contains no values.
     """
-    said: dict[str, Any] = {name: extra[name] for name in _OBJECTS if isinstance(extra.get(name), dict)}
+    properties: dict[str, Any] = {name: extra[name] for name in _OBJECTS if isinstance(extra.get(name), dict)}
     for name, value in extra.items():
-        if name in said:
+        if name in properties:
             continue
         if not isinstance(value, str | int | float):
             raise SettingsError(f"{where}: {name!r} in its extra is no text; write it as pyiceberg would have it")
-        said[name] = str(value).lower() if isinstance(value, bool) else str(value)
-    kind = said.setdefault("type", "rest").lower()
-    if kind not in TYPES or "py-catalog-impl" in said:
+        properties[name] = str(value).lower() if isinstance(value, bool) else str(value)
+    kind = properties.setdefault("type", "rest").lower()
+    if kind not in TYPES or "py-catalog-impl" in properties:
         raise SettingsError(
             f"{where}: of Iceberg's catalogs those of the types {' and '.join(TYPES)} are supported; say which one it "
             'is as "type" in its extra'
         )
     if uri:
-        said["uri"] = uri.rstrip("/")
-    if not said.get("uri"):
+        properties["uri"] = uri.rstrip("/")
+    if not properties.get("uri"):
         raise SettingsError(
             f'{where}: it names no catalog; its host is the address of a REST catalog, and "uri" in its extra that '
             "of one in a database"
@@ -78,8 +78,8 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
     if kind == "rest" and (login or password):
         if not (login and password):
             raise SettingsError(f"{where}: it has one of login and password; a REST catalog wants both, or none")
-        said["credential"] = f"{login}:{password}"
-    return json.dumps(said)
+        properties["credential"] = f"{login}:{password}"
+    return json.dumps(properties)
 
 
 @contextmanager
@@ -105,7 +105,7 @@ def has_tables(catalog: Catalog) -> bool:
     return not isinstance(catalog, SqlCatalog) or inspect(catalog.engine).has_table(IcebergTables.__tablename__)
 
 
-def make_tables(catalog: Catalog) -> None:
+def create_catalog_tables(catalog: Catalog) -> None:
     """Create a SQL catalog's metadata tables if they are missing."""
     if not has_tables(catalog):
         try:
@@ -120,25 +120,25 @@ def _sql(name: str, properties: dict[str, Any]) -> SqlCatalog:
     url = make_url(properties["uri"])
     is_postgresql = url.get_backend_name() == "postgresql"
     if is_postgresql:
-        patience = {setting: str(value) for setting, value in PATIENCE.items() if setting not in url.query}
-        url = url.set(drivername="postgresql+psycopg").update_query_dict(patience)
+        timeouts = {setting: str(value) for setting, value in PATIENCE.items() if setting not in url.query}
+        url = url.set(drivername="postgresql+psycopg").update_query_dict(timeouts)
     # Read-only callers must not create tables.
-    said = {**properties, "uri": url.render_as_string(hide_password=False), "init_catalog_tables": "false"}
-    catalog = SqlCatalog(name, **said)
+    options = {**properties, "uri": url.render_as_string(hide_password=False), "init_catalog_tables": "false"}
+    catalog = SqlCatalog(name, **options)
     if is_postgresql:
         # Discard the constructor's session, which lacks the settings below.
         catalog.engine.dispose()
         catalog.engine.update_execution_options(isolation_level=ISOLATION)
-        event.listen(catalog.engine, "do_connect", _by_a_pooler)
-        event.listen(catalog.engine, "begin", _bound)
+        event.listen(catalog.engine, "do_connect", _configure_for_pooler)
+        event.listen(catalog.engine, "begin", _set_timeouts)
     return catalog
 
 
-def _by_a_pooler(_dialect: object, _record: object, _given: object, named: dict[str, Any]) -> None:
-    named.update(BY_A_POOLER)
+def _configure_for_pooler(_dialect: object, _record: object, _args: object, parameters: dict[str, Any]) -> None:
+    parameters.update(BY_A_POOLER)
 
 
-def _bound(conn: Connection) -> None:
+def _set_timeouts(conn: Connection) -> None:
     """Prevent a suspended process from locking the table's catalog row indefinitely."""
     bound(conn, IDLE_SECONDS, "local")
 

@@ -53,18 +53,18 @@ class Part:
         return isinstance(kind, _KINDS[self.transform])
 
 
-def part_of(said: str) -> Part:
+def parse_partition(expression: str) -> Part:
     """Parse `day(at)`, `bucket(16, customer_id)` or `customer_id`. Raises ValueError for other forms."""
-    found = _TRANSFORM.fullmatch(said.strip())
-    if found is not None:
-        transform, size, column, bare = found.groups()
+    parsed = _TRANSFORM.fullmatch(expression.strip())
+    if parsed is not None:
+        transform, size, column, bare = parsed.groups()
         if bare:
             return Part("identity", bare)
         is_sized = transform in _SIZED
         if transform in _KINDS and transform != "identity" and is_sized == bool(size) and size != "0":
             return Part(transform, column, int(size) if size else None)
     raise ValueError(
-        f"{said!r} divides no table; give a column, or year, month, day or hour of one as 'day(at)', or "
+        f"{expression!r} divides no table; give a column, or year, month, day or hour of one as 'day(at)', or "
         "'bucket(16, customer_id)', or 'truncate(10, name)'"
     )
 
@@ -90,22 +90,22 @@ class IcebergConfig(Destination, ABC, frozen=True):
 
     @field_validator("catalog")
     @classmethod
-    def _is_named(cls, catalog: str) -> str:
+    def _check_connection_id(cls, catalog: str) -> str:
         if not catalog:
             raise ValueError("name the Airflow connection to the catalog")
         return catalog
 
     @field_validator("partition_by", mode="before")
     @classmethod
-    def _is_list(cls, given: object) -> object:
-        return (given,) if isinstance(given, str) else given
+    def _accept_one_column(cls, value: object) -> object:
+        return (value,) if isinstance(value, str) else value
 
     @field_validator("partition_by")
     @classmethod
-    def _are_parts(cls, given: tuple[str, ...]) -> tuple[str, ...]:
-        for said in given:
-            part_of(said)
-        return given
+    def _check_partitions(cls, value: tuple[str, ...]) -> tuple[str, ...]:
+        for expression in value:
+            parse_partition(expression)
+        return value
 
     @property
     def reached_by(self) -> ReachedBy:
@@ -121,23 +121,26 @@ class IcebergConfig(Destination, ABC, frozen=True):
 
     @property
     def parts(self) -> tuple[Part, ...]:
-        return tuple(map(part_of, self.partition_by))
+        return tuple(map(parse_partition, self.partition_by))
 
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         known = {column.name: column for column in fields}
-        spelt: dict[str, str] = {}
+        by_folded_name: dict[str, str] = {}
         for name in known:
             if name.casefold() in RESERVED:
                 return f"{self.address}: readers of Iceberg have a column {name} of their own; call it otherwise"
-            if spelt.setdefault(name.casefold(), name) != name:
-                return f"{self.address}: {spelt[name.casefold()]} and {name} differ only in case, which readers do not"
+            if by_folded_name.setdefault(name.casefold(), name) != name:
+                return (
+                    f"{self.address}: {by_folded_name[name.casefold()]} and {name} differ only in case, which "
+                    "readers do not"
+                )
         for part in self.parts:
             if part.column not in known:
                 return f"{self.address}: partition_by {part.column!r} is not one of columns: {', '.join(known)}"
             kind = known[part.column].type
             if not part.fits(kind):
                 return f"{self.address}: partition_by {part.column!r}: Iceberg has no {part.transform} of a {kind}"
-            if part.transform != "identity" and part.name.casefold() in spelt:
+            if part.transform != "identity" and part.name.casefold() in by_folded_name:
                 return (
                     f"{self.address}: partition_by {part.column!r}: Iceberg calls its {part.transform} {part.name}, "
                     "and a column has that name; call the column otherwise"

@@ -29,12 +29,12 @@ from ratchet.sinks.types import TXID
 _ROW = "_ratchet_row"
 
 
-class Gone(ABC):
+class Deletion(ABC):
     """A set of rows to delete."""
 
     names: tuple[str, ...]
     """The table columns that identify the rows."""
-    is_told: bool
+    filter_is_exact: bool
     """Whether every row that matches the filter is deleted."""
 
     @property
@@ -47,11 +47,11 @@ class Gone(ABC):
         """Return a mask of the rows to delete, given the columns in `names`."""
 
 
-class OfTransaction(Gone):
+class TransactionDeletion(Deletion):
     """The rows of a transaction, or of all transactions."""
 
     names = (TXID.name,)
-    is_told = True
+    filter_is_exact = True
 
     def __init__(self, txid: int | None):
         self._txid = txid
@@ -68,16 +68,16 @@ class OfTransaction(Gone):
         return pc.is_valid(txids) if self._txid is None else pc.fill_null(pc.equal(txids, self._txid), False)
 
 
-class OfKeys(Gone):
+class KeyDeletion(Deletion):
     """The rows of changed keys. The keys are collected in memory, as Arrow batches, while rows are written."""
 
-    is_told = False
+    filter_is_exact = False
 
     def __init__(self, names: Sequence[str]):
         self.names = tuple(names)
         self._batches: list[pa.RecordBatch] = []
 
-    def living(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def collect_keys(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Record the key of every row, and yield the rows that are not deletions."""
         for batch in batches:
             self._batches.append(batch.select(list(self.names)))
@@ -108,7 +108,7 @@ class OfKeys(Gone):
         cells = [cell.cast(kind) for cell, kind in zip(columns, types, strict=True)]
         rows = pa.array(np.arange(len(cells[0])))
         table = pa.table([*cells, rows], names=[*self.names, _ROW])
-        found = table.join(self.keys, keys=list(self.names), join_type="left semi").column(_ROW)
+        matches = table.join(self.keys, keys=list(self.names), join_type="left semi").column(_ROW)
         mask = np.zeros(len(rows), dtype=bool)
-        mask[found.to_numpy()] = True
+        mask[matches.to_numpy()] = True
         return pa.array(mask)

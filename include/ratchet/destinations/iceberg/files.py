@@ -39,15 +39,15 @@ from pyiceberg.transforms import (
 from pyiceberg.typedef import Record
 from pyiceberg.types import BinaryType, DateType, DoubleType, FloatType, NestedField, StringType, StructType
 
-from ratchet.destinations.iceberg.deletes import Gone
+from ratchet.destinations.iceberg.deletes import Deletion
 from ratchet.errors import DestinationRefused
 
 BYTES = 128 << 20
 """The most data to buffer and write to one file, measured before compression."""
-BYTES_DIVIDED = 16 << 20
+PARTITION_BYTES = 16 << 20
 """The amount to partition at a time. Less would leave only a few rows per partition."""
 _ROWS = 1 << 16
-_ROWS_TOLD = 1 << 20
+_KEY_BATCH_ROWS = 1 << 20
 """The batch size when only the identifying columns are read."""
 _MICROS_OF_DAY, _MICROS_OF_HOUR = 86_400_000_000, 3_600_000_000
 _STATISTICS_BYTES = 4096
@@ -67,57 +67,59 @@ class DataFiles:
 
     def write(self, batches: Iterator[pa.RecordBatch], schema: Schema) -> None:
         """Write batches that have `schema`, in separate files for each partition."""
-        held: dict[_Key, list[pa.RecordBatch]] = {}
+        buffered: dict[_Key, list[pa.RecordBatch]] = {}
         sizes: dict[_Key, int] = {}
-        for table in _grouped(batches, BYTES_DIVIDED):
+        for table in _grouped(batches, PARTITION_BYTES):
             for batch in table.combine_chunks().to_batches():
-                for key, rows in self._divided(batch, schema):
-                    held.setdefault(key, []).append(rows)
+                for key, rows in self._split_by_partition(batch, schema):
+                    buffered.setdefault(key, []).append(rows)
                     sizes[key] = sizes.get(key, 0) + rows.nbytes
             while sum(sizes.values()) >= BYTES:
                 largest = max(sizes, key=sizes.__getitem__)
-                self._one(iter(held.pop(largest)), schema, largest, self.metadata.default_spec_id)
+                self._add_file(iter(buffered.pop(largest)), schema, largest, self.metadata.default_spec_id)
                 del sizes[largest]
-        for key, rows in held.items():
-            self._one(iter(rows), schema, key, self.metadata.default_spec_id)
+        for key, rows in buffered.items():
+            self._add_file(iter(rows), schema, key, self.metadata.default_spec_id)
 
-    def without_rows(self, gone: Gone) -> list[DataFile]:
+    def without_rows(self, deletion: Deletion) -> list[DataFile]:
         """Return the files that contain deleted rows, and add files with their remaining rows to `done`."""
-        found = DataScan(table_metadata=self.metadata, io=self.io, row_filter=gone.filter).plan_files()
-        all_match = _StrictMetricsEvaluator(self.metadata.schema(), gone.filter).eval
+        tasks = DataScan(table_metadata=self.metadata, io=self.io, row_filter=deletion.filter).plan_files()
+        all_match = _StrictMetricsEvaluator(self.metadata.schema(), deletion.filter).eval
         return [
             task.file
-            for task in found
-            if (gone.is_told and all_match(task.file) == ROWS_MUST_MATCH) or self._has_left(task, gone)
+            for task in tasks
+            if (deletion.filter_is_exact and all_match(task.file) == ROWS_MUST_MATCH) or self._rewrite(task, deletion)
         ]
 
-    def _has_left(self, task: FileScanTask, gone: Gone) -> bool:
+    def _rewrite(self, task: FileScanTask, deletion: Deletion) -> bool:
         """Return whether a file contains deleted rows, and if so rewrite its remaining ones."""
-        of = task.file
-        if task.delete_files or of.file_format != FileFormat.PARQUET:
+        data_file = task.file
+        if task.delete_files or data_file.file_format != FileFormat.PARQUET:
             raise DestinationRefused(
-                f"{self.where}: rows that give way share the file {of.file_path} with others, and it has row-level "
-                "deletes, or is no Parquet; rewrite it by rewrite_data_files; nothing was sent"
+                f"{self.where}: rows that give way share the file {data_file.file_path} with others, and it has "
+                "row-level deletes, or is no Parquet; rewrite it by rewrite_data_files; nothing was sent"
             )
-        with self.io.new_input(of.file_path).open() as opened, pq.ParquetFile(opened) as file:
+        with self.io.new_input(data_file.file_path).open() as opened, pq.ParquetFile(opened) as file:
             schema = pyarrow_to_schema(file.schema_arrow)
-            wanted = [self.metadata.schema().find_field(name).field_id for name in gone.names]
+            wanted = [self.metadata.schema().find_field(name).field_id for name in deletion.names]
             if not {*wanted} <= {*schema.field_ids}:
                 return False
             names = [schema.find_field(number).name for number in wanted]
-            batches = file.iter_batches(_ROWS_TOLD, columns=names)
-            masks = [gone.matching([batch.column(name) for name in names]) for batch in batches]
+            batches = file.iter_batches(_KEY_BATCH_ROWS, columns=names)
+            masks = [deletion.matching([batch.column(name) for name in names]) for batch in batches]
             # A bit for each row of the file.
             mask = pa.chunked_array(masks, pa.bool_()).combine_chunks()
-            found = mask.true_count
-            if 0 < found < of.record_count:
-                if of.spec_id == self.metadata.default_spec_id:
-                    self.done.append(self._file(_left(file, mask), schema, of.partition, of.spec_id))
+            deleted_count = mask.true_count
+            if 0 < deleted_count < data_file.record_count:
+                if data_file.spec_id == self.metadata.default_spec_id:
+                    self.done.append(
+                        self._file(_remaining_rows(file, mask), schema, data_file.partition, data_file.spec_id)
+                    )
                 else:
-                    self.write(_left(file, mask), schema)
-            return found > 0
+                    self.write(_remaining_rows(file, mask), schema)
+            return deleted_count > 0
 
-    def _one(self, batches: Iterator[pa.RecordBatch], schema: Schema, key: _Key, spec_id: int) -> None:
+    def _add_file(self, batches: Iterator[pa.RecordBatch], schema: Schema, key: _Key, spec_id: int) -> None:
         self.done.append(self._file(batches, schema, Record(*key), spec_id))
 
     def _file(self, batches: Iterator[pa.RecordBatch], schema: Schema, partition: Record, spec_id: int) -> DataFile:
@@ -145,7 +147,7 @@ class DataFiles:
             **statistics.to_serialized_dict(),
         )
 
-    def _divided(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
+    def _split_by_partition(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
         """Yield each partition's values, in Iceberg's representation, and its rows."""
         parts = self.metadata.spec().fields
         if not parts:
@@ -173,7 +175,7 @@ class DataFiles:
             case IdentityTransform():
                 return _physical(values)
             case YearTransform() | MonthTransform() | DayTransform() | HourTransform():
-                return _in_time(part.transform, values, isinstance(kind, DateType))
+                return _time_partition(part.transform, values, isinstance(kind, DateType))
             case transform:
                 return transform.pyarrow_transform(kind)(values)
 
@@ -204,7 +206,7 @@ def _physical(values: pa.Array) -> pa.Array:
     return values.view(pa.int32()) if pa.types.is_date(values.type) else values
 
 
-def _in_time(transform: object, values: pa.Array, is_date: bool) -> pa.Array:
+def _time_partition(transform: object, values: pa.Array, is_date: bool) -> pa.Array:
     """Return whole years, months, days or hours since 1970. pyiceberg-core gets some earlier days wrong."""
     numbers = _physical(values)
     if not is_date and isinstance(transform, DayTransform | HourTransform):
@@ -225,22 +227,22 @@ def _floored(numbers: pa.Array, unit: int) -> pa.Array:
     return pc.subtract(quotient, is_before.cast(pa.int64())).cast(pa.int32())
 
 
-def _left(file: pq.ParquetFile, gone: pa.BooleanArray) -> Iterator[pa.RecordBatch]:
+def _remaining_rows(file: pq.ParquetFile, deleted: pa.BooleanArray) -> Iterator[pa.RecordBatch]:
     """Yield the rows of a file that are not masked."""
     done = 0
     for batch in file.iter_batches(_ROWS):
-        yield batch.filter(pc.invert(gone.slice(done, len(batch))))
+        yield batch.filter(pc.invert(deleted.slice(done, len(batch))))
         done += len(batch)
 
 
 def _grouped(batches: Iterator[pa.RecordBatch], size: int) -> Iterator[pa.Table]:
     """Group batches into tables of about `size` bytes."""
-    held, found = list[pa.RecordBatch](), 0
+    buffered, buffered_bytes = list[pa.RecordBatch](), 0
     for batch in batches:
-        held.append(batch)
-        found += batch.nbytes
-        if found >= size:
-            yield pa.Table.from_batches(held)
-            held, found = [], 0
-    if held:
-        yield pa.Table.from_batches(held)
+        buffered.append(batch)
+        buffered_bytes += batch.nbytes
+        if buffered_bytes >= size:
+            yield pa.Table.from_batches(buffered)
+            buffered, buffered_bytes = [], 0
+    if buffered:
+        yield pa.Table.from_batches(buffered)

@@ -82,22 +82,22 @@ def iceberg_type(kind: Type) -> IcebergType:
             return iceberg.StructType(*fields)
 
 
-def is_alike(held: IcebergType, written: IcebergType) -> bool:
+def is_same_type(existing: IcebergType, written: IcebergType) -> bool:
     """Whether a type in the table equals the written one, ignoring field ids."""
-    match held, written:
+    match existing, written:
         case iceberg.ListType(), iceberg.ListType():
-            return not held.element_required and is_alike(held.element_type, written.element_type)
+            return not existing.element_required and is_same_type(existing.element_type, written.element_type)
         case iceberg.MapType(), iceberg.MapType():
-            is_key = is_alike(held.key_type, written.key_type)
-            return is_key and not held.value_required and is_alike(held.value_type, written.value_type)
+            is_key = is_same_type(existing.key_type, written.key_type)
+            return is_key and not existing.value_required and is_same_type(existing.value_type, written.value_type)
         case iceberg.StructType(), iceberg.StructType():
-            names = [field.name for field in held.fields] == [field.name for field in written.fields]
+            names = [field.name for field in existing.fields] == [field.name for field in written.fields]
             return names and all(
-                not of.required and is_alike(of.field_type, each.field_type)
-                for of, each in zip(held.fields, written.fields, strict=True)
+                not member.required and is_same_type(member.field_type, each.field_type)
+                for member, each in zip(existing.fields, written.fields, strict=True)
             )
         case _:
-            return held == written
+            return existing == written
 
 
 def written_schema(table: Schema, columns: Sequence[Column]) -> Schema:
@@ -122,8 +122,8 @@ def as_written(batch: pa.RecordBatch, columns: Sequence[Column], into: pa.Schema
 
 
 def _check(cell: pa.Array, column: Column, where: str) -> None:
-    moments = cell.view(pa.int64())
-    out = pc.or_(pc.less(moments, _YEAR_1), pc.greater_equal(moments, _YEAR_10000))
+    micros = cell.view(pa.int64())
+    out = pc.or_(pc.less(micros, _YEAR_1), pc.greater_equal(micros, _YEAR_10000))
     if pc.any(out).as_py():
         raise DestinationRefused(
             f"{where}: column {column.name} has a moment outside of the years 1 to 9999; nothing was sent; have the "
@@ -146,8 +146,8 @@ def _widened(kind: Type) -> pa.DataType:
 
 
 def _field(field: NestedField) -> pa.Field:
-    said = {_PARQUET_ID: str(field.field_id).encode()}
-    return pa.field(field.name, _parquet_type(field.field_type), nullable=field.optional, metadata=said)
+    metadata = {_PARQUET_ID: str(field.field_id).encode()}
+    return pa.field(field.name, _parquet_type(field.field_type), nullable=field.optional, metadata=metadata)
 
 
 def _parquet_type(kind: IcebergType) -> pa.DataType:

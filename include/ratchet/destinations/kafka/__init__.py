@@ -59,18 +59,18 @@ class KafkaTopic(KafkaTopicConfig, frozen=True):
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         # Loading a spec must not import the Kafka clients.
-        from ratchet.destinations.kafka.client import TopicOutside
+        from ratchet.destinations.kafka.client import KafkaTopicClient
         from ratchet.destinations.kafka.marks import Marks
         from ratchet.formats.registry.client import Registry
 
         properties = json.loads(by)
         registry = None if self.registry is None else Registry(self.registry, registries[self.registry])
         with Marks(properties, f"{owner}: {self.address}") as marks:
-            outside = TopicOutside(self, owner, properties, marks, registry)
+            client = KafkaTopicClient(self, owner, properties, marks, registry)
             try:
-                yield outside
+                yield client
             finally:
-                outside.let_go()
+                client.close_producer()
 
     def erasure_advice(self, *, keyed: bool) -> str:
         return f"{COMPACTION_ADVICE} If the topic is not compacted: {TRUNCATE_ADVICE}" if keyed else TRUNCATE_ADVICE

@@ -14,74 +14,80 @@ import pyarrow as pa
 from fastavro import parse_schema, schemaless_writer
 from psycopg import sql
 
-from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations import sql_encoding
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import TrialEnded
-from ratchet.destinations.kafka.serializers import Record, RecordValues, Refused, Row
+from ratchet.destinations.kafka.serializers import Record, Refused, Row, Serializer
 from ratchet.formats.json.decoder import JsonDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
 
-_AT_ONCE = 1_000
-_UNKEPT = "a value that no record holds (a day outside of the years 1 to 9999, or within an array NaN or an infinity)"
+_BATCH_ROWS = 1_000
+_UNSUPPORTED_VALUE = (
+    "a value that no record holds (a day outside of the years 1 to 9999, or within an array NaN or an infinity)"
+)
 
 
-class AvroValues(RecordValues):
+class AvroSerializer(Serializer):
     """Serializes rows as Avro records."""
 
-    def __init__(self, fields: Sequence[Column], schema: str, number: int):
+    def __init__(self, fields: Sequence[Column], schema: str, schema_id: int):
         """`schema` describes `fields`, and is registered under `schema_id`."""
         self._schema = parse_schema(json.loads(schema))
-        self._front = b"\x00" + number.to_bytes(4, "big")
+        self._prefix = b"\x00" + schema_id.to_bytes(4, "big")
         plain = [column for column in fields if not _is_nested(column.type)]
         nested = [column for column in fields if _is_nested(column.type)]
         self._plain, self._nested = [column.name for column in plain], [column.name for column in nested]
         # Nulls are allowed here, as in all other columns.
-        self._read = JsonDecoder(tuple(map(as_rendered, nested)))
+        self._decoder = JsonDecoder(tuple(map(as_rendered, nested)))
         # Readers support only the years 1 to 9999, whatever the declared unit.
-        moments = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
-        self.asked = [
-            rendered.unfit_of([*nested, *moments, *(column for column in plain if isinstance(column.type, Date))]),
+        timestamps = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
+        self.expressions = [
+            sql_encoding.unfit_of(
+                [*nested, *timestamps, *(column for column in plain if isinstance(column.type, Date))]
+            ),
             sql.SQL("_txid is not null"),
-            rendered.json_of(nested) if nested else sql.NULL,
-            *(_asked(column.type, sql.Identifier(column.name)) for column in plain),
+            sql_encoding.json_of(nested) if nested else sql.NULL,
+            *(_select_expression(column.type, sql.Identifier(column.name)) for column in plain),
         ]
 
     def records(self, rows: Iterable[Row], refused: Refused) -> Iterator[Record]:
-        for some in _batches(rows):
-            for unfit, *_, said in some:
+        for batch in _batches(rows):
+            for unfit, *_, header in batch:
                 if unfit is not None:
-                    raise refused(said, f"column {unfit} has {_UNKEPT}")
-            there = [row for row in some if row[1]]
-            within = self._within(there, refused)
-            for _, is_there, _, *cells, key, said in some:
+                    raise refused(header, f"column {unfit} has {_UNSUPPORTED_VALUE}")
+            live_rows = [row for row in batch if row[1]]
+            nested_values = self._decode_nested(live_rows, refused)
+            for _, is_live, _, *cells, key, header in batch:
                 value = None
-                if is_there:
-                    value = self._value(dict(zip(self._plain, cells, strict=True)) | next(within), said, refused)
-                yield value, key, said
+                if is_live:
+                    value = self._value(
+                        dict(zip(self._plain, cells, strict=True)) | next(nested_values), header, refused
+                    )
+                yield value, key, header
 
-    def _value(self, row: dict[str, Any], said: str, refused: Refused) -> bytes:
-        into = BytesIO()
-        into.write(self._front)
+    def _value(self, row: dict[str, Any], header: str, refused: Refused) -> bytes:
+        buffer = BytesIO()
+        buffer.write(self._prefix)
         try:
-            schemaless_writer(into, self._schema, row)
+            schemaless_writer(buffer, self._schema, row)
         except Exception as error:
             # The original message may quote a value.
-            why = f"it cannot be written by the schema of its columns ({type(error).__name__})"
-            raise refused(said, why) from None
-        return into.getvalue()
+            reason = f"it cannot be written by the schema of its columns ({type(error).__name__})"
+            raise refused(header, reason) from None
+        return buffer.getvalue()
 
-    def _within(self, rows: list[Row], refused: Refused) -> Iterator[dict[str, Any]]:
+    def _decode_nested(self, rows: list[Row], refused: Refused) -> Iterator[dict[str, Any]]:
         """Decode each row's nested columns from JSON into values for fastavro."""
         if not self._nested:
             return repeat({})
-        decoded = self._read.decode(pa.array([row[2].encode() for row in rows], pa.binary()))
+        decoded = self._decoder.decode(pa.array([row[2].encode() for row in rows], pa.binary()))
         for row, error in zip(rows, decoded.errors.to_pylist(), strict=True):
             if error is not None:
                 raise refused(row[-1], "an array, a map or a struct of it is not what its columns are now")
         columns = [
-            [_made(column.type, cell) for cell in cells.to_pylist()]
-            for column, cells in zip(self._read.columns, decoded.columns.columns, strict=True)
+            [_to_avro(column.type, cell) for cell in cells.to_pylist()]
+            for column, cells in zip(self._decoder.columns, decoded.columns.columns, strict=True)
         ]
         return (dict(zip(self._nested, cells, strict=True)) for cells in zip(*columns, strict=True))
 
@@ -92,7 +98,7 @@ def _batches(rows: Iterable[Row]) -> Iterator[list[Row]]:
     try:
         for row in rows:
             batch.append(row)
-            if len(batch) == _AT_ONCE:
+            if len(batch) == _BATCH_ROWS:
                 yield batch
                 batch = []
     except TrialEnded:
@@ -107,14 +113,14 @@ def _is_nested(kind: Type) -> bool:
     return isinstance(kind, Array | Map | Struct)
 
 
-def _asked(kind: Type, value: sql.Composable) -> sql.Composable:
+def _select_expression(kind: Type, value: sql.Composable) -> sql.Composable:
     """Return the SQL expression that yields a value as fastavro expects it."""
     match kind:
         case Date() | Timestamp():
             # Infinite values are refused later, and would make the subtraction fail.
-            return sql.SQL("case when isfinite({}) then {} end").format(value, rendered.number_of(kind, value))
+            return sql.SQL("case when isfinite({}) then {} end").format(value, sql_encoding.number_of(kind, value))
         case Time():
-            return rendered.number_of(kind, value)
+            return sql_encoding.number_of(kind, value)
         case Floating(32):
             # Its shortest text would be rounded twice.
             return sql.SQL("{}::double precision").format(value)
@@ -124,7 +130,7 @@ def _asked(kind: Type, value: sql.Composable) -> sql.Composable:
             return value
 
 
-def _made(kind: Type, cell: Any) -> Any:
+def _to_avro(kind: Type, cell: Any) -> Any:
     """Convert a value from Arrow for fastavro."""
     if cell is None:
         return None
@@ -132,10 +138,10 @@ def _made(kind: Type, cell: Any) -> Any:
         case Time():
             return time.fromisoformat(cell)
         case Array(element):
-            return [_made(element, each) for each in cell]
+            return [_to_avro(element, each) for each in cell]
         case Map(value):
-            return {name: _made(value, each) for name, each in cell}
+            return {name: _to_avro(value, each) for name, each in cell}
         case Struct(members):
-            return {member.name: _made(member.type, cell[member.name]) for member in members}
+            return {member.name: _to_avro(member.type, cell[member.name]) for member in members}
         case _:
             return cell

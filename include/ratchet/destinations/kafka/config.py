@@ -62,7 +62,7 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
 
     @field_validator("kafka")
     @classmethod
-    def _is_named(cls, kafka: str | None) -> str | None:
+    def _check_connection_id(cls, kafka: str | None) -> str | None:
         if kafka == "":
             raise ValueError("name the Airflow connection to Kafka, or leave it out")
         return kafka

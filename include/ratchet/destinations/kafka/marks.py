@@ -31,13 +31,13 @@ CONFIGS = {
 _ATTEMPTS = tuple(CONFIGS), ("cleanup.policy", "segment.ms"), ("cleanup.policy",)
 """Hosted services restrict topic settings. Only compaction is required; the others keep reads short."""
 _SETTINGS_REFUSED = client_errors.PolicyViolationError, client_errors.InvalidConfigurationError
-_OF_MARKS = Topics.one(MARKS)
+_MARKER_TOPIC = Topics.one(MARKS)
 DECIDED_SECONDS = 5.0
 """How long a read waits for an open transaction to finish."""
 
 
 @dataclass(frozen=True)
-class Kept:
+class StoredMark:
     """A stored marker, with its owner and the topic's properties when delivery started."""
 
     step: int
@@ -55,7 +55,7 @@ class Kept:
     def mark(self) -> Mark:
         return Mark(self.step, self.token)
 
-    def written(self) -> bytes:
+    def to_json(self) -> bytes:
         return json.dumps(asdict(self)).encode()
 
 
@@ -74,7 +74,7 @@ class Marks(Kafka):
         super().__init__(properties)
         self.where = where
 
-    def read(self, key: bytes) -> Kept | None:
+    def read(self, key: bytes) -> StoredMark | None:
         """Return the current marker under the key, or None.
 
         Raises Undecided if a transaction stays open too long, since the latest marker may be in it or after it. Raises
@@ -84,16 +84,16 @@ class Marks(Kafka):
             self.topic_id(MARKS)
         except UnknownTopic:
             return None
-        self._see_that_they_stay()
+        self._check_cleanup_policy()
         value = None
-        for records in self._reaching(lambda: list(self._committed(self._whole())), f"READ on topic {MARKS!r}"):
+        for records in self._reaching(lambda: list(self._committed(self._stable_range())), f"READ on topic {MARKS!r}"):
             for record in records:
                 if record.key == key:
                     value = record.value
         if value is None:
             return None
         try:
-            return Kept(**json.loads(value))
+            return StoredMark(**json.loads(value))
         except (ValueError, TypeError):
             raise DestinationRefused(
                 f"{self.where}: {MARKS}: what stands under {key.decode()} is no mark; somebody else writes there"
@@ -137,8 +137,8 @@ class Marks(Kafka):
         partitions = self.topic_id(topic)[1]
         begins = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.EARLIEST)
         ends = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.LATEST)
-        every = [OffsetRange(topic, p, begins[p], ends[p]) for p in partitions]
-        return self._reaching(lambda: any(map(any, map(self._committed, every))), f"READ on topic {topic!r}")
+        ranges = [OffsetRange(topic, p, begins[p], ends[p]) for p in partitions]
+        return self._reaching(lambda: any(map(any, map(self._committed, ranges))), f"READ on topic {topic!r}")
 
     def longest_record(self, topic: str) -> int:
         """Return the topic's batch size limit in bytes."""
@@ -148,19 +148,19 @@ class Marks(Kafka):
         """Whether the topic is compacted, and therefore rejects records without a key."""
         return "compact" in self._config(topic, "cleanup.policy")
 
-    def _whole(self) -> OffsetRange:
+    def _stable_range(self) -> OffsetRange:
         """Return the marker topic's current offset range, once all transactions in it have finished."""
-        (begin,) = self._list_offsets(_OF_MARKS, [0], OffsetSpec.EARLIEST).values()
-        everything = self._listed(_OF_MARKS, [0], OffsetSpec.LATEST, IsolationLevel.READ_UNCOMMITTED)
+        (begin,) = self._list_offsets(_MARKER_TOPIC, [0], OffsetSpec.EARLIEST).values()
+        everything = self._listed(_MARKER_TOPIC, [0], OffsetSpec.LATEST, IsolationLevel.READ_UNCOMMITTED)
         end = everything[0].offset
         deadline = monotonic() + DECIDED_SECONDS
-        while self._list_offsets(_OF_MARKS, [0], OffsetSpec.LATEST)[0] < end:
+        while self._list_offsets(_MARKER_TOPIC, [0], OffsetSpec.LATEST)[0] < end:
             if monotonic() > deadline:
                 raise Undecided
             sleep(0.02)
         return OffsetRange(MARKS, 0, begin, end)
 
-    def _see_that_they_stay(self) -> None:
+    def _check_cleanup_policy(self) -> None:
         policy = self._config(MARKS, "cleanup.policy")
         if policy != "compact":
             raise DestinationRefused(
@@ -173,10 +173,10 @@ class Marks(Kafka):
             admin = self._open()
             # The client's public method reports denied access as an empty configuration.
             request = admin._describe_configs_request([ConfigResource(ConfigResourceType.TOPIC, topic, {name: None})])
-            (said,) = admin._manager.run(admin._manager.send, request).results
-            error = client_errors.for_code(said.error_code)
+            (result,) = admin._manager.run(admin._manager.send, request).results
+            error = client_errors.for_code(result.error_code)
             if error is not client_errors.NoError:
-                raise error(f"topic {topic!r}: {said.error_message}")
-            return {config.name: config.value for config in said.configs}[name]
+                raise error(f"topic {topic!r}: {result.error_message}")
+            return {config.name: config.value for config in result.configs}[name]
 
         return self._reaching(ask, f"DESCRIBE_CONFIGS on topic {topic!r}")

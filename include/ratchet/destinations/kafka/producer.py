@@ -26,7 +26,7 @@ _QUEUE_BYTES = 16 << 20
 """The size of the client's queue, in addition to room for one record of the largest size."""
 _REQUEST_SECONDS = 300
 """librdkafka's longest request timeout. Under a quota, a request waits for all earlier ones on its connection."""
-_AT_ONCE = 1_000_000
+_BATCH_BYTES = 1_000_000
 """The batch size per partition. A single record may exceed it."""
 _SMALLEST, _LARGEST = 1_000, PRODUCER_MAX_BYTES
 """The range that librdkafka accepts for message.max.bytes."""
@@ -73,7 +73,7 @@ class TransactionalProducer:
         self._began = monotonic()
         self._failed: KafkaException | None = None
         self._failed_at = ""
-        self._heard = ""
+        self._last_error = ""
         self._throttled_until = 0.0
         self._heartbeat: Callable[[], None] | None = None
         try:
@@ -90,20 +90,20 @@ class TransactionalProducer:
                     "compression.type": "lz4",
                     "linger.ms": 20,
                     "message.max.bytes": max(min(longest, _LARGEST), _SMALLEST),
-                    "batch.size": max(min(longest, _AT_ONCE), 1),
+                    "batch.size": max(min(longest, _BATCH_BYTES), 1),
                     "queue.buffering.max.messages": 100_000,
                     "queue.buffering.max.kbytes": (_QUEUE_BYTES + min(longest, _LARGEST)) // 1024,
                     "delivery.report.only.error": True,
-                    "on_delivery": self._note,
-                    "error_cb": self._hear,
-                    "throttle_cb": self._note_throttle,
+                    "on_delivery": self._on_delivery,
+                    "error_cb": self._on_error,
+                    "throttle_cb": self._on_throttle,
                     # Relevant errors are raised instead.
                     "log_level": 0,
                 }
             )
         except KafkaException as error:
             raise SettingsError(f"{where}: {error.args[0].str()}") from None
-        with self._told():
+        with self._translating_errors():
             # Until a broker is connected, the client looks for the coordinator only every half second. Two responses
             # ensure a connection.
             for _ in range(2):
@@ -113,42 +113,42 @@ class TransactionalProducer:
     def begin(self, heartbeat: Callable[[], None] | None = None) -> None:
         """Begin a transaction. `heartbeat` is called at least once a second while it waits for deliveries."""
         self._failed, self._began, self._heartbeat = None, monotonic(), heartbeat
-        with self._told():
+        with self._translating_errors():
             self._producer.begin_transaction()
 
-    def send(self, topic: str, value: str | bytes | None, key: str | bytes | None, said: str) -> None:
+    def send(self, topic: str, value: str | bytes | None, key: str | bytes | None, header: str) -> None:
         """Queue a record. A later call may report its failure."""
         produce, full_since = self._producer.produce, None
         while True:
             try:
-                produce(topic, value, key, headers=[(HEADER, said)])
+                produce(topic, value, key, headers=[(HEADER, header)])
                 return
             except BufferError:
                 full_since = full_since or monotonic()
-                with self._told():
+                with self._translating_errors():
                     self._producer.poll(0.01)
                     self._check()
                     self._keep_waiting(full_since)
             except KafkaException as error:
-                self._failed, self._failed_at = error, f"the record of {said}"
-                with self._told():
+                self._failed, self._failed_at = error, f"the record of {header}"
+                with self._translating_errors():
                     self._check()
 
     def look(self) -> None:
         """Raise if a delivery has failed."""
-        with self._told():
+        with self._translating_errors():
             self._producer.poll(0)
             self._check()
 
     def put(self, topic: str, value: bytes, key: bytes) -> None:
         """Send one record to partition 0, and flush."""
-        with self._told():
+        with self._translating_errors():
             self._producer.produce(topic, value, key, partition=0)
         self.flush()
 
     def flush(self) -> None:
         """Wait until the brokers have acknowledged all records."""
-        with self._told():
+        with self._translating_errors():
             fewest, progress_at = inf, monotonic()
             while queued := self._producer.flush(1):
                 if queued < fewest:
@@ -158,7 +158,7 @@ class TransactionalProducer:
 
     def commit(self) -> None:
         """Commit. After DestinationUnreachable, the outcome is unknown until a new producer with this id starts."""
-        with self._told():
+        with self._translating_errors():
             self._producer.commit_transaction(ANSWER_SECONDS)
 
     def abort(self) -> None:
@@ -183,37 +183,37 @@ class TransactionalProducer:
         if self._heartbeat is not None:
             self._heartbeat()
 
-    def _note_throttle(self, event: ThrottleEvent) -> None:
+    def _on_throttle(self, event: ThrottleEvent) -> None:
         self._throttled_until = max(self._throttled_until, monotonic() + event.throttle_time)
 
-    def _note(self, error: KafkaError, message: Message) -> None:
+    def _on_delivery(self, error: KafkaError, message: Message) -> None:
         if self._failed is None:
             self._failed = KafkaException(error)
             # Reports carry no headers, and a per-record callback would slow down every record.
             self._failed_at = f"a row of {len(message.value() or b''):,} bytes, or one that was sent together with it,"
 
-    def _hear(self, error: KafkaError) -> None:
-        self._heard = error.str()
+    def _on_error(self, error: KafkaError) -> None:
+        self._last_error = error.str()
 
     def _check(self) -> None:
         if self._failed is not None:
             raise self._failed
 
     @contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translating_errors(self) -> Iterator[None]:
         try:
             yield
         except KafkaException as error:
-            raise self._said(error.args[0]) from error
+            raise self._translate(error.args[0]) from error
         except SystemError as error:
             # The client raises SystemError for a fatal error during another call. That error is the cause, unless a
             # delivery report intervened.
-            cause = error.__cause__.args[0] if isinstance(error.__cause__, KafkaException) else self._ended_by()
+            cause = error.__cause__.args[0] if isinstance(error.__cause__, KafkaException) else self._fatal_error()
             if cause is None:
                 raise
-            raise self._said(cause) from error
+            raise self._translate(cause) from error
 
-    def _ended_by(self) -> KafkaError | None:
+    def _fatal_error(self) -> KafkaError | None:
         """Return the client's fatal error, or None if there is none or nothing to abort.
 
         Any call reports that error. An abort is used because it cannot publish anything.
@@ -224,14 +224,14 @@ class TransactionalProducer:
             return None if error.args[0].code() == KafkaError._STATE else error.args[0]
         return None
 
-    def _said(self, error: KafkaError) -> Exception:
-        code, said = error.code(), " ".join(error.str().split())
+    def _translate(self, error: KafkaError) -> Exception:
+        code, message = error.code(), " ".join(error.str().split())
         if code in (KafkaError._STATE, KafkaError._FATAL, KafkaError._PURGE_QUEUE, KafkaError._PURGE_INFLIGHT):
             # A failed transaction cannot commit, and the attempt reports the original cause.
             try:
                 self._producer.commit_transaction(ANSWER_SECONDS)
             except KafkaException as cause:
-                code, said = cause.args[0].code(), " ".join(cause.args[0].str().split())
+                code, message = cause.args[0].code(), " ".join(cause.args[0].str().split())
         took = monotonic() - self._began
         if code in (*_FENCED, KafkaError.INVALID_TXN_STATE, KafkaError._MSG_TIMED_OUT) and took >= TRANSACTION_SECONDS:
             return DestinationRefused(
@@ -240,7 +240,7 @@ class TransactionalProducer:
                 "the producer_byte_rate quota if there is one"
             )
         if code in _FENCED:
-            return ProducerFenced(said)
+            return ProducerFenced(message)
         if code == KafkaError.INVALID_TRANSACTION_TIMEOUT:
             return DestinationRefused(
                 f"{self._where}: the brokers' transaction.max.timeout.ms is below {TRANSACTION_SECONDS} s, which a "
@@ -253,20 +253,20 @@ class TransactionalProducer:
             )
         if code in _REJECTED:
             return DestinationRefused(
-                f"{self._where}: the broker rejected a record ({said}), and nothing was sent. Check the topic's "
+                f"{self._where}: the broker rejected a record ({message}), and nothing was sent. Check the topic's "
                 "cleanup.policy (compaction needs keys), its timestamp limits and any validation on the broker."
             )
         if code in _GONE:
             return DestinationRefused(f"{self._where}: the topic is gone, or a partition of it; nothing was sent")
-        right = {
+        acl = {
             KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: f"WRITE and DESCRIBE on transactional id {self._id!r}",
             KafkaError.TOPIC_AUTHORIZATION_FAILED: "WRITE on the topic and on ratchet_marks",
             KafkaError.CLUSTER_AUTHORIZATION_FAILED: "IDEMPOTENT_WRITE on the cluster",
         }.get(code)
-        if right is not None:
+        if acl is not None:
             return DestinationRefused(
-                f"{self._where}: Kafka does not grant this connection's user {right} ({error.name()}); nothing was "
+                f"{self._where}: Kafka does not grant this connection's user {acl} ({error.name()}); nothing was "
                 "sent; grant it, or correct the connection"
             )
-        why = f"{said}: {self._heard}" if self._heard else said
-        return no_answer(self._where, why)
+        reason = f"{message}: {self._last_error}" if self._last_error else message
+        return no_answer(self._where, reason)

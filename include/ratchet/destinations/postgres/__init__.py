@@ -17,9 +17,11 @@ class Table(TableConfig, frozen=True):
     def dataset(self, by: str) -> Dataset:
         from psycopg.conninfo import conninfo_to_dict
 
-        found = {name: str(value) for name, value in conninfo_to_dict(by).items()}
-        host, port = (found.get(name, other).split(",")[0] for name, other in (("host", "localhost"), ("port", "5432")))
-        return Dataset.of_table(host, port, found.get("dbname", found.get("user", "postgres")), self.place)
+        parameters = {name: str(value) for name, value in conninfo_to_dict(by).items()}
+        host, port = (
+            parameters.get(name, other).split(",")[0] for name, other in (("host", "localhost"), ("port", "5432"))
+        )
+        return Dataset.of_table(host, port, parameters.get("dbname", parameters.get("user", "postgres")), self.place)
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
         from ratchet.destinations.postgres.client import rules_of
@@ -27,17 +29,17 @@ class Table(TableConfig, frozen=True):
         return rules_of(owner, self.place)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
-        from ratchet.destinations.postgres.client import Elsewhere
+        from ratchet.destinations.postgres.client import PostgresClient
 
-        with Elsewhere.connected(self.address, self.place, owner, by) as table:
+        with PostgresClient.connected(self.address, self.place, owner, by) as table:
             return table.rules()
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
-        from ratchet.destinations.postgres.client import Elsewhere
+        from ratchet.destinations.postgres.client import PostgresClient
 
-        with Elsewhere.connected(self.address, self.place, owner, by) as outside:
-            yield outside
+        with PostgresClient.connected(self.address, self.place, owner, by) as client:
+            yield client
 
     def erasure_advice(self, *, keyed: bool) -> str:
         from psycopg import sql

@@ -67,18 +67,18 @@ _INSERT = (
 _COUNT = "select count(*) from {puts} where _txid is not null"
 
 
-class Elsewhere(Outside):
+class PostgresClient(Outside):
     """A destination table and its row in the marker table."""
 
     EXACT_TRIALS = True
 
-    def __init__(self, address: str, place: Relation, owner: Owner, engine: Engine):
-        self._address, self._relation, self._owner, self._engine = address, place, owner, engine
-        self._mine = (marks.c.schema == place[0], marks.c.name == place[1])
+    def __init__(self, address: str, relation: Relation, owner: Owner, engine: Engine):
+        self._address, self._relation, self._owner, self._engine = address, relation, owner, engine
+        self._marker_filter = (marks.c.schema == relation[0], marks.c.name == relation[1])
 
     @classmethod
     @contextmanager
-    def connected(cls, address: str, place: Relation, owner: Owner, url: str) -> Generator[Elsewhere]:
+    def connected(cls, address: str, relation: Relation, owner: Owner, url: str) -> Generator[PostgresClient]:
         """Open the table, given the database's libpq URL."""
         try:
             engine = create_engine(
@@ -91,7 +91,7 @@ class Elsewhere(Outside):
             # The message omits the URL, which may contain a password.
             raise SettingsError(f"{owner}: the URL of {address} cannot be read") from None
         try:
-            yield cls(address, place, owner, engine)
+            yield cls(address, relation, owner, engine)
         finally:
             engine.dispose()
 
@@ -107,22 +107,22 @@ class Elsewhere(Outside):
         with self._begin() as conn:
             if catalog.kind_of(conn, SCHEMA, marks.name) is None:
                 return None
-            return self._held(conn)
+            return self._read_mark(conn)
 
     def start(self, mark: Mark) -> None:
         with self._begin() as conn:
             self._make_marks(conn)
-            if self._held(conn) is not None:
+            if self._read_mark(conn) is not None:
                 return
             self._make_table(conn)
-            self._own(conn, mark)
+            self._set_mark(conn, mark)
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         with self._begin() as conn:
             # A concurrent sender waits here, and then finds that the marker has moved.
-            if self._held(conn, lock=True) != at:
+            if self._read_mark(conn, lock=True) != at:
                 return False
-            self._fit(conn, change.columns)
+            self._check_columns(conn, change.columns)
             if isinstance(change, Puts):
                 self._put(conn, change)
             else:
@@ -131,7 +131,7 @@ class Elsewhere(Outside):
                 conn.execute(text("set constraints all immediate"))
                 raise TrialEnded
             moved = {"step": to.step, "token": to.token, "txid": change.until, "at": func.clock_timestamp()}
-            conn.execute(update(marks).where(*self._mine).values(moved))
+            conn.execute(update(marks).where(*self._marker_filter).values(moved))
         return True
 
     def rules(self) -> list[Rule]:
@@ -141,34 +141,36 @@ class Elsewhere(Outside):
 
     def counted(self) -> list[tuple[int, int]]:
         with self._begin() as conn:
-            asked = sql.SQL("select _txid, count(*) from {} where _txid is not null group by 1").format(self._place)
-            return driver_of(conn).execute(asked).fetchall()
+            query = sql.SQL("select _txid, count(*) from {} where _txid is not null group by 1").format(
+                self._identifier
+            )
+            return driver_of(conn).execute(query).fetchall()
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._begin() as conn:
             self._make_marks(conn)
-            if self._held(conn, lock=True) != at:
+            if self._read_mark(conn, lock=True) != at:
                 return False
             if content is not None:
                 if catalog.kind_of(conn, *self._relation) is None:
                     self._make_table(conn)
-                self._fit(conn, content.columns)
+                self._check_columns(conn, content.columns)
                 # Rows that users inserted have no txid, and are kept.
-                driver_of(conn).execute(sql.SQL("delete from {} where _txid is not null").format(self._place))
-                self._copy(conn, content, self._place)
-            self._own(conn, to)
+                driver_of(conn).execute(sql.SQL("delete from {} where _txid is not null").format(self._identifier))
+                self._copy(conn, content, self._identifier)
+            self._set_mark(conn, to)
         return True
 
-    def _held(self, conn: Connection, *, lock: bool = False) -> Mark | None:
+    def _read_mark(self, conn: Connection, *, lock: bool = False) -> Mark | None:
         """Return the marker. Raises DestinationRefused if it belongs to another destination."""
         query = select(marks.c.step, marks.c.token, marks.c.pipeline, marks.c.sink, marks.c.destination)
-        query = query.where(*self._mine)
-        found = conn.execute(query.with_for_update() if lock else query).one_or_none()
-        if found is None:
+        query = query.where(*self._marker_filter)
+        row = conn.execute(query.with_for_update() if lock else query).one_or_none()
+        if row is None:
             return None
-        step, token, *whose = found
-        if whose != [self._owner.pipeline, self._owner.sink, self._address]:
-            pipeline, sink, destination = whose
+        step, token, *ownership = row
+        if ownership != [self._owner.pipeline, self._owner.sink, self._address]:
+            pipeline, sink, destination = ownership
             raise DestinationRefused(
                 f"{self._where} is the destination {destination} of {pipeline}: {sink} already; name another table, or "
                 f"delete its row from {SCHEMA}.{marks.name} where that is over, and its rows"
@@ -176,7 +178,7 @@ class Elsewhere(Outside):
         return Mark(step, token)
 
     @property
-    def _place(self) -> sql.Identifier:
+    def _identifier(self) -> sql.Identifier:
         return sql.Identifier(*self._relation)
 
     def _make_marks(self, conn: Connection) -> None:
@@ -186,23 +188,23 @@ class Elsewhere(Outside):
             _make_schema(conn, SCHEMA)
             marks.create(conn)
 
-    def _own(self, conn: Connection, mark: Mark) -> None:
+    def _set_mark(self, conn: Connection, mark: Mark) -> None:
         """Store the marker for this pipeline, regardless of its previous owner."""
         schema, name = self._relation
         now = {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "destination": self._address}
         now |= {"step": mark.step, "token": mark.token, "txid": None, "at": func.clock_timestamp()}
-        mine = insert(marks).values(schema=schema, name=name, **now)
-        conn.execute(mine.on_conflict_do_update(index_elements=["schema", "name"], set_=now))
+        statement = insert(marks).values(schema=schema, name=name, **now)
+        conn.execute(statement.on_conflict_do_update(index_elements=["schema", "name"], set_=now))
 
     def _add(self, conn: Connection, change: Change) -> None:
         """Append rows, first deleting those of the same transaction if the change replaces them."""
         if change.replaces:
-            gone = sql.SQL("delete from {} where _txid = {}").format(self._place, change.txid)
-            driver_of(conn).execute(gone)
-        kept = self._copy(conn, change, self._place)
-        if kept != (change.rows if change.trial is None else len(change.trial)):
+            deletion = sql.SQL("delete from {} where _txid = {}").format(self._identifier, change.txid)
+            driver_of(conn).execute(deletion)
+        stored = self._copy(conn, change, self._identifier)
+        if stored != (change.rows if change.trial is None else len(change.trial)):
             raise DestinationRefused(
-                f"{self._where}: PostgreSQL has kept {kept:,} of {counted(change.rows, 'row')}; a trigger on the "
+                f"{self._where}: PostgreSQL has kept {stored:,} of {counted(change.rows, 'row')}; a trigger on the "
                 "table must leave them alone; nothing was sent"
             )
 
@@ -211,7 +213,7 @@ class Elsewhere(Outside):
         self._check_unique(conn)
         columns, keys = _names(puts.columns), _names(puts.key)
         parts = {
-            "place": self._place,
+            "place": self._identifier,
             "puts": sql.Identifier("pg_temp", "ratchet_puts"),
             "columns": sql.SQL(", ").join(columns),
             "keys": sql.SQL(", ").join(keys),
@@ -227,11 +229,11 @@ class Elsewhere(Outside):
         driver.execute(make)
         self._copy(conn, puts, parts["puts"])
         driver.execute(remove)
-        kept = driver.execute(insert_all).rowcount
+        stored = driver.execute(insert_all).rowcount
         (rows,) = driver.execute(number).fetchone() or (0,)
-        if kept != rows:
+        if stored != rows:
             raise DestinationRefused(
-                f"{self._where}: PostgreSQL has kept {kept:,} of {counted(rows, 'row')}; a trigger on the table must "
+                f"{self._where}: PostgreSQL has kept {stored:,} of {counted(rows, 'row')}; a trigger on the table must "
                 "leave them alone, and a row of your own, without a _txid, must not have a key of theirs; nothing was "
                 "sent"
             )
@@ -244,11 +246,11 @@ class Elsewhere(Outside):
                 f"{self._where} has no unique index of {', '.join(names)} alone; nothing was sent; `create unique "
                 "index` there, without a condition, and not deferrable"
             )
-        alike = catalog.with_other_likeness(conn, self._relation, names)
-        if alike:
+        nondeterministic = catalog.with_other_likeness(conn, self._relation, names)
+        if nondeterministic:
             raise DestinationRefused(
-                f"{self._where}: column {alike[0]} has a collation by which unlike texts are the same key; nothing was "
-                "sent; give it another one there"
+                f"{self._where}: column {nondeterministic[0]} has a collation by which unlike texts are the same key; "
+                "nothing was sent; give it another one there"
             )
 
     def _copy(self, conn: Connection, content: Content, into: sql.Composable) -> int:
@@ -278,26 +280,26 @@ class Elsewhere(Outside):
                 f"{self._where} has rows already, and none is this pipeline's; name another table, or empty it"
             )
 
-    def _fit(self, conn: Connection, columns: Sequence[Column]) -> None:
+    def _check_columns(self, conn: Connection, columns: Sequence[Column]) -> None:
         """Check that existing columns have exactly the written types, and add missing ones."""
-        held = catalog.columns(conn, self._relation)
-        if not held:
+        existing = catalog.columns(conn, self._relation)
+        if not existing:
             raise DestinationRefused(f"{self._where} does not exist; its mark does, so somebody has dropped it")
         renamed = dict(self._owner.renamed)
         for column in columns:
             name, kind = column.name, sql_type(column.type)
-            if name not in held and renamed.get(name) in held:
+            if name not in existing and renamed.get(name) in existing:
                 raise DestinationRefused(
                     f"{self._where} has no column {name}, which was {renamed[name]}; rename it there too"
                 )
-            if name not in held:
+            if name not in existing:
                 added = sql.SQL("alter table {} add column {} {}")
                 # The type name is generated, and contains no user input.
-                kind_said = sql.SQL(catalog.type_of(conn, kind))  # pyright: ignore[reportArgumentType]
-                driver_of(conn).execute(added.format(self._place, sql.Identifier(name), kind_said))
-            elif not catalog.is_type(conn, held[name], kind):
+                type_name = sql.SQL(catalog.type_of(conn, kind))  # pyright: ignore[reportArgumentType]
+                driver_of(conn).execute(added.format(self._identifier, sql.Identifier(name), type_name))
+            elif not catalog.is_type(conn, existing[name], kind):
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {held[name].type.lower()}, and is written as "
+                    f"{self._where}: column {name} is {existing[name].type.lower()}, and is written as "
                     f"{catalog.type_of(conn, kind).lower()}; alter it there"
                 )
 
@@ -316,27 +318,27 @@ class Elsewhere(Outside):
                 conn.exec_driver_sql(UTF8)
                 yield conn
         except (DBAPIError, psycopg.Error) as error:
-            raise self._told(getattr(error, "orig", None) or error) from error
+            raise self._translate(getattr(error, "orig", None) or error) from error
 
-    def _told(self, error: BaseException) -> DestinationUnreachable | DestinationRefused:
-        said = " ".join(postgres_said(error, private=self._owner.private).split())
-        passes = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | psycopg.InternalError)
+    def _translate(self, error: BaseException) -> DestinationUnreachable | DestinationRefused:
+        message = " ".join(postgres_said(error, private=self._owner.private).split())
+        is_transient = isinstance(error, psycopg.OperationalError | psycopg.InterfaceError | psycopg.InternalError)
         # Class 54, such as a key too long for its index, is permanent although psycopg calls it operational.
-        passes = passes and not str(getattr(error, "sqlstate", None) or "").startswith("54")
-        if passes:
-            return no_answer(self._where, said)
+        is_transient = is_transient and not str(getattr(error, "sqlstate", None) or "").startswith("54")
+        if is_transient:
+            return no_answer(self._where, message)
         return DestinationRefused(
-            f"{self._where}: {said}; nothing was sent; correct that there, or `ratchet detach "
+            f"{self._where}: {message}; nothing was sent; correct that there, or `ratchet detach "
             f"{self._owner.pipeline} {self._address} --reason …`"
         )
 
 
-def rules_of(owner: Owner, place: Relation, conn: Connection | None = None) -> list[Rule]:
+def rules_of(owner: Owner, relation: Relation, conn: Connection | None = None) -> list[Rule]:
     """Return the limits of the table as ratchet creates it, and with a connection those that users added."""
     from ratchet.checks.postgres_tables import table_rules
 
     columns, key = ([column.name for column in each] for each in (owner.columns, owner.key))
-    return table_rules(owner.fields, [columns], [key], conn=conn, relations=[place])
+    return table_rules(owner.fields, [columns], [key], conn=conn, relations=[relation])
 
 
 def _names(columns: Sequence[Column]) -> list[sql.Identifier]:
@@ -345,6 +347,6 @@ def _names(columns: Sequence[Column]) -> list[sql.Identifier]:
 
 def _make_schema(conn: Connection, name: str) -> None:
     """Create a schema if it is missing. IF NOT EXISTS would require the privilege even for an existing one."""
-    asked = text("select exists (select from pg_namespace where nspname = :name)")
-    if not conn.execute(asked, {"name": name}).scalar_one():
+    query = text("select exists (select from pg_namespace where nspname = :name)")
+    if not conn.execute(query, {"name": name}).scalar_one():
         conn.execute(CreateSchema(name))

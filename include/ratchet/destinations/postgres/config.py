@@ -25,7 +25,7 @@ class TableConfig(Destination, ABC, frozen=True):
 
     @field_validator("database")
     @classmethod
-    def _is_named(cls, database: str) -> str:
+    def _check_connection_id(cls, database: str) -> str:
         if not database:
             raise ValueError("name the Airflow connection to the database")
         return database

@@ -10,7 +10,7 @@ from ratchet.spec.columns import Column
 from ratchet.spec.types import Boolean, Date, Integer, String, Type
 
 
-def directory_of(name: str) -> str:
+def normalize_directory(name: str) -> str:
     """Normalize an absolute path. Raises ValueError if it is invalid."""
     if re.search(r"[%\\\x00-\x1f]", name):
         raise ValueError(f"{name!r}: a directory of a lake has no '%', no backslash and no control character")
@@ -21,7 +21,7 @@ def directory_of(name: str) -> str:
     return str(path)
 
 
-def is_for_directories(kind: Type) -> bool:
+def is_partition_type(kind: Type) -> bool:
     """Whether all values of the type round-trip through a directory name.
 
     Delta Lake writes unreadable names for negative decimals, and names that read back differently for bytes.
@@ -29,13 +29,13 @@ def is_for_directories(kind: Type) -> bool:
     return isinstance(kind, Boolean | Date | Integer | String)
 
 
-def undivided(by: Sequence[str], fields: Sequence[Column]) -> str | None:
+def partition_problem(by: Sequence[str], fields: Sequence[Column]) -> str | None:
     """Return a one-line reason why the columns cannot be partitioned this way, or None."""
     known = {column.name: column for column in fields}
     for name in by:
         if name not in known:
             return f"partition_by {name!r} is not one of columns: {', '.join(known)}"
-        if not is_for_directories(known[name].type):
+        if not is_partition_type(known[name].type):
             return (
                 f"partition_by {name!r}: the name of a directory does not hold values of type {known[name].type}; use "
                 "a date, a boolean, a number without fraction, or a string"

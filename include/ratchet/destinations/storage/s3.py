@@ -41,7 +41,9 @@ _KEY = re.compile(r"[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*")
 """The characters that all clients encode identically."""
 _KEY_BYTES = 700
 """S3 allows 1,024 bytes per key. The rest is reserved for paths within the table."""
-_TAKEN = "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
+_SUPPORTED_EXTRAS = (
+    "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
+)
 _TOKENS = ("aws_session_token", "aws_token", "session_token", "token")
 """The names, in any case, under which delta-rs looks for a session token, including in the environment."""
 _REGION = "us-east-1"
@@ -93,7 +95,7 @@ class ObjectStore:
             retry_config={"max_retries": RETRIES, "retry_timeout": timedelta(seconds=RETRY_SECONDS)},
         )
 
-    def compares(self) -> bool:
+    def supports_conditional_put(self) -> bool:
         """Test whether the store honors conditional puts, by creating and deleting an empty object.
 
         This cannot show whether concurrent puts are handled correctly. obstore's errors propagate.
@@ -105,13 +107,13 @@ class ObjectStore:
         try:
             obstore.put(store, key, b"", mode="create")
             obstore.put(store, key, b"", mode="create")
-            compares = False
+            supported = False
         except AlreadyExistsError:
-            compares = True
+            supported = True
         # The object is empty, and the user may lack permission to delete it.
         with suppress(BaseError):
             obstore.delete(store, key)
-        return compares
+        return supported
 
     @property
     def url(self) -> str:
@@ -131,7 +133,7 @@ def check_connection(name: str, store: str | None) -> None:
         raise ValueError(f"store: {name} is a directory, which has none; leave store out, or name s3://…")
 
 
-def spelt(name: str) -> str:
+def normalize_url(name: str) -> str:
     """Normalize `s3://bucket/prefix`. Raises ValueError if it is invalid."""
     return "s3://" + "/".join(place_of(name))
 
@@ -140,8 +142,8 @@ def place_of(name: str) -> tuple[str, str]:
     """Split `s3://bucket/prefix` into bucket and prefix, without trailing slashes. Raises ValueError if invalid."""
     scheme, _, rest = name.partition("://")
     if scheme != "s3":
-        way = f"write s3://{rest}" if scheme.lower() in ("s3", "s3a", "s3n") else "other stores are not tried yet"
-        raise ValueError(f"{name!r}: an object store is named as s3://bucket/orders; {way}")
+        remedy = f"write s3://{rest}" if scheme.lower() in ("s3", "s3a", "s3n") else "other stores are not tried yet"
+        raise ValueError(f"{name!r}: an object store is named as s3://bucket/orders; {remedy}")
     if "@" in name:
         # The message omits the URL, which may contain a password.
         raise ValueError("the name of a place in an object store has no login in it; the connection has that")
@@ -178,11 +180,11 @@ def options_of(
     settings raise SettingsError, because ignoring a role would use the wrong privileges. Errors show no value except
     the endpoint.
     """
-    unknown = sorted(extra.keys() - set(_TAKEN.split(", ")))
+    unknown = sorted(extra.keys() - set(_SUPPORTED_EXTRAS.split(", ")))
     if unknown:
         raise SettingsError(
-            f"{where}: {unknown[0]!r} in its extra is not supported for object stores, which take {_TAKEN}; a role "
-            "or a profile is given by the environment of Airflow's processes, with login and password left empty"
+            f"{where}: {unknown[0]!r} in its extra is not supported for object stores, which take {_SUPPORTED_EXTRAS}; "
+            "a role or a profile is given by the environment of Airflow's processes, with login and password left empty"
         )
     if extra.get("verify", True) is not True:
         raise SettingsError(f"{where}: 'verify' in its extra must be true: certificates are always checked")
@@ -195,11 +197,11 @@ def options_of(
     if token and not login:
         raise SettingsError(f"{where}: 'aws_session_token' in its extra needs a login and a password")
     region = _text(where, extra, "region_name")
-    endpoint = _endpoint(where, endpoint or _of_service(where, extra) or _text(where, extra, "endpoint_url"))
+    endpoint = _endpoint(where, endpoint or _service_endpoint(where, extra) or _text(where, extra, "endpoint_url"))
     bucket_endpoint = extra.get("bucket_endpoint", False)
     if not isinstance(bucket_endpoint, bool) or (bucket_endpoint and not endpoint):
         raise SettingsError(f"{where}: 'bucket_endpoint' in its extra must be true or false, and needs an endpoint")
-    found = {
+    options = {
         # ratchet's own option, which `ObjectStore.at` removes.
         "bucket_endpoint": "true" if bucket_endpoint else None,
         "aws_access_key_id": login,
@@ -215,7 +217,7 @@ def options_of(
         "aws_conditional_put": "etag",
         "aws_skip_signature": "false",
     }
-    return {name: value for name, value in found.items() if value}
+    return {name: value for name, value in options.items() if value}
 
 
 def _virtual_addressing(bucket: str, options: Mapping[str, str]) -> dict[str, str]:
@@ -249,17 +251,17 @@ def _object(where: str, extra: Mapping[str, Any], name: str) -> dict[str, Any]:
     return cast("dict[str, Any]", value)
 
 
-def _of_service(where: str, extra: Mapping[str, Any]) -> str | None:
+def _service_endpoint(where: str, extra: Mapping[str, Any]) -> str | None:
     """Return the S3-specific endpoint from `service_config`."""
     return _text(where, _object(where, _object(where, extra, "service_config"), "s3"), "endpoint_url")
 
 
 def _is_virtual(where: str, extra: Mapping[str, Any]) -> str | None:
     """Return whether botocore's `config_kwargs` selects virtual-hosted addressing, or None if it is unset."""
-    said = dict(_object(where, extra, "config_kwargs"))
-    of_s3 = said.pop("s3", {})
-    style = of_s3.get("addressing_style") if isinstance(of_s3, dict) else None
-    if said or of_s3 not in ({}, {"addressing_style": style}) or style not in (None, "path", "virtual"):
+    config = dict(_object(where, extra, "config_kwargs"))
+    s3_config = config.pop("s3", {})
+    style = s3_config.get("addressing_style") if isinstance(s3_config, dict) else None
+    if config or s3_config not in ({}, {"addressing_style": style}) or style not in (None, "path", "virtual"):
         raise SettingsError(
             f"{where}: of 'config_kwargs' in its extra nothing but "
             '{"s3": {"addressing_style": "path"}}, or "virtual", is supported'
@@ -267,19 +269,19 @@ def _is_virtual(where: str, extra: Mapping[str, Any]) -> str | None:
     return {"path": "false", "virtual": "true"}.get(style or "")
 
 
-def _endpoint(where: str, given: str | None) -> str | None:
-    if not given:
+def _endpoint(where: str, endpoint: str | None) -> str | None:
+    if not endpoint:
         return None
-    url = urlsplit(given)
+    url = urlsplit(endpoint)
     if "@" in url.netloc:
         # The message omits the URL, which may contain a password.
         raise SettingsError(f"{where}: its endpoint has a login in it; put that into the connection's own fields")
     try:
-        is_fit = url.scheme in ("http", "https") and bool(url.hostname) and (url.port or 1) > 0
+        is_valid = url.scheme in ("http", "https") and bool(url.hostname) and (url.port or 1) > 0
     except ValueError:
-        is_fit = False
-    if not is_fit or url.query or url.fragment or re.search(r"\s", given):
+        is_valid = False
+    if not is_valid or url.query or url.fragment or re.search(r"\s", endpoint):
         raise SettingsError(
-            f"{where}: its endpoint {given!r} is no address; write it as https://HOST or http://HOST:9000"
+            f"{where}: its endpoint {endpoint!r} is no address; write it as https://HOST or http://HOST:9000"
         )
-    return given.rstrip("/")
+    return endpoint.rstrip("/")

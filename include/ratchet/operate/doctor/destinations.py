@@ -21,7 +21,7 @@ PATIENCE = timedelta(minutes=5)
 """Maintenance runs every minute, so a delivery that is this late will not recover by itself."""
 
 
-class _Unnamed(Exception):
+class _NoConnection(Exception):
     """The destination's connection is missing or invalid in this environment."""
 
 
@@ -36,19 +36,19 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline], opener: Callable[[Pipeline
 
 
 def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Iterator[Finding]:
-    seen = status(ledger, spec.name)
-    of = next((each for each in seen.destinations if each.destination == address), None)
-    if of is None:
+    snapshot = status(ledger, spec.name)
+    state = next((each for each in snapshot.destinations if each.destination == address), None)
+    if state is None:
         # Destinations are registered together with tables, so the table check reports this.
         return
-    if of.detached_at is not None:
+    if state.detached_at is not None:
         # The pipeline does not depend on a detached destination's server.
-        yield warning(CODE, destination_of(spec.name, of), "Attach it when it may get rows again.")
+        yield warning(CODE, destination_of(spec.name, state), "Attach it when it may get rows again.")
         return
-    late = _late(spec, of, seen.at)
+    late = _late(spec, state, snapshot.at)
     try:
         mark = _mark(ledger, spec, address, opens)
-    except _Unnamed as error:
+    except _NoConnection as error:
         yield from late
         yield warning(CODE, f"{address}: not checked: {error}", "Set it, and examine again.")
     except Undecided:
@@ -59,8 +59,8 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
             remedy += f" `ratchet detach {spec.name} {address} --reason …` lets the line go on without it."
         yield Finding(CODE, Severity.FAULT, str(error), remedy, error=error.code)
     else:
-        has = f"is at step {mark.step} of {of.last}" if mark else "has nothing yet"
-        yield from late or [ok(CODE, f"{address}, of {of.sink}, answers, and {has}")]
+        position = f"is at step {mark.step} of {state.last}" if mark else "has nothing yet"
+        yield from late or [ok(CODE, f"{address}, of {state.sink}, answers, and {position}")]
 
 
 def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | None:
@@ -70,7 +70,7 @@ def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | N
         try:
             return opens(destination, owner)
         except SettingsError as error:
-            raise _Unnamed(error) from error
+            raise _NoConnection(error) from error
 
     known = None
     while True:
@@ -85,23 +85,23 @@ def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | N
                 raise
 
 
-def _late(spec: Pipeline, of: Reached, now: datetime) -> list[Finding]:
+def _late(spec: Pipeline, state: Reached, now: datetime) -> list[Finding]:
     """Report an overdue delivery, judging by the ledger's record. No commit depends on this result."""
-    if of.waits_since is None or now - of.waits_since < PATIENCE:
+    if state.waits_since is None or now - state.waits_since < PATIENCE:
         return []
     remedy = (
         "The log of the maintenance's last run says what it has met; see that its DAG is not paused, and that it has "
-        f"the connection. `ratchet detach {spec.name} {of.destination} --reason …` lets the line go on without it."
+        f"the connection. `ratchet detach {spec.name} {state.destination} --reason …` lets the line go on without it."
     )
-    return [Finding(CODE, Severity.FAULT, destination_of(spec.name, of), remedy)]
+    return [Finding(CODE, Severity.FAULT, destination_of(spec.name, state), remedy)]
 
 
 def _undeclared(ledger: Ledger, spec: Pipeline, declared: list[str]) -> Iterator[Finding]:
-    for of in status(ledger, spec.name).destinations:
-        if of.destination not in declared and of.detached_at is None:
-            said = f"the ledger knows {of.destination} as a destination of {of.sink}, and the spec does not"
+    for state in status(ledger, spec.name).destinations:
+        if state.destination not in declared and state.detached_at is None:
+            message = f"the ledger knows {state.destination} as a destination of {state.sink}, and the spec does not"
             remedy = (
-                f"Deploy the spec that declares it, or `ratchet detach {spec.name} {of.destination} --reason …`: else "
-                "the next commit is the last one."
+                f"Deploy the spec that declares it, or `ratchet detach {spec.name} {state.destination} --reason …`: "
+                "else the next commit is the last one."
             )
-            yield Finding(CODE, Severity.FAULT, said, remedy)
+            yield Finding(CODE, Severity.FAULT, message, remedy)

@@ -138,7 +138,7 @@ def _lakes(module: ModuleType) -> None:
 
 
 def _trees(module: ModuleType) -> None:
-    wrap(module.Tree, "_write", lambda *_: "WRITE files")
+    wrap(module.FilesClient, "_write", lambda *_: "WRITE files")
     wrap(module, "_rename", lambda *_: "RENAME a directory")
     wrap(module, "_remove", lambda *_: "REMOVE what nobody sees")
 
