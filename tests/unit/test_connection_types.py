@@ -51,7 +51,7 @@ class MySql(Custom, frozen=True):
 
 
 def resolve(module, destination):
-    sink = Append("orders", "id bigint", to=destination)
+    sink = Append("orders", columns="id bigint", to=destination)
     spec = Pipeline(name="orders", source=Topic("orders", value=Json("id bigint")), sinks=[sink])
     with module.opener(spec)(destination, Owner.of(spec, sink)) as by:
         return by
