@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from ratchet.formats.avro import schema as avro_schema
+from ratchet.formats.binary import InvalidSchema
 from ratchet.spec.types import Unit
 
 _CONNECT, _DATA, _TIME = "org.apache.kafka.connect.data.", "io.debezium.data.", "io.debezium.time."
@@ -137,7 +138,7 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
     try:
         return read(schema.root)
     except RecursionError:
-        raise avro_schema.Unreadable("its types are nested too deeply") from None
+        raise InvalidSchema("its types are nested too deeply") from None
 
 
 def _aliases(reader: avro_schema.Schema | None, record: str) -> Iterator[tuple[str, str]]:
