@@ -39,7 +39,7 @@ with Ledger(url) as ledger:
             os.kill(os.getpid(), signal.SIGSTOP)
     print(commit(ledger, SPEC, Claim(SPEC.name, int(txid), 1, int(number))).message)
 """
-BEFORE_THE_LOCK = "where ratchet.pipelines.pipeline = %(pipeline_1)s::varchar for update"
+BEFORE_THE_LOCK = "where ratchet.pipelines.pipeline = %(pipeline_1)s::varchar for no key update"
 IN_THE_MIDST = "update ratchet.heads set txid"
 
 

@@ -19,8 +19,9 @@ def lock_pipeline(conn: Connection, pipeline: str) -> Line | None:
     """The pipeline's row, locked: the commit lock, and what makes txids dense. None before its first run.
 
     Its head is locked besides: after waiting, PostgreSQL takes only of rows that it locks what they are by then.
+    FOR NO KEY UPDATE lets foreign key checks pass; one by the holder of a transaction's lock would otherwise deadlock.
     """
-    return Line.one_or_none(conn.execute(_line(pipeline).with_for_update()))
+    return Line.one_or_none(conn.execute(_line(pipeline).with_for_update(key_share=True)))
 
 
 def read_line(conn: Connection, pipeline: str) -> Line | None:

@@ -103,7 +103,7 @@ PLANTS = [
     plant(
         "a commit does without the lock on the pipeline",
         "ledger/transactions.py",
-        "conn.execute(_line(pipeline).with_for_update())",
+        "conn.execute(_line(pipeline).with_for_update(key_share=True))",
         "conn.execute(_line(pipeline))",
     ),
     plant(

@@ -62,7 +62,7 @@ def said(statement: bytes, pipeline: str) -> str:
             plain = _CURSOR.sub('"*"', " ".join(statement.decode(errors="replace").split()))
             return _SAVEPOINT.sub("", plain).split("(")[0][:40]
         table = found.group(1)
-        if b" for update" in statement.lower() or b"for share" in statement.lower():
+        if any(lock in statement.lower() for lock in (b" for update", b" for no key update", b"for share")):
             verb = b"lock"
     name = table.decode().replace('"', "")
     name = re.sub(rf"(^|[._]){re.escape(pipeline)}(?=_|$)", r"\1*", name)
