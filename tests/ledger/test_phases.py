@@ -9,6 +9,7 @@ from sqlalchemy import text
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, retry, void
+from ratchet.operate.pauses import pause_at, resume
 from ratchet.operate.replay import ask
 from ratchet.operate.snapshot.timeline import Bar, timeline
 from ratchet.protocol.claims import settle
@@ -139,9 +140,50 @@ def test_one_that_another_takes_along_was_not_committed_all_the_time_since_its_r
     prepare(ledger, SPEC, first)
     commit(ledger, SPEC, first.claim)
     bar = bar_of(ledger, 2)
-    assert bar.state == "COMMITTED" and names(bar) == ["start", "process", "commit", "wait"]
+    assert bar.state == "COMMITTED" and names(bar) == ["start", "process", "wait"]
     assert bar.phases[-1].until - bar.phases[-1].since > timedelta(minutes=59)
     assert sum((of.until - of.since).total_seconds() for of in bar.phases[:-1]) < 60
+
+
+def test_waiting_for_an_earlier_transaction_is_not_commit_time(ledger, log):
+    log.stable = {0: 500, 1: 500}
+    first, second = (start(ledger, SPEC, log, run) for run in "ab")
+    prepare(ledger, SPEC, second)
+    earlier(ledger, 60)
+    prepare(ledger, SPEC, first)
+    commit(ledger, SPEC, first.claim)
+    bar = bar_of(ledger, 2)
+    assert names(bar) == ["start", "process", "wait", "commit"]
+    assert (bar.phases[2].since, bar.phases[2].until) == (bar.prepared_at, bar_of(ledger, 1).committed_at)
+    # The result is the same when the earlier transaction is on another page.
+    page = timeline(ledger, "line", most=1)
+    assert page.bars == (bar,)
+    assert next(row.median for row in page.took if row.phase == "commit") < 3600
+
+
+def test_waiting_ends_when_the_earlier_transaction_is_voided(ledger, log):
+    log.stable = {0: 500, 1: 500}
+    _, second = (start(ledger, SPEC, log, run) for run in "ab")
+    prepare(ledger, SPEC, second)
+    void(ledger, SPEC, 1, "bad input", "me")
+    commit(ledger, SPEC, second.claim)
+    (bar,) = timeline(ledger, "line", most=1).bars
+    assert names(bar) == ["start", "process", "wait", "commit"]
+    assert bar.phases[2].until == bar_of(ledger, 1).phases[-1].since
+
+
+def test_waiting_for_a_resume_is_not_commit_time(ledger, log):
+    log.stable = {0: 500, 1: 500}
+    committed(ledger, log, "a")
+    second = start(ledger, SPEC, log, "b")
+    pause_at(ledger, SPEC, 1, "audit", "me")
+    prepare(ledger, SPEC, second)
+    earlier(ledger, 60)
+    paused_at = timeline(ledger, "line").status.at
+    resume(ledger, SPEC, "audit finished", "me")
+    commit(ledger, SPEC, second.claim)
+    bar = bar_of(ledger, 2)
+    assert names(bar) == ["start", "process", "wait", "commit"] and bar.phases[-1].since > paused_at
 
 
 def test_a_clock_that_was_set_back_takes_no_page_away(ledger, log):

@@ -1,4 +1,4 @@
-"""One pipeline over time: a page of its transactions, the newest first, how long they took, and what sinks keep."""
+"""A page of a pipeline's transactions with their durations, and the state of its sinks."""
 
 from __future__ import annotations
 
@@ -14,22 +14,21 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, expired, ranges, targets, transactions
 from ratchet.ledger.states import State
 from ratchet.operate.attention import standings
-from ratchet.operate.snapshot.phases import Phase, phases_of, seconds_of, told
+from ratchet.operate.snapshot.phases import Phase, commit_turns, phases_of, read_events, seconds_of
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Status, Waits, statuses
 
 PAGE = 100
-"""So many transactions are on a page where nobody says how many."""
+"""The default number of transactions per page."""
 
 
 @dataclass(frozen=True)
 class Bar:
-    """A transaction, or a revision of one, over time: opened, first tried, prepared, committed.
+    """A transaction or revision on the timeline.
 
-    `offsets` is how many are planned, `records` how many were read; `rows` is what the commit applied, by sink. `waits`
-    and `before` are those of its standing, where it is unfinished. `phases` are also of when it stood still. Of
-    a release `releases` is which dead letters it takes, and `letters` how many there were before. `result` is what
-    readers see of the transaction, at the bar of the revision that it is; one that they saw before it `is_replaced`.
+    `offsets` counts planned offsets, `records` the records read, and `rows` the committed rows by sink. `waits` and
+    `before` are set while it is unfinished. For a release, `releases` is the error filter and `letters` the previous
+    number of dead letters. `result` is set on the visible revision, and `is_replaced` on those visible before it.
     """
 
     txid: int
@@ -60,11 +59,8 @@ class Bar:
 
 
 @dataclass(frozen=True)
-class Took:
-    """How long the committed transactions of a page took in one phase, in seconds.
-
-    Not counted is when they were halted, or no run had them.
-    """
+class PhaseDuration:
+    """The seconds that a page's committed transactions spent in one phase, excluding waits and halts."""
 
     phase: str
     transactions: int
@@ -73,8 +69,8 @@ class Took:
 
 
 @dataclass(frozen=True)
-class Kept:
-    """The table of a sink: what its deltas mean, what readers see there, and up to which transaction rows expired."""
+class SinkTable:
+    """A sink's write mode (`kind`), its relation type (`shows`), and the txid up to which rows have expired."""
 
     schema: str
     name: str
@@ -86,17 +82,17 @@ class Kept:
 
 @dataclass(frozen=True)
 class Timeline:
-    """A pipeline's status, and a page of its transactions, the newest first.
+    """A pipeline's status and a page of its transactions, newest first.
 
-    `earlier` is what to ask for to see those before, None where there are none. Up to `compacted` deltas are merged, or
-    about to be, and nothing can be revised; up to `pruned` the ledger has no rows of transactions.
+    `earlier` is the next page's `before`, or None on the last page. Transactions up to `compacted` are merged or about
+    to be, and cannot be revised. Those up to `pruned` are no longer in the ledger.
     """
 
     status: Status
     bars: tuple[Bar, ...]
     earlier: int | None
-    took: tuple[Took, ...]
-    sinks: tuple[Kept, ...]
+    took: tuple[PhaseDuration, ...]
+    sinks: tuple[SinkTable, ...]
     compacted: int
     merged: int
     pruned: int
@@ -109,7 +105,7 @@ def timeline(ledger: Ledger, pipeline: str, before: int | None = None, most: int
 
 
 def read(conn: Connection, pipeline: str, before: int | None = None, most: int = PAGE) -> Timeline:
-    """The same within a snapshot."""
+    """Like `timeline`, within an existing snapshot."""
     lines = standings(conn, [pipeline])
     status = statuses(conn, [pipeline], lines=lines)[pipeline]
     if pipeline not in lines:
@@ -120,12 +116,17 @@ def read(conn: Connection, pipeline: str, before: int | None = None, most: int =
     bars = _bars(conn, status, first, last)
     earlier = first if first - 1 > line.pruned else None
     marks = (line.compacted, line.merged, line.pruned)
-    return Timeline(status, bars, earlier, tuple(_took(bars)), _sinks(conn, pipeline), *marks)
+    return Timeline(status, bars, earlier, tuple(_durations(bars)), _sinks(conn, pipeline), *marks)
 
 
 def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar, ...]:
     c, e, r = transactions.c, events.c, ranges.c
-    # The literal is part of the statement, and the first try one of the first events.
+    # The page's first transaction may have waited for those before it, so read back to the previous commit.
+    previous = select(c.txid).where(
+        c.pipeline == status.pipeline, c.txid < first, c.revision == 0, c.applied.is_not(None)
+    )
+    read_from = conn.execute(previous.order_by(c.txid.desc()).limit(1)).scalar() or 1
+    # The event name is inlined for the planner. The first attempt is among a transaction's first events.
     tries = (e.pipeline == c.pipeline, e.txid == c.txid, e.revision == c.revision, e.move == literal_column("'try'"))
     tried = select(e.at).where(*tries).order_by(e.seq).limit(1).lateral("tried")
     planned = select(func.sum(r.until_offset - r.from_offset).label("offsets"))
@@ -133,21 +134,27 @@ def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar,
     query = (
         select(transactions, tried.c.at.label("first_try_at"), planned.c.offsets)
         .select_from(transactions.join(tried, true(), isouter=True).join(planned, true()))
-        .where(c.pipeline == status.pipeline, c.txid.between(first, last))
+        .where(c.pipeline == status.pipeline, c.txid.between(read_from, last))
         .order_by(c.txid.desc(), c.revision.desc())
     )
-    stands = {(row.txid, row.revision): row for row in status.unfinished}
-    found: list[Bar] = []
+    unfinished = {(row.txid, row.revision): row for row in status.unfinished}
+    bars: list[Bar] = []
     rows = [(Transaction.of(row), row) for row in conn.execute(query).mappings()]
-    said = told(conn, status.pipeline, [t for t, _ in rows])
-    all_of: dict[int, list[Transaction]] = {}
+    histories = read_events(conn, status.pipeline, [t for t, _ in rows])
+    revisions: dict[int, list[Transaction]] = {}
     for t, _ in rows:
-        all_of.setdefault(t.txid, []).append(t)
-    results = {txid: result_of(of) for txid, of in all_of.items()}
+        revisions.setdefault(t.txid, []).append(t)
+    results = {txid: result_of(group) for txid, group in revisions.items()}
+    turns = commit_turns((t for t, _ in rows), histories)
     for t, row in rows:
+        if t.txid < first:
+            break
         result = results[t.txid]
-        stand = stands.get((t.txid, t.revision))
-        found.append(
+        standing = unfinished.get((t.txid, t.revision))
+        is_waiting = standing is not None and standing.waits in (Waits.TURN, Waits.PAUSE)
+        # Revisions do not commit in txid order.
+        turn_at = t.opened_at if t.revision else turns.get(t.txid)
+        bars.append(
             Bar(
                 t.txid,
                 t.revision,
@@ -163,8 +170,8 @@ def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar,
                 int(row["offsets"] or 0),
                 t.records,
                 rows_of(t),
-                stand.waits if stand else None,
-                stand.before if stand else None,
+                standing.waits if standing else None,
+                standing.before if standing else None,
                 t.failures,
                 t.halted_at,
                 t.reason,
@@ -172,39 +179,39 @@ def _bars(conn: Connection, status: Status, first: int, last: int) -> tuple[Bar,
                 phases_of(
                     t,
                     row["first_try_at"],
-                    said.get((t.txid, t.revision), ()),
-                    waits=stand is not None and stand.waits in (Waits.TURN, Waits.PAUSE),
-                    ends=stand is None,
+                    histories.get((t.txid, t.revision), ()),
+                    turn_at=None if is_waiting else turn_at,
+                    ends=standing is None,
                     now=status.at,
                 ),
                 t.releases,
-                letters_before(t, all_of[t.txid]),
+                letters_before(t, revisions[t.txid]),
                 result if result and result.revision == t.revision else None,
                 t.applied is not None and result is not None and t.revision < result.revision,
             )
         )
-    return tuple(found)
+    return tuple(bars)
 
 
-def _took(bars: Sequence[Bar]) -> list[Took]:
-    """How long each phase took: until the first try, until all slices had voted, until the commit; and all of it."""
-    whole = [bar for bar in bars if not bar.revision and bar.first_try_at and bar.prepared_at and bar.committed_at]
-    phases = {of: (of,) for of in ("start", "process", "commit")}
-    found: list[Took] = []
-    for phase, names in {**phases, "all": tuple(phases)}.items() if whole else ():
-        spans = [seconds_of(bar.phases, *names) for bar in whole]
+def _durations(bars: Sequence[Bar]) -> list[PhaseDuration]:
+    """Return the median and 95th percentile of each working phase and of their sum."""
+    committed = [bar for bar in bars if not bar.revision and bar.first_try_at and bar.prepared_at and bar.committed_at]
+    phases = {name: (name,) for name in ("start", "process", "commit")}
+    durations: list[PhaseDuration] = []
+    for phase, names in {**phases, "all": tuple(phases)}.items() if committed else ():
+        spans = [seconds_of(bar.phases, *names) for bar in committed]
         cuts = quantiles(spans, n=20, method="inclusive") if len(spans) > 1 else spans * 19
-        found.append(Took(phase, len(spans), cuts[9], cuts[18]))
-    return found
+        durations.append(PhaseDuration(phase, len(spans), cuts[9], cuts[18]))
+    return durations
 
 
-def _sinks(conn: Connection, pipeline: str) -> tuple[Kept, ...]:
+def _sinks(conn: Connection, pipeline: str) -> tuple[SinkTable, ...]:
     t, e = targets.c, expired.c
     gone = select(func.max(e.until_txid).label("until"), func.sum(e.rows).label("rows"))
     gone = gone.where(e.pipeline == t.pipeline, e.schema == t.schema, e.name == t.name).lateral("gone")
     query = select(t.schema, t.name, t.fold, gone.c.until, gone.c.rows).join(gone, true())
     rows = conn.execute(query.where(t.pipeline == pipeline).order_by(t.schema, t.name))
     return tuple(
-        Kept(schema, name, fold["kind"], fold["shows"], int(until or 0), int(count or 0))
+        SinkTable(schema, name, fold["kind"], fold["shows"], int(until or 0), int(count or 0))
         for schema, name, fold, until, count in rows
     )
