@@ -1,6 +1,7 @@
-"""Take the pictures of the docs from a demo that runs, by Debian's Chromium: `python docs/screenshot.py [NAME…]`.
+"""Take the docs' screenshots from a running demo with Chromium: `python docs/screenshot.py [NAME…]`.
 
-Without names those that the demo gives by itself; the others are taken where the tutorial shows them.
+The default pictures need only the demo. Take `pipelines` and `halted` after step 7 of the tutorial, and `letters` after
+step 8.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ STILL = """() => {
     window.seen = now;
     return window.looks >= 5;
 }"""
-"""Whether the page has kept its elements for five looks; a clock on the page may change its text all the time."""
+"""True once the element count is unchanged for five polls. Text is ignored because clocks keep changing it."""
 LAYOUT = {
     # The grid's part of the page in percent, and how many runs it shows; Airflow's UI keeps both in the browser.
     "react-resizable-panels:grid-ltr": json.dumps(
@@ -36,7 +37,7 @@ REMEMBER = f"for (const [name, value] of Object.entries({json.dumps(LAYOUT)})) l
 
 @dataclass(frozen=True)
 class Picture:
-    """A page of the demo's Airflow, and a text that is on it once it is drawn."""
+    """A page of the demo's Airflow, and a selector that matches once its data has loaded."""
 
     path: str
     wanted: str
@@ -44,26 +45,30 @@ class Picture:
     size: tuple[int, int] = (1280, 720)
 
 
+LAG_CHART = "canvas[aria-label^='Lag chart']"
 PICTURES = {
-    "grid": Picture("dags/flights", "flights", "grid.png", (1440, 900)),
-    "pipelines": Picture("plugin/transactions", "Transactions", "pictures/pipelines.png", (1280, 350)),
-    "pipeline": Picture("ratchet/#/flights", "delay_by_carrier_month", "pictures/pipeline.png", (1280, 900)),
-    "halted": Picture("ratchet/#/payments", "halted", "pictures/halted.png", (1280, 720)),
-    "letters": Picture("ratchet/#/payments/letters", "no rate for GBP", "pictures/letters.png", (1280, 480)),
+    "grid": Picture("dags/flights", "text=flights", "grid.png", (1440, 900)),
+    "pipelines": Picture(
+        "plugin/transactions", "td:nth-child(3):has-text('record')", "pictures/pipelines.png", (1280, 480)
+    ),
+    "pipeline": Picture("ratchet/#/flights", LAG_CHART, "pictures/pipeline.png", (1280, 900)),
+    "halted": Picture("ratchet/#/payments", f"main:has([role=alert]) {LAG_CHART}", "pictures/halted.png", (1280, 830)),
+    "letters": Picture("ratchet/#/payments/letters", "text=no rate for GBP", "pictures/letters.png", (1280, 560)),
 }
-BY_ITSELF = ("grid", "pipeline")
+DEFAULT = ("grid", "pipeline")
 
 
-def take(page: Page, url: str, of: Picture) -> None:
+def take(page: Page, url: str, picture: Picture) -> None:
     """Open the page, wait until it is drawn, write the picture."""
-    width, height = of.size
+    width, height = picture.size
     page.set_viewport_size({"width": width, "height": height})
-    # The pages of one server differ in what stands behind #, which alone loads nothing.
+    # Changing only the URL fragment would not reload the page.
     page.goto("about:blank")
-    page.goto(f"{url}/{of.path}")
-    page.get_by_text(of.wanted).first.wait_for()
+    page.goto(f"{url}/{picture.path}")
+    content = page.frame_locator("iframe[title=Transactions]") if picture.path.startswith("plugin/") else page
+    content.locator(picture.wanted).first.wait_for()
     page.wait_for_function(STILL, polling=500)
-    page.screenshot(path=HERE / of.file)
+    page.screenshot(path=HERE / picture.file)
 
 
 def demo_url() -> str:
@@ -80,7 +85,7 @@ def demo_url() -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(PICTURES)}")
-    names = parser.parse_args().names or BY_ITSELF
+    names = parser.parse_args().names or DEFAULT
     if unknown := [name for name in names if name not in PICTURES]:
         parser.error(f"{', '.join(unknown)}: there is none; there are {', '.join(PICTURES)}")
     chromium = shutil.which("chromium") or shutil.which("chromium-browser")

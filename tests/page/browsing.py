@@ -12,6 +12,7 @@ SIZES = {"wide": (1280, 900), "narrow": (360, 740)}
 
 
 def settled(page: Page) -> Page:
+    page.get_by_role("main").wait_for()
     page.get_by_text("Loading…").first.wait_for(state="detached")
     return page
 

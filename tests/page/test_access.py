@@ -12,7 +12,7 @@ from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.page.app import make
-from ratchet.page.shown import BUILT, FILES
+from ratchet.page.assets import BUILT, FILES
 from tests.ledger.destinations.elsewhere import SENT
 from tests.ledger.staging import Log, fail
 

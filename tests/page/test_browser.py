@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from playwright.sync_api import Browser, expect
+from playwright.sync_api import Browser, Locator, Page, expect
 
 from ratchet.operate import replay
 from ratchet.operate.actions import accept_loss
+from ratchet.operate.snapshot.lag import lags
+from ratchet.operate.snapshot.timeline import timeline
+from ratchet.page.responses import document
 from ratchet.protocol.commit import commit
+from ratchet.source.topics import Ends
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.ledger.several import Cluster, log, spec_of
-from tests.ledger.staging import SPEC, Log, committed, do, fail, start
+from tests.ledger.staging import SPEC, Log, committed, do, fail, prepare, start
+from tests.ledger.test_phases import earlier
 from tests.ledger.test_several_topics import all_of
 
-from .browsing import SIZES, settled, shot
+from .browsing import SIZES, axe_of, settled, shot
 from .conftest import made_anew
 
 pytestmark = pytest.mark.all
@@ -42,24 +49,24 @@ def test_a_revision_that_failed_is_given_up_and_the_line_not_halted(open_, postg
         for run in "bcd":
             assert fail(ledger, log, run).claim.revision == 1
         page = settled(open_("/ratchet/#/line/1"))
-        expect(page.get_by_role("region", name="Revisions").get_by_text("given up", exact=True)).to_be_visible()
-        expect(page.get_by_text("halted, ABORTED")).to_have_count(0)
+        expect(page.get_by_role("region", name="Revisions").get_by_text("Failed", exact=True)).to_be_visible()
+        expect(page.get_by_text("Halted (aborted)")).to_have_count(0)
         page.goto(page.url.replace("#/line/1", "#/line"))
-        expect(page.get_by_role("region", name="Transactions").get_by_text("given up", exact=True)).to_be_visible()
-        expect(page.get_by_text("halted, ABORTED")).to_have_count(0)
+        expect(page.get_by_role("region", name="Transactions").get_by_text("Failed", exact=True)).to_be_visible()
+        expect(page.get_by_text("Halted (aborted)")).to_have_count(0)
 
 
 def test_what_matches_no_filter_is_said(open_, line):
     page = settled(open_("/ratchet/"))
-    page.get_by_label("Filter by name").fill("nothing")
-    expect(page.get_by_text("None of 2 pipelines has “nothing” in its name.")).to_be_visible()
-    page.get_by_label("Filter by name").fill("lin")
+    page.get_by_label("Search pipelines").fill("nothing")
+    expect(page.get_by_text("No pipelines match “nothing”.")).to_be_visible()
+    page.get_by_label("Search pipelines").fill("lin")
     expect(page.get_by_role("link", name="line", exact=True)).to_be_visible()
 
 
 def test_what_is_halted_is_drawn_from_the_halt_on_and_the_newest_is_in_view(open_, line):
     page = settled(open_("/ratchet/#/line", size="narrow"))
-    bar = page.get_by_role("link", name="4: OPEN, opened")
+    bar = page.get_by_role("link", name="Transaction 4: open, started")
     expect(bar.locator("rect.halted")).to_have_count(1)
     expect(bar.locator("rect.start")).not_to_have_count(0)
     # A table that goes on behind the edge says so.
@@ -72,21 +79,56 @@ def test_what_is_halted_is_drawn_from_the_halt_on_and_the_newest_is_in_view(open
 
 def test_what_waits_is_shown_with_what_it_waits_for(open_, waiting):
     page = settled(open_("/ratchet/#/line"))
-    expect(page.get_by_role("link", name="2: PREPARED")).to_be_visible()
+    expect(page.get_by_role("link", name="Transaction 2: prepared")).to_be_visible()
     expect(page.locator("path.arrow")).to_have_count(1)
     page.goto(page.url.replace("#/line", "#/line/2"))
-    expect(page.get_by_text("It waits for transaction 1.")).to_be_visible()
+    expect(page.get_by_role("status").filter(has_text="Waiting for transaction 1.")).to_be_visible()
+
+
+def read_chart(page: Page, title: str, key: str) -> Locator:
+    """Press a key on a chart and return the text of its tooltip."""
+    canvas = page.get_by_role("img", name=f"{title} chart")
+    canvas.press(key)
+    return page.get_by_role("figure").filter(has=canvas).locator("[aria-live]")
+
+
+@pytest.mark.parametrize("dark", [False, True], ids=["light", "dark"])
+def test_charts_show_ledger_data_and_work_by_keyboard(open_, ledger, log, dark: bool):
+    first, second = (start(ledger, SPEC, log, run) for run in "ab")
+    prepare(ledger, SPEC, second)
+    earlier(ledger, 120)
+    prepare(ledger, SPEC, first)
+    commit(ledger, SPEC, first.claim)
+    start(ledger, SPEC, log, "c")
+    # This pipeline's topic is simulated, so the server cannot ask Kafka for its end offsets.
+    with ledger.snapshot() as conn:
+        lag = lags(conn, ["line"], {"t": Ends("t", "first", log.beginning, log.stable, None, None, {})})["line"]
+    page = open_("/ratchet/#/line/1", dark=dark)
+    page.route("**/api/lag", lambda route: route.fulfill(json={"lags": [document(lag)], "unknown": []}))
+    page.get_by_role("link", name="Overview").click()
+    _, newest, oldest = timeline(ledger, "line").bars
+    rate = 40 / (newest.committed_at - oldest.opened_at).total_seconds()
+    expect(read_chart(page, "Throughput", "End")).to_contain_text(f"Committed: {rate:.2g} records/s")
+    expect(read_chart(page, "Lag", "End")).to_have_text(
+        "t, partition 1. In progress: 10 records, Not started: 470 records"
+    )
+    expect(read_chart(page, "Duration", "Home")).to_have_text(re.compile(r"Transaction 1\. .* Wait: 0\.0 s,"))
+    expect(read_chart(page, "Duration", "ArrowRight")).to_have_text(
+        re.compile(r"Transaction 2\. .* Wait: 2 h, Commit: [\d.]+ m?s$")
+    )
+    assert axe_of(page) == 0
+    shot(page, f"charts-{'dark' if dark else 'light'}")
 
 
 def test_a_record_is_found_and_a_row_traced(open_, line):
     page = settled(open_("/ratchet/#/line/places"))
     expect(page.get_by_label("Topic")).to_have_count(0)
     page.get_by_label("Offset").fill("3")
-    page.get_by_role("button", name="Find it").click()
-    expect(page.get_by_text("has it, in the range")).to_be_visible()
+    page.get_by_role("button", name="Find record").click()
+    expect(page.get_by_text("contains this record, in the range")).to_be_visible()
     page.get_by_label("Columns").fill("a=3")
-    page.get_by_role("button", name="Trace it").click()
-    expect(page.get_by_role("region", name="Made by")).to_contain_text("t-0 @ 3")
+    page.get_by_role("button", name="Trace row").click()
+    expect(page.get_by_role("region", name="Source records")).to_contain_text("t-0 @ 3")
     shot(page, "places")
 
 
@@ -101,7 +143,7 @@ def test_a_record_of_one_of_several_topics_is_found_and_the_address_says_which(o
         expect(topic.get_by_role("option")).to_have_text(["eu", "us", "ca"])
         topic.select_option("us")
         page.get_by_label("Offset").fill("5")
-        page.get_by_role("button", name="Find it").click()
+        page.get_by_role("button", name="Find record").click()
         expect(page.get_by_text("in the range 0 to 6 of us")).to_be_visible()
         assert page.url.endswith("#/line/places?topic=us&partition=0&offset=5")
         shot(page, "places-of-several")
@@ -110,14 +152,14 @@ def test_a_record_of_one_of_several_topics_is_found_and_the_address_says_which(o
         expect(page.get_by_text("in the range 0 to 6 of us")).to_be_visible()
         expect(topic).to_have_value("us")
         page.get_by_label("Columns").fill("a=3")
-        page.get_by_role("button", name="Trace it").click()
-        page.get_by_role("region", name="Made by").get_by_role("link", name="eu-0 @ 3").click()
+        page.get_by_role("button", name="Trace row").click()
+        page.get_by_role("region", name="Source records").get_by_role("link", name="eu-0 @ 3").click()
         expect(page.get_by_text("in the range 0 to 4 of eu")).to_be_visible()
         expect(topic).to_have_value("eu")
         page.get_by_label("Offset").fill("9")
-        page.get_by_role("button", name="Find it").click()
+        page.get_by_role("button", name="Find record").click()
         expect(
-            page.get_by_text("No transaction has offset 9 of partition 0 of eu; it is planned from 0 to 4.")
+            page.get_by_text("No transaction contains offset 9 of partition 0 of eu. Planned offsets: 0 to 4.")
         ).to_be_visible()
 
 
@@ -128,7 +170,7 @@ def test_a_row_is_shown_with_all_its_digits(open_, postgres):
         commit(ledger, SPEC, begun.claim)
         page = settled(open_("/ratchet/#/line/places"))
         page.get_by_label("Offset").fill("0")
-        page.get_by_role("button", name="Find it").click()
+        page.get_by_role("button", name="Find record").click()
         expect(page.locator("pre")).to_contain_text('"a": 9007199254740993')
 
 

@@ -49,6 +49,8 @@ def test_a_void_is_tried_confirmed_and_made_by_the_user_and_the_line_goes_on(as_
     assert status_ == 200 and tried["dry_run"] and tried["committed"] == [2] and tried["head"] == 2
     assert tried["said"][0].startswith("transaction 1 is VOIDED, gives up 20 records at most, and commits")
     assert tried["said"][-1] == "this was a dry run: nothing was changed"
+    assert tried["summary"][0].startswith("Voided: transaction 1, skipping up to 20 records in t-0")
+    assert tried["summary"][1:] == ["Unblocked and committed: transaction 2", "Visible to readers: up to transaction 2"]
     assert state(ledger, 1) == "OPEN" and status(ledger, "line").head == 0 and lost
     status_, done = post(client, "void", txid=1, dry_run=False, reason=" bad file ", confirm=tried["confirm"])
     assert status_ == 200 and not done["dry_run"] and done["confirm"] is None
@@ -140,6 +142,8 @@ def test_before_a_replay_what_it_replaces_is_said_and_the_command_that_shows_the
     confirmed = {"dry_run": False, "reason": "x", "confirm": tried["confirm"]}
     _, done = post(as_("ulf"), "replay", first=1, last=2, voided=True, **confirmed)
     assert done["said"] == tried["said"][3:-1]
+    assert done["summary"] == tried["summary"][:-3] and done["summary"][0] == "Queued: transactions 1 to 2"
+    assert tried["summary"][-3].endswith("from 40 records")
 
 
 def test_a_line_is_paused_and_goes_on_by_the_user_and_both_views_say_so(as_: As, ledger, log):

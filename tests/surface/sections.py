@@ -61,7 +61,7 @@ def json_output() -> Surface:
 
 def routes() -> Surface:
     from ratchet.page.app import app
-    from ratchet.page.shown import FILES
+    from ratchet.page.assets import FILES
 
     document = app.openapi()
     undocumented = (*FILES, app.url_path_for("description"))

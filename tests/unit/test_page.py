@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from hashlib import sha256
 
 from tests.unit.test_docs import ROOT
@@ -16,3 +17,11 @@ def test_the_page_was_built_from_its_source():
     for file in [web / "index.html", web / "package-lock.json", web / "vite.config.mjs", *sources]:
         found.update(str(file.relative_to(web)).encode() + b"\0" + file.read_bytes() + b"\0")
     assert (PAGE / "static" / "source.sha256").read_text().strip() == found.hexdigest(), "make page"
+
+
+def test_bundled_packages_keep_their_licences_and_name_no_registry():
+    packages = json.loads((PAGE / "web" / "package-lock.json").read_text())["packages"]
+    notices = (PAGE / "static" / "licenses.txt").read_text()
+    for name, version in packages[""]["dependencies"].items():
+        assert f"## {name} - {version}" in notices
+    assert [name for name, package in packages.items() if "resolved" in package] == []

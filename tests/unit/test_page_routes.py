@@ -9,7 +9,7 @@ from fastapi.routing import APIRoute
 
 from ratchet.page.access import MAY_MOVE, MAY_READ, own_site
 from ratchet.page.app import make
-from ratchet.page.shown import FILES
+from ratchet.page.assets import FILES
 
 ROUTES = [route for route in make().routes if getattr(route, "path", None) not in FILES]
 OF_NO_PIPELINE = {"/api/pipelines", "/api/lag", "/api/openapi.json"}

@@ -1,4 +1,4 @@
-"""The Transactions page's server: what it shows and the operator's moves, by Airflow's users and permissions.
+"""The Transactions page and its HTTP API, which use Airflow's users and permissions.
 
-Imports: airflow, errors, ledger, operate, source, spec, values.
+Imports: airflow, errors, ledger, operate, protocol, source, spec, values.
 """

@@ -1,8 +1,7 @@
-"""Who may see and do what: Airflow's users, its permissions for a pipeline's DAG, and no request of another site.
+"""Authentication, DAG permissions and protection against cross-site requests.
 
-A mounted application inherits no check of Airflow's: each route here names its own. Airflow knows a browser by a
-cookie, which other sites' requests may carry as well, so whatever changes anything is asked for with a header that no
-other site can send without leave, and from the page's own origin.
+A mounted application inherits none of Airflow's checks, so each route declares its own. A cross-site request can carry
+Airflow's session cookie, so actions also require the page's own origin and a custom header.
 """
 
 from __future__ import annotations
@@ -21,36 +20,36 @@ from airflow.models.dag import DagModel
 from fastapi import Depends, HTTPException, Request
 
 HEADER = "X-Ratchet"
-"""A request that changes anything carries it, with any value: a form or a link of another site cannot."""
+"""Required for actions, with any value. A form or link on another site cannot send it."""
 
 User = Annotated[BaseUser, Depends(get_user)]
-"""The user of a request; 401 where there is none."""
+"""The authenticated user; 401 if there is none."""
 MAY_READ = Depends(requires_access_dag("GET"))
-"""403 where the user may not read the DAG that the path names."""
+"""403 unless the user may read the DAG in the path."""
 MAY_MOVE = Depends(requires_access_dag("PUT", DagAccessEntity.RUN))
-"""403 where the user may not change runs of the DAG that the path names, as for a clear."""
+"""403 unless the user may edit runs of the DAG in the path, as for clearing a run."""
 
 
 def readable(user: BaseUser, names: Collection[str]) -> set[str]:
-    """Those of these pipelines whose DAGs the user may read."""
-    return _may(user, names, "GET")
+    """Return the pipelines whose DAGs the user may read."""
+    return _authorized(user, names, "GET")
 
 
 def editable(user: BaseUser, names: Collection[str]) -> set[str]:
-    """Those of these pipelines whose DAGs the user may change, so that moves are worth offering."""
-    return _may(user, names, "PUT")
+    """Return the pipelines whose DAGs the user may edit."""
+    return _authorized(user, names, "PUT")
 
 
-def _may(user: BaseUser, names: Collection[str], method: ResourceMethod) -> set[str]:
+def _authorized(user: BaseUser, names: Collection[str], method: ResourceMethod) -> set[str]:
     teams: dict[str | None, set[str]] = {}
-    of = DagModel.get_dag_id_to_team_name_mapping(list(names))
+    team_by_dag = DagModel.get_dag_id_to_team_name_mapping(list(names))
     for name in names:
-        teams.setdefault(of.get(name), set()).add(name)
+        teams.setdefault(team_by_dag.get(name), set()).add(name)
     manager = get_auth_manager()
     return {
         name
-        for team, mine in teams.items()
-        for name in manager.filter_authorized_dag_ids(dag_ids=mine, user=user, method=method, team_name=team)
+        for team, dag_ids in teams.items()
+        for name in manager.filter_authorized_dag_ids(dag_ids=dag_ids, user=user, method=method, team_name=team)
     }
 
 
@@ -68,10 +67,10 @@ def own_site(request: Request) -> None:
 
 
 def _own_origins(request: Request) -> set[str]:
-    """As a browser names this site: by the address that it asked, or by Airflow's own, where a proxy stands before."""
-    asked = f"{request.url.scheme}://{request.url.netloc}"
+    """Return the origin of the request URL and, for use behind a proxy, that of Airflow's base URL."""
+    requested = f"{request.url.scheme}://{request.url.netloc}"
     base = urlsplit(conf.get("api", "base_url", fallback=""))
-    return {asked, f"{base.scheme}://{base.netloc}"} if base.netloc else {asked}
+    return {requested, f"{base.scheme}://{base.netloc}"} if base.netloc else {requested}
 
 
 OWN_SITE = Depends(own_site)

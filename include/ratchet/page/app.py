@@ -8,29 +8,29 @@ from fastapi.responses import JSONResponse
 from starlette.exceptions import HTTPException
 
 from ratchet.errors import RatchetError
-from ratchet.page import moves, reads, shown
+from ratchet.page import actions, assets, queries
 from ratchet.page.access import User
-from ratchet.page.answers import answer, of_access, of_ours, of_usage
 from ratchet.page.pipelines import Pipelines
+from ratchet.page.responses import handle_http_error, handle_ratchet_error, handle_validation_error, json_response
 
 
 def make() -> FastAPI:
-    """A new application; it knows pipelines once it is asked for one."""
-    # Its own pages of documentation would answer anybody.
+    """Create the application. Specs are loaded on the first request."""
+    # FastAPI's documentation routes do not authenticate.
     app = FastAPI(title="ratchet", docs_url=None, redoc_url=None, openapi_url=None)
     app.state.pipelines = Pipelines()
 
     @app.get("/api/openapi.json", include_in_schema=False)
     def description(_: User) -> JSONResponse:
-        """The description of the routes, for whoever Airflow knows."""
-        return answer(app.openapi())
+        """Return the OpenAPI document to any authenticated user."""
+        return json_response(app.openapi())
 
-    app.include_router(reads.router)
-    app.include_router(moves.router)
-    app.include_router(shown.router())
-    app.add_exception_handler(RatchetError, of_ours)
-    app.add_exception_handler(HTTPException, of_access)
-    app.add_exception_handler(RequestValidationError, of_usage)
+    app.include_router(queries.router)
+    app.include_router(actions.router)
+    app.include_router(assets.router())
+    app.add_exception_handler(RatchetError, handle_ratchet_error)
+    app.add_exception_handler(HTTPException, handle_http_error)
+    app.add_exception_handler(RequestValidationError, handle_validation_error)
     return app
 
 

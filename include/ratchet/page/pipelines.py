@@ -1,4 +1,4 @@
-"""The pipelines that the page knows: their specs as they are on disk, and the ledgers that these name."""
+"""The API server's cache of pipeline specs and ledger connections."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from ratchet.spec.loading import modules, read_specs
 from ratchet.spec.pipeline import Pipeline
 
 LOCK_SECONDS = 5
-"""A migration may hold a table for longer than a person looks at a page."""
+"""The lock timeout of queries, because a migration can lock a table for a long time."""
 _SUFFIXES = (".py", ".avsc", ".proto", ".desc", ".binpb")
 _Stamp = tuple[tuple[str, int, int], ...]
 
 
 class Pipelines:
-    """Specs and ledgers, kept between requests; a spec is read anew once a file of its package has changed."""
+    """Caches specs and ledgers between requests. Specs are reloaded when a file in their package changes."""
 
     def __init__(self) -> None:
         # Airflow does not put the DAGs folder on the API server's path.
@@ -47,30 +47,30 @@ class Pipelines:
             return self._specs
 
     def spec(self, name: str) -> Pipeline:
-        """The spec of a pipeline; SpecError where there is none, or it cannot be read."""
-        found = self.specs().get(name)
-        if found is None:
+        """Return a pipeline's spec. Raises SpecError if it is missing or cannot be loaded."""
+        pipeline = self.specs().get(name)
+        if pipeline is None:
             raise SpecError(f"there is no pipeline {name!r}, or its spec cannot be read; `ratchet validate` says why")
-        return found
+        return pipeline
 
     def ledger(self, spec: Pipeline, *, waits: bool = False) -> Ledger:
-        """The ledger that a spec names; SettingsError where its connection is missing or unfit.
+        """Return a spec's ledger. Raises SettingsError if its connection is missing or invalid.
 
-        Locks are waited for only where it `waits`, as for a move: else Locked is raised after some seconds, since
-        whoever waits keeps others from the page.
+        Actions pass `waits` to wait for locks. Otherwise Locked is raised after LOCK_SECONDS, so that blocked requests
+        do not hold up other users.
         """
-        url, named = ledger_url(spec.ledger), (spec.ledger, waits)
+        url, key = ledger_url(spec.ledger), (spec.ledger, waits)
         with self._lock:
-            before = self._ledgers.get(named)
-            if before is None or before.url != url:
-                # Whoever works with the old one still has its connections until the request ends.
+            cached = self._ledgers.get(key)
+            if cached is None or cached.url != url:
+                # Requests that use the old ledger keep their connections until they end.
                 seconds = 0 if waits else LOCK_SECONDS
-                self._ledgers[named] = Ledger(url, "ratchet page", waits=False, lock_seconds=seconds)
-            return self._ledgers[named]
+                self._ledgers[key] = Ledger(url, "ratchet page", waits=False, lock_seconds=seconds)
+            return self._ledgers[key]
 
 
 def _stamp() -> _Stamp:
-    """What tells the files of the specs' package from those of before."""
+    """Return the name, modification time and size of each file in the spec package."""
     folders = project.folders_of(project.spec_package())
     files = sorted(file for folder in folders for file in folder.rglob("*") if file.suffix in _SUFFIXES)
     stats = [(str(file), file.stat()) for file in files]

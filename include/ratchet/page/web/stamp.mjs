@@ -1,4 +1,4 @@
-// Notes of which source the page was built, so that a test without Node can tell whether it is the present one.
+// Records a hash of the sources, so that a test can detect a stale bundle without Node.js.
 import { createHash } from "node:crypto";
 import { readdirSync, readFileSync, writeFileSync } from "node:fs";
 

@@ -8,9 +8,10 @@ export default defineConfig({
   build: {
     outDir: "../static",
     emptyOutDir: true,
+    license: { fileName: "licenses.txt" },
     // Names without hashes: a build of the same source gives the same files.
     rollupOptions: {
-      output: { entryFileNames: "page.js", chunkFileNames: "[name].js", assetFileNames: "page[extname]" },
+      output: { entryFileNames: "page.js", chunkFileNames: "[name].js", assetFileNames: "page[extname]", comments: { legal: true } },
     },
   },
 });

@@ -1,31 +1,43 @@
-// What the server answers, as include/ratchet/operate/snapshot has it.
+// The HTTP API. Its types mirror include/ratchet/operate/snapshot.
 
 export type State = "OPEN" | "PREPARED" | "ABORTED" | "COMMITTED" | "VOIDED";
 
-export interface Standing {
+export interface Unfinished {
   txid: number; revision: number; state: State; epoch: number; dag_id: string; run_id: string;
   voted: number; slices: number; failures: number; opened_at: string; prepared_at: string | null;
   deadline: string | null; halted_at: string | null; reason: string | null; waits: string; before: number | null;
-  why: string; releases: string | null;
+  claim_ended: boolean; releases: string | null;
 }
 export interface Pause { txid: number; who: string; reason: string; at: string }
-export interface Reached {
+export interface Destination {
   destination: string; sink: string; step: number; last: number; reached_at: string; waits_since: string | null;
-  detached_at: string | null; said: string; refusal: { txid: number } | null;
+  detached_at: string | null; detached_by: string | null; detached_why: string | null; skipped: number;
+  refusal: Refusal | null; ways_out: { what: string; then: string; command: string | null }[]; attach_command: string;
 }
-export interface Line {
+export interface Refusal {
+  txid: number; since: string; code: string; error: string;
+  row: {
+    id: string; txid: number | null; topic: string | null; partition: number | null; offset: number | null;
+    n: number | null; key: Record<string, string> | null;
+  } | null;
+}
+export interface Pipeline {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
   committed_at: string | null;
   rate: { seconds: number; transactions: number; records: number };
-  halt: number | null; unattended: string | null; replays: number; releases: number; asked: string | null; unfinished: Standing[];
-  sinks: string[]; is_private: boolean; may_move: boolean; halted_why: string | null; said: string[];
-  pause: Pause | null; paused_why: string | null; destinations: Reached[]; refused_why: string[];
+  halt: number | null; unattended: string | null; replays: number; releases: number; unfinished: Unfinished[];
+  sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
+  pause: Pause | null; destinations: Destination[];
+  given_up: { txid: number; who: string; given_up: string }[];
+  otherwise: { txid: number; asked_code: string | null; code: string }[];
+  next_source: { left: Omit<Range, "source">[] } | null;
 }
 export interface Unknown { pipelines: string[]; code: string; message: string }
-export interface Lines { pipelines: Line[]; unknown: Unknown[] }
+export interface Pipelines { pipelines: Pipeline[]; unknown: Unknown[] }
 export interface Lag {
   pipeline: string; records: number; waiting: number; seconds: number | null; deleted_at: string | null; lost: number;
   is_told: boolean; is_made_again: boolean;
+  partitions: { topic: string; partition: number; beginning: number; planned: number; stable: number; lag: number }[];
 }
 export interface Lags { lags: Lag[]; unknown: Unknown[] }
 export interface Result { revision: number; releases: number[]; records: number; rows: Record<string, number> }
@@ -35,23 +47,23 @@ export interface Bar {
   first_try_at: string | null; prepared_at: string | null; committed_at: string | null; offsets: number;
   records: number | null; rows: Record<string, number>; waits: string | null; before: number | null; failures: number;
   halted_at: string | null; reason: string | null; phases: Phase[];
-  what: string; releases: string | null; result: Result | null; is_replaced: boolean;
+  letters: number | null; releases: string | null; result: Result | null; is_replaced: boolean;
 }
 export interface Timeline {
-  status: Line; bars: Bar[]; earlier: number | null;
+  status: Pipeline; bars: Bar[]; earlier: number | null;
   took: { phase: string; transactions: number; median: number; p95: number }[];
   sinks: { schema: string; name: string; kind: string; shows: string; expired_until: number; expired_rows: number }[];
   compacted: number; merged: number; pruned: number;
 }
 export interface Range { topic: string; source: number; partition: number; from_offset: number; until_offset: number }
-export interface Whole {
-  pipeline: string; txid: number; head: number; last_txid: number; result: Result | null; pause: Pause | null; applied: number | null; standing: Standing | null;
-  spark_pages: Record<string, string>; may_move: boolean; halted_why: string | null;
+export interface Transaction {
+  pipeline: string; txid: number; head: number; last_txid: number; result: Result | null; pause: Pause | null; applied: number | null; standing: Unfinished | null;
+  spark_pages: Record<string, string>; may_move: boolean;
   revisions: {
     revision: number; state: State; epoch: number; claim: number; claim_ended: boolean; dag_id: string; run_id: string;
     code: string; records: number | null; rows: Record<string, number>; failures: number; halted_at: string | null;
     deadline: string | null; txn_time: string; opened_at: string; prepared_at: string | null;
-    committed_at: string | null; reason: string | null; what: string; releases: string | null;
+    committed_at: string | null; reason: string | null; letters: number | null; releases: string | null;
   }[];
   ranges: Range[];
   losses: { partition: number; from_offset: number; until_offset: number; who: string; reason: string; at: string }[];
@@ -78,9 +90,9 @@ export interface Counts {
   transactions: { txid: number; letters: number }[]; going_on: number[];
   asked: { who: string; reason: string; error: string; transactions: number; first_txid: number; last_txid: number; at: string }[];
 }
-export interface Moved { said: string[]; confirm: string | null }
+export interface ActionResult { summary: string[]; confirm: string | null }
 
-export class Failed extends Error {
+export class ApiError extends Error {
   constructor(readonly status: number, readonly code: string | null, message: string) {
     super(message);
   }
@@ -88,28 +100,28 @@ export class Failed extends Error {
 
 const ROOT = new URL("./api/", document.baseURI.split("#")[0]).href;
 
-export function url(path: string, asked: Record<string, string | number | null | undefined> = {}): string {
-  const found = new URL(path, ROOT);
-  for (const [name, value] of Object.entries(asked)) if (value != null && value !== "") found.searchParams.set(name, String(value));
-  return found.href;
+export function url(path: string, params: Record<string, string | number | null | undefined> = {}): string {
+  const address = new URL(path, ROOT);
+  for (const [name, value] of Object.entries(params)) if (value != null && value !== "") address.searchParams.set(name, String(value));
+  return address.href;
 }
 
-async function answered<T>(response: Response): Promise<T> {
-  const said = await response.json().catch(() => null);
-  if (response.ok) return said as T;
-  throw new Failed(response.status, said?.code ?? null, said?.message ?? said?.detail ?? response.statusText);
+async function parse<T>(response: Response): Promise<T> {
+  const body = await response.json().catch(() => null);
+  if (response.ok) return body as T;
+  throw new ApiError(response.status, body?.code ?? null, body?.message ?? body?.detail ?? response.statusText);
 }
 
-export async function get<T>(path: string, asked: Record<string, string | number | null | undefined> = {}, signal?: AbortSignal): Promise<T> {
-  return answered(await fetch(url(path, asked), { signal, headers: { Accept: "application/json" } }));
+export async function get<T>(path: string, params: Record<string, string | number | null | undefined> = {}, signal?: AbortSignal): Promise<T> {
+  return parse(await fetch(url(path, params), { signal, headers: { Accept: "application/json" } }));
 }
 
-export async function move(pipeline: string, name: string, said: Record<string, unknown>): Promise<Moved> {
-  return answered(
+export async function postAction(pipeline: string, name: string, body: Record<string, unknown>): Promise<ActionResult> {
+  return parse(
     await fetch(url(`pipelines/${encodeURIComponent(pipeline)}/moves/${name}`), {
       method: "POST",
       headers: { "Content-Type": "application/json", "X-Ratchet": "page" },
-      body: JSON.stringify(said),
+      body: JSON.stringify(body),
     }),
   );
 }

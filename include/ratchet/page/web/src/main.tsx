@@ -1,36 +1,45 @@
 import { StrictMode, useEffect, useRef } from "react";
 import { createRoot } from "react-dom/client";
-import { LettersPage } from "./letters";
-import { LinesPage } from "./lines";
+import { LettersPage } from "./dead-letters";
+import { PipelinesPage } from "./pipelines";
 import { PipelinePage } from "./pipeline";
-import { PlacesPage } from "./places";
+import { LineagePage } from "./lineage";
 import { RunPage } from "./run";
 import { TransactionPage } from "./transaction";
-import { followTheme, to, useRoute } from "./use";
+import { followTheme, to, useRoute } from "./hooks";
 import "./page.css";
 
 function Page() {
-  const { parts, asked } = useRoute();
-  const [name, what, which] = parts;
+  const { parts, params } = useRoute();
+  const [name, view, runId] = parts;
   const main = useRef<HTMLElement>(null);
-  const at = parts.join("/");
+  const path = parts.join("/");
   useEffect(() => {
     document.title = name ? `${name} – Transactions` : "Transactions";
-    if (at) main.current?.focus();
-  }, [at, name]);
+    scrollTo(0, 0);
+    if (path) main.current?.focus({ preventScroll: true });
+  }, [path, name]);
   return (
     <>
-      <a className="skip" href="#main" onClick={(e) => { e.preventDefault(); main.current?.focus(); }}>To the content</a>
+      <a className="skip" href="#main" onClick={(e) => { e.preventDefault(); main.current?.focus(); }}>Skip to content</a>
       <header>
-        <nav aria-label="Pages"><a href={to()}>All pipelines</a>{name && <> <span aria-hidden="true">/</span> <a href={to(name)}>{name}</a></>}</nav>
+        {name && <nav aria-label="Breadcrumb"><a href={to()}>All pipelines</a></nav>}
+        <h1>{name ?? "Transactions"}</h1>
+        {name && (
+          <nav aria-label="Pipeline" className="tabs">
+            <a href={to(name)} aria-current={!view && "page"}>Overview</a>
+            <a href={to(name, "letters")} aria-current={view === "letters" && "page"}>Dead letters</a>
+            <a href={to(name, "places")} aria-current={view === "places" && "page"}>Lineage</a>
+          </nav>
+        )}
       </header>
-      <main ref={main} id="main" tabIndex={-1} key={at}>
-        {!name ? <LinesPage />
-          : !what ? <PipelinePage name={name} />
-          : what === "letters" ? <LettersPage name={name} txid={asked.get("txid")} />
-          : what === "places" ? <PlacesPage name={name} asked={asked} />
-          : what === "runs" && which ? <RunPage name={name} run={which} />
-          : <TransactionPage name={name} txid={what} />}
+      <main ref={main} id="main" tabIndex={-1} key={path}>
+        {!name ? <PipelinesPage />
+          : !view ? <PipelinePage name={name} />
+          : view === "letters" ? <LettersPage name={name} txid={params.get("txid")} />
+          : view === "places" ? <LineagePage name={name} params={params} />
+          : view === "runs" && runId ? <RunPage name={name} run={runId} />
+          : <TransactionPage name={name} txid={view} />}
       </main>
     </>
   );

@@ -1,4 +1,4 @@
-"""The page itself, as `web/` was built: for everybody, since it holds nothing and asks for all that it shows."""
+"""The bundle built from `web/`. It contains no data, so it needs no authentication."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ _HEADERS = {
     "Content-Security-Policy": "default-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
     "frame-ancestors 'self'; base-uri 'none'; form-action 'none'; object-src 'none'",
     "X-Content-Type-Options": "nosniff",
-    # Its files have the same names in each version: a browser asks whether what it has is still so.
+    # File names do not change between versions, so browsers must revalidate.
     "Cache-Control": "no-cache",
 }
 
 
 def router() -> APIRouter:
-    """A route for each file, and for no other."""
-    made = APIRouter(include_in_schema=False)
+    """Serve exactly the files in FILES."""
+    routes = APIRouter(include_in_schema=False)
     for path, name in FILES.items():
-        made.add_api_route(path, _shows(BUILT / name), response_class=FileResponse)
-    return made
+        routes.add_api_route(path, _endpoint(BUILT / name), response_class=FileResponse)
+    return routes
 
 
-def _shows(file: Path) -> Callable[[], FileResponse]:
-    def show() -> FileResponse:
+def _endpoint(file: Path) -> Callable[[], FileResponse]:
+    def serve() -> FileResponse:
         return FileResponse(file, headers=_HEADERS)
 
-    return show
+    return serve

@@ -1,4 +1,4 @@
-"""What the server answers: values as JSON, moments in UTC, and errors with their code."""
+"""JSON responses and error handlers."""
 
 from __future__ import annotations
 
@@ -49,37 +49,37 @@ _HEADERS = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
 
 
 def document(value: DataclassInstance) -> dict[str, object]:
-    """A value as JSON has it."""
-    found = plain(asdict(value))
-    assert isinstance(found, dict)
-    return found
+    """Convert a dataclass to JSON types, with timestamps in UTC."""
+    fields = plain(asdict(value))
+    assert isinstance(fields, dict)
+    return fields
 
 
-def answer(said: object) -> JSONResponse:
-    """An answer that nobody keeps: who asks again sees what is so then."""
-    return JSONResponse(said, headers=_HEADERS)
+def json_response(body: object) -> JSONResponse:
+    """Return a response that must not be cached."""
+    return JSONResponse(body, headers=_HEADERS)
 
 
-def failed(status: int, code: str | None, error: str, message: str) -> JSONResponse:
-    """An error: its code, where it is one of ratchet's own, its class, and what a person reads of it."""
+def error_response(status: int, code: str | None, error: str, message: str) -> JSONResponse:
+    """Return an error. `error` is its class, and `code` is None unless it is a ratchet error."""
     return JSONResponse({"code": code, "error": error, "message": message}, status_code=status, headers=_HEADERS)
 
 
-def of_ours(_: Request, error: Exception) -> JSONResponse:
-    """An error of ratchet's own."""
+def handle_ratchet_error(_: Request, error: Exception) -> JSONResponse:
+    """Map the error's class to an HTTP status."""
     assert isinstance(error, RatchetError)
     status = next((number for kind, number in _STATUS.items() if isinstance(error, kind)), 500)
-    return failed(status, error.code, type(error).__name__, str(error))
+    return error_response(status, error.code, type(error).__name__, str(error))
 
 
-def of_access(_: Request, error: Exception) -> JSONResponse:
-    """Of Airflow's checks, and of ours before a route."""
+def handle_http_error(_: Request, error: Exception) -> JSONResponse:
+    """Report a failed authentication, permission or origin check."""
     assert isinstance(error, HTTPException)
-    return failed(error.status_code, None, "Refused", str(error.detail))
+    return error_response(error.status_code, None, "Refused", str(error.detail))
 
 
-def of_usage(_: Request, error: Exception) -> JSONResponse:
-    """A request that is not as the description of the routes has it; values are not repeated."""
+def handle_validation_error(_: Request, error: Exception) -> JSONResponse:
+    """Report a malformed request without echoing its values."""
     assert isinstance(error, RequestValidationError)
-    said = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors())
-    return failed(422, None, "WrongUsage", said)
+    message = "; ".join(f"{'.'.join(map(str, one['loc']))}: {one['msg']}" for one in error.errors())
+    return error_response(422, None, "WrongUsage", message)

@@ -1,0 +1,108 @@
+"""The text of the page's action dialogs. Each line reads correctly both as a preview and as a result."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from ratchet.ledger.states import State
+from ratchet.ledger.work import counted
+from ratchet.operate import destinations, release, replay
+from ratchet.operate.outcome import Change, Move, Opened, Outcome
+from ratchet.operate.replaced import Replaced
+from ratchet.operate.replay import spans
+from ratchet.protocol.halt import command_for
+from ratchet.protocol.sources import Cause
+from ratchet.spec.pipeline import Pipeline
+
+ActionResult = Outcome | replay.Asked | release.Released | destinations.Moved
+
+
+def summarize(result: ActionResult) -> list[str]:
+    """List the effects of an action."""
+    match result:
+        case Outcome():
+            return list(_outcome(result))
+        case replay.Asked() | release.Released():
+            return list(_queue(result))
+        case destinations.Moved():
+            return [
+                f"Detached: {result.destination}, with {counted(result.last - result.step, 'commit')} undelivered",
+                f"To attach it again: `{command_for('attach', result.pipeline, result.destination)}`",
+            ]
+
+
+def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
+    """Describe the results that a replay would replace."""
+    rows = ", ".join(f"{counted(count, 'row')} in {sink}" for sink, count in sorted(current.rows.items()) if count)
+    options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
+    return [
+        f"Replaces: {rows or 'no rows'}, from {counted(current.records, 'record')}",
+        *(
+            f"Previous code version of {spans(txids)}: {code}{' (unchanged)' if code == spec.code_hash else ''}"
+            for code, txids in current.codes.items()
+        ),
+        f"To compare the rows first: `ratchet replay {spec.name} {options}`",
+    ]
+
+
+def _queue(result: replay.Asked | release.Released) -> Iterator[str]:
+    if isinstance(result, release.Released):
+        if result.letters:
+            yield f"Queued: {counted(sum(result.letters.values()), 'dead letter')} of {spans(result.letters)}"
+    elif result.txids:
+        yield f"{'Cancelled' if result.is_taken_back else 'Queued'}: {spans(result.txids)}"
+    if result.before:
+        yield f"Already queued: {spans(result.before)}"
+    for txid, reason in result.left_out:
+        yield f"Skipped: transaction {txid} ({reason})"
+    order = ", processed one at a time after new records" if result.waiting else ""
+    yield f"Queue length: {counted(result.waiting, 'request')}{order}"
+    if result.code:
+        yield f"Code version: {result.code}"
+
+
+def _outcome(outcome: Outcome) -> Iterator[str]:
+    for change in outcome.changes:
+        yield _change(outcome.move, change)
+    for left in outcome.left:
+        ends = ", ".join(f"partition {number} at offset {offset}" for number, offset in sorted(left.planned.items()))
+        yield f"No longer read: topic {left.topic} ({ends}); its committed rows remain"
+    if outcome.opened:
+        yield from _new_source(outcome.pipeline, outcome.opened)
+    if outcome.accepted:
+        yield f"Accepted: {outcome.accepted}"
+    if lifted := outcome.lifted:
+        yield f"Pause removed: after transaction {lifted.txid}, set by {lifted.who} ({lifted.reason})"
+    if outcome.pause:
+        yield f"Paused: after transaction {outcome.pause.txid}; later transactions wait for a resume"
+    if outcome.committed:
+        yield f"Unblocked and committed: {spans(outcome.committed)}"
+    if outcome.failed:
+        yield f"Cannot commit: transaction {outcome.failed} ({outcome.failed_why})"
+    if outcome.head:
+        yield f"Visible to readers: up to transaction {outcome.head}"
+
+
+def _change(action: Move, change: Change) -> str:
+    if action == Move.RETRY:
+        return f"Ready for retry: {change}"
+    if action == Move.ABORT:
+        return f"Aborted: {change}"
+    if change.from_state == State.VOIDED:
+        return f"Already voided: {change} ({change.reason})"
+    subject = f"Voided: {change}" if change.slice is None else f"Shortened: slice {change.slice} of {change}"
+    # Kafka's transaction markers have offsets too, so this is an upper bound.
+    records = counted(sum(map(len, change.ranges)), "record")
+    return f"{subject}, skipping up to {records} in {', '.join(map(str, change.ranges))}"
+
+
+def _new_source(pipeline: str, opened: Opened) -> Iterator[str]:
+    for topic in opened.made_again:
+        yield f"Recreated topic: {topic}; committed rows remain"
+    if opened.cause == Cause.CUT:
+        yield "Truncated log: committed rows remain"
+    if opened.passed_over:
+        remedy = f"; declare it again with `ratchet repartitioned {pipeline} --reason …`"
+        yield f"Cancelled: the pending repartitioning{remedy if opened.cause == Cause.CUT else ''}"
+    for start in opened.starts:
+        yield f"Next offset of {start.topic}-{start.partition}: {start.offset} (was {start.planned_until})"

@@ -1,0 +1,80 @@
+import type { ReactNode } from "react";
+import type { Destination, Pause, Pipeline, Refusal, Unfinished } from "./api";
+import { Command, Message, Run } from "./components";
+import { capitalize, counted, number, timestamp } from "./format";
+import { toRecord } from "./hooks";
+import { revisionCounts } from "./status";
+
+const Field = ({ name, children }: { name: string; children: ReactNode }) => <><dt>{name}</dt><dd>{children}</dd></>;
+const Notice = ({ children }: { children: ReactNode }) => <p role="status" className="note">{children}</p>;
+
+export function HaltAlert({ name, transaction }: { name: string; transaction: Unfinished }) {
+  return (
+    <div role="alert" className="fault">
+      <strong>Halted at transaction {transaction.txid} after {counted(transaction.failures, "failure")}</strong>
+      <dl>
+        <Field name="Since">{timestamp(transaction.halted_at)}</Field>
+        <Field name="Error"><samp><Message text={transaction.reason ?? "–"} /></samp></Field>
+        <Field name="Fix and retry"><Command line={`ratchet retry ${name} ${transaction.txid}`} /> or clear DAG run <Run dag={transaction.dag_id} run={transaction.run_id} /></Field>
+        <Field name="Skip its records"><Command line={`ratchet void ${name} ${transaction.txid} --reason …`} /></Field>
+      </dl>
+    </div>
+  );
+}
+
+function RefusalAlert({ name, destination, refusal }: { name: string; destination: Destination; refusal: Refusal }) {
+  const { row } = refusal;
+  return (
+    <div role="alert" className="fault">
+      <strong>{destination.destination} refused transaction {refusal.txid}</strong>
+      <dl>
+        <Field name="Since">{timestamp(refusal.since)}</Field>
+        {row?.offset != null
+          ? <Field name="Source record"><a href={toRecord(name, row.topic!, row.partition!, row.offset)}>{row.topic}-{row.partition} offset {row.offset}</a>{row.n ? `, row ${row.n}` : ""}</Field>
+          : <Field name={row?.txid === null ? "Deletion" : "Row"}>{row?.id ?? "No single row was identified as the cause"}</Field>}
+        {row?.key && <Field name="Key">{Object.entries(row.key).map(([column, value]) => `${column}=${value}`).join(", ")}</Field>}
+        <Field name="Error"><samp>{refusal.code}: {refusal.error}</samp></Field>
+        {destination.ways_out.map((option) => <Field key={option.what} name={capitalize(option.what)}>{option.command ? <Command line={option.command} /> : capitalize(option.then)}</Field>)}
+      </dl>
+    </div>
+  );
+}
+
+export function PauseNotice({ name, pause }: { name: string; pause: Pause }) {
+  return (
+    <div role="status" className="note">
+      <strong>Paused {pause.txid ? `after transaction ${pause.txid}` : "before the first transaction"} by {pause.who}</strong>
+      <dl>
+        <Field name="Since">{timestamp(pause.at)}</Field>
+        <Field name="Reason"><Message text={pause.reason} /></Field>
+        <Field name="To resume"><Command line={`ratchet resume ${name} --reason …`} /></Field>
+      </dl>
+    </div>
+  );
+}
+
+/** Everything about a pipeline that needs attention, most urgent first. */
+export function Alerts({ pipeline }: { pipeline: Pipeline }) {
+  const name = pipeline.pipeline;
+  const halted = pipeline.unfinished.find((each) => each.txid === pipeline.halt && !each.revision);
+  const otherCode = new Map<string, number[]>();
+  for (const { txid, code, asked_code } of pipeline.otherwise) {
+    const versions = `${code} instead of the requested ${asked_code}`;
+    otherCode.set(versions, [...(otherCode.get(versions) ?? []), txid]);
+  }
+  return (
+    <>
+      {halted && <HaltAlert name={name} transaction={halted} />}
+      {pipeline.destinations.map((each) => each.refusal && <RefusalAlert key={each.destination} name={name} destination={each} refusal={each.refusal} />)}
+      {pipeline.pause && <PauseNotice name={name} pause={pipeline.pause} />}
+      {!pipeline.has_tables && <Notice>The sink tables do not exist. Create them with <Command line={`ratchet migrate ${name}`} /></Notice>}
+      {pipeline.unattended && <Notice>Maintenance has {pipeline.maintained_at ? `not run since ${timestamp(pipeline.maintained_at)}` : "never run"}, so interrupted work waits for the next DAG run. Check whether the maintenance DAG is paused.</Notice>}
+      {pipeline.replays > 0 && <Notice>{revisionCounts(pipeline.replays, pipeline.releases)} queued.</Notice>}
+      {pipeline.given_up.map((request) => (
+        <Notice key={request.txid}>Transaction {request.txid} cannot be reprocessed as {request.who} requested: {request.given_up}. Cancel the request with <Command line={`ratchet replay ${name} --from ${request.txid} --cancel --reason …`} /></Notice>
+      ))}
+      {[...otherCode].map(([versions, txids]) => <Notice key={versions}>Reprocessing used code version {versions}. If that version is older, repeat the request. Transactions: {txids.join(", ")}.</Notice>)}
+      {pipeline.next_source && <Notice>Repartitioning takes effect once all earlier offsets are planned. Remaining: {pipeline.next_source.left.map((range) => `${range.topic}-${range.partition} from ${number(range.from_offset)} to ${number(range.until_offset)}`).join(", ") || "none"}.</Notice>}
+    </>
+  );
+}
