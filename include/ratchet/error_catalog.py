@@ -480,5 +480,5 @@ def document() -> str:
         lines += ["", f"### {entry.code} {entry.error.__name__}", "", entry.summary, ""]
         lines += [f"- When: {entry.when}", f"- Changed: {entry.changed}."]
         lines += [f"- Retried by Airflow: {'yes' if entry.retried else 'no'}.", ""]
-        lines += [f"{number}. {step}" for number, step in enumerate(entry.steps, 1)]
+        lines += [f"{number}. " + step.replace(". ", ".\n   ") for number, step in enumerate(entry.steps, 1)]
     return "\n".join(lines) + "\n"

@@ -8,6 +8,7 @@ import pytest
 
 from ratchet import Append, Pipeline, Topic
 from ratchet.errors import SpecError
+from ratchet.ledger.topics import Topics
 from ratchet.spark.decode import NO_ROW, Decoding, frame_schema
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
@@ -34,7 +35,9 @@ def spec() -> Pipeline:
 
 
 def test_a_worker_decodes_what_a_spec_declares():
-    decoding = pickle.loads(pickle.dumps(Decoding(Intake(spec().source, "id", Servers({}), False, None))))
+    decoding = pickle.loads(
+        pickle.dumps(Decoding(Intake(spec().source, Topics.one("t", "id"), Servers({}), False, None)))
+    )
     (frame,) = decoding(iter([batch_of(SENT)]))
     assert dict(zip(frame.schema.names, frame.schema.types, strict=True)) == frame_schema(TOPIC)
     rows = [r for r in frame.to_pylist() if r["_error"] is None and r["_n"] != NO_ROW]

@@ -23,7 +23,9 @@ USUAL = {"bootstrap.servers": "a:1"}
 UNFIT = {**USUAL, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
 TOPICS = Topics.one("t", "id")
 RANGES = (OffsetRange("t", 0, 5, 500_000), OffsetRange("t", 1, 0, 9))
-WORK = SimpleNamespace(ranges=RANGES, topics=TOPICS, token=SimpleNamespace(txid=7, slice=3), releases=None)
+WORK = SimpleNamespace(
+    ranges=RANGES, topics=TOPICS, token=SimpleNamespace(txid=7, slice=3), releases=None, was_committed=False
+)
 
 
 def choose(monkeypatch, reader: str, kafka: dict[str, str], work=WORK):
