@@ -51,14 +51,23 @@ def binding_of(conn: Connection, run: Run) -> Binding | None:
 
 
 def earlier_binding(conn: Connection, run: Run) -> Binding | None:
-    """The row of this run's latest earlier clear number, if it ever began."""
+    """The row of this run's latest earlier clear number, if it ever began.
+
+    Raises Fenced if it has only a later one: this begin outlived a clear, and would give the run a second transaction.
+    """
     found = conn.execute(
         select(runs)
-        .where(runs.c.dag_id == run.dag_id, runs.c.run_id == run.run_id, runs.c.clear_number < run.clear_number)
-        .order_by(runs.c.clear_number.desc())
+        .where(runs.c.dag_id == run.dag_id, runs.c.run_id == run.run_id, runs.c.clear_number != run.clear_number)
+        .order_by(runs.c.clear_number > run.clear_number, runs.c.clear_number.desc())
         .limit(1)
     )
-    return Binding.one_or_none(found)
+    other = Binding.one_or_none(found)
+    if other is not None and other.clear_number > run.clear_number:
+        raise Fenced(
+            f"{other.pipeline}: run {run.run_id} was cleared and then began transaction {other.txid}, so this attempt "
+            "is obsolete. Trigger a run with another id for new records"
+        )
+    return other
 
 
 def unclaimed(conn: Connection, spec: Pipeline) -> list[Transaction]:

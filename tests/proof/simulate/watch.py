@@ -43,6 +43,7 @@ HARMLESS = (
 _WHAT = r"^line: (revision \d+ of )?transaction \d+"
 _TRY = rf"{_WHAT}, slice \d+, try \d+"
 TOLD = (
+    r"^line: run r\d+ was cleared and then began transaction \d+, so this attempt is obsolete",
     rf"{_WHAT} was adopted by run r\d+(#\d+)? meanwhile$",
     rf"{_WHAT}: this run's claim has ended; clear the run$",
     rf"{_WHAT}, slice \d+: this run's claim has ended; clear the run$",
