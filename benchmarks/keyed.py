@@ -189,7 +189,7 @@ class KeyedLine(Line):
         conn.info["read"], conn.info["since"] = self._read(conn), None
 
     def _ran(self, conn: Connection, _cursor: object, statement: str, *_: object) -> None:
-        if "ratchet.pipelines" in statement and "FOR UPDATE" in statement:
+        if "ratchet.pipelines" in statement and "FOR NO KEY UPDATE" in statement:
             conn.info["since"], conn.info["read before"] = time.monotonic(), self._read(conn)
 
     def _commits(self, conn: Connection) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 import pyarrow as pa
 from pyspark.sql import SparkSession
@@ -43,7 +44,7 @@ def failing(
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
-        intake = Intake.of(spec, work.topics, servers, parts, letters)
+        intake = replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
         for batch in worker_lane.Giving(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
             found.update(batch.column("error").to_pylist())

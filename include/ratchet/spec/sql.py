@@ -51,7 +51,9 @@ class Sql(Declaration, frozen=True):
     def may_read(self, column: str) -> bool:
         """Return whether a statement names a lowercase column, or passes all columns to a function with a star."""
         return any(
-            column in token.text.lower() or (token.text == "*" and token.depth > 0 and before.text in ("(", ",", "."))
+            column in token.text.lower()
+            or token.text.lower() == "identifier"
+            or (token.text == "*" and token.depth > 0 and before.text in ("(", ",", "."))
             for text in self.statements.values()
             for before, token in pairwise(tokens_of(text))
         )
