@@ -106,11 +106,13 @@ def _format_preview(result: Preview) -> Iterator[Text | Table]:
         yield table if rows else Text(f"{sink}: no rows")
 
 
-def _cell(value: object) -> Text:
+def _cell(value: object, limit: int = 500) -> Text:
     """Format a value for display, escaping control characters."""
     if value is None:
         return Text("null", style="dim")
     text = str(_plain_value(value))
+    if len(text) > limit:
+        text = f"{text[:limit]}… (--json shows all {len(text):,} characters)"
     return Text("".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text))
 
 
