@@ -96,8 +96,9 @@ class Scratch:
                     raise Undecodable(f"not decompressed within {limit:,} bytes: {error}") from error
 
     def _add_snappy(self, source: memoryview) -> int:
-        blocks = [(block, int(_snappy.decompress_raw_len(block))) for block in _snappy_blocks(source)]
-        total, limit = sum(size for _, size in blocks), self._limit or LARGEST
+        # Two passes, because a list of all blocks would keep the garbage collector busy.
+        sizes = [int(_snappy.decompress_raw_len(block)) for block in _snappy_blocks(source)]
+        total, limit = sum(sizes), self._limit or LARGEST
         if total > _SNAPPY_RATIO * len(source):
             raise Undecodable("the snappy data is too short for the size that it states")
         if total > limit:
@@ -105,7 +106,7 @@ class Scratch:
         if len(self._buffer) - self.used < total:
             self._grow(total)
         end = self.used
-        for block, size in blocks:
+        for block, size in zip(_snappy_blocks(source), sizes, strict=True):
             end += int(_snappy.decompress_raw_into(block, self._buffer[end : end + size]))
         return end
 

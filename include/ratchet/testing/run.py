@@ -121,7 +121,16 @@ def _made(
 
 
 def _rows(table: pa.Table) -> list[Row]:
-    return table.to_pylist(maps_as_pydicts="strict")
+    names = table.column_names
+    return [dict(zip(names, row, strict=True)) for row in zip(*map(_values, table.columns), strict=True)]
+
+
+def _values(column: pa.ChunkedArray) -> list[Any]:
+    """Convert a struct field by field, because Arrow's own conversion is quadratic in the number of fields."""
+    if not pa.types.is_struct(column.type) or not column.type.num_fields:
+        return column.to_pylist(maps_as_pydicts="strict")
+    rows = _rows(pa.table(column.flatten(), [field.name for field in column.type]))
+    return [row if valid else None for row, valid in zip(rows, column.is_valid().to_pylist(), strict=True)]
 
 
 def _seen(sink: Sink, table: pa.Table) -> list[Row]:
