@@ -10,8 +10,8 @@ import pytest
 from psycopg import sql
 
 from ratchet import Avro, Json, KafkaTopic
-from ratchet.checks import encoded_sizes as sizes
 from ratchet.destinations import sql_encoding as rendered
+from ratchet.destinations.kafka import encoded_sizes as sizes
 from ratchet.destinations.port import Owner
 from ratchet.errors import UnknownTopic
 from ratchet.formats.port import Use

@@ -12,7 +12,6 @@ from psycopg import sql
 
 from ratchet import Accumulate, Append, Json, Pipeline, Table, Topic, Upsert
 from ratchet.checks.compression import compressed_size
-from ratchet.checks.screen import Screen
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.row_limits import RowLimits
 from ratchet.ledger.topics import Topics
@@ -20,6 +19,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import batch_checksum
+from ratchet.transforms.screen import Screen
 from ratchet.values.arrow import arrow_type
 
 from .seen import Seen

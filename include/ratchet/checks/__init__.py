@@ -1,4 +1,4 @@
-"""Row checks before the vote: the limits of sinks and destinations, and what happens to a record that exceeds one.
+"""Row checks before the vote: the `Rule` interface, and the limits of PostgreSQL tables.
 
-Imports: errors, ledger, sinks, spec, transforms, values.
+Imports: errors, ledger, sinks, spec, values.
 """

@@ -15,7 +15,6 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, Observation
 from pyspark.sql import functions as F
 
-from ratchet.checks.screen import Screen
 from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into
@@ -30,6 +29,7 @@ from ratchet.spark.writing import CheckFailed, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
 from ratchet.transforms.result import check_names, raised
+from ratchet.transforms.screen import Screen
 
 NOTHING = SinkVote((), 0, 0)
 KEEP_FROM = 20_000

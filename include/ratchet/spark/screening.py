@@ -9,13 +9,13 @@ import pyarrow as pa
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from ratchet.checks.screen import Finding, Screen
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.statements import told
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.screen import Finding, Screen
 
 _POSITION = ["_partition", "_offset"]
 _FINDINGS = "alternative int, partition int, offset bigint, error string"

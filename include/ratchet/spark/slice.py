@@ -13,7 +13,6 @@ from functools import reduce
 import pyarrow as pa
 from pyspark.sql import DataFrame, SparkSession
 
-from ratchet.checks.screen import Screen
 from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
 from ratchet.ledger.topics import titled
@@ -41,6 +40,7 @@ from ratchet.spec.columns import FieldPath
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.subscription import Subscription
 from ratchet.transforms.kinds import Kind, kind_of
+from ratchet.transforms.screen import Screen
 from ratchet.values.endpoint import Endpoint
 
 NOTHING = SinkVote((), 0, 0)

@@ -12,7 +12,6 @@ from pyspark import TaskContext
 from pyspark.sql import DataFrame
 from pyspark.sql.types import StructField, StructType
 
-from ratchet.checks.screen import Screen
 from ratchet.errors import OtherCode
 from ratchet.ledger.work import SinkVote, SliceWork, Tag
 from ratchet.sinks.checksum import MODULUS
@@ -25,6 +24,7 @@ from ratchet.spark.tally import Tally
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
 
 _REPORT = "written string, tally string"

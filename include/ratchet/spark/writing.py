@@ -10,7 +10,6 @@ import pyarrow as pa
 from pyspark import TaskContext
 from pyspark.sql import DataFrame
 
-from ratchet.checks.screen import Screen
 from ratchet.ledger.work import OffsetRange, SinkVote, Tag
 from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
@@ -19,6 +18,7 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.writer import Into, Writer, Written, check_own
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
+from ratchet.transforms.screen import Screen
 
 PART_BYTES = 2**20
 """So much is sent to the driver at once, or one row where that is more."""

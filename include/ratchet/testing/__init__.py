@@ -1,6 +1,6 @@
 """What a pipeline makes of given records, without servers, and checks of its transform; for tests of pipelines.
 
-Imports: checks, errors, extras, formats, ledger, protocol, sinks, source, spark, spec, transforms, values.
+Imports: errors, extras, formats, ledger, protocol, sinks, source, spark, spec, transforms, values.
 """
 
 from ratchet.testing.check import check

@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.checks.screen import Screen
 from ratchet.formats.envelope import Envelope, needs_value_in_every_row
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
@@ -30,6 +29,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of
+from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
 from ratchet.values.endpoint import Endpoint
 

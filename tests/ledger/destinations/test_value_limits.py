@@ -14,7 +14,7 @@ from deltalake import DeltaTable, QueryBuilder
 from pyiceberg.expressions import EqualTo, LessThan
 
 from ratchet import Csv, DeltaLake, Files, Iceberg, Json
-from ratchet.checks.output_values import OutputValues
+from ratchet.destinations.output_values import OutputValues
 from ratchet.errors import DestinationUnreachable
 from ratchet.formats.port import Use
 from ratchet.spec.columns import parse_columns

@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 import pyarrow as pa
 
-from ratchet.checks.screen import Screen
 from ratchet.formats.envelope import RECORD
 from ratchet.ledger.work import SliceWork
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.screen import Screen
 from ratchet.values.arrow import arrow_type
 from tests.proof.reference import ROWS, Made, Make
 

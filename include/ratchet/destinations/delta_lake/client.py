@@ -21,13 +21,13 @@ import pyarrow.compute as pc
 from deltalake import CommitProperties, DeltaTable, QueryBuilder, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
-from ratchet.checks.partitions import NULL_PARTITION
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.errors import is_transient, summarize
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
+from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
 from ratchet.destinations.storage.s3 import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError

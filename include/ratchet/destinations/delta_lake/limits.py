@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from ratchet.checks.not_null import NotNull
-from ratchet.checks.output_values import OutputValues
-from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.checks.rule import Rule
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.storage import Storage
+from ratchet.destinations.output_values import OutputValues
+from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.destinations.port import Owner
 from ratchet.destinations.storage.s3 import ObjectStore, is_in_store, place_of
 from ratchet.errors import DestinationUnreachable

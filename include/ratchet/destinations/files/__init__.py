@@ -10,9 +10,6 @@ from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.files.config import FilesConfig
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
 
-_LONGEST_FILE = "_ratchet/incoming/999999999-0123456789abcdef/ratchet_txid=999999999/part-00000"
-"""The path of a file before it is published, without partition directories."""
-
 
 class Files(FilesConfig, frozen=True):
     """Files that receive every row of an Append, with one directory `data/ratchet_version=N` per commit.
@@ -25,14 +22,9 @@ class Files(FilesConfig, frozen=True):
         return Dataset.of_place(self.name)
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        from ratchet.checks.output_values import OutputValues
-        from ratchet.checks.partitions import NAME_BYTES, PATH_BYTES, PartitionPath
+        from ratchet.destinations.files.limits import declared_rules
 
-        rules: list[Rule] = [OutputValues(format=self.format)]
-        if self.partition_by:
-            room = PATH_BYTES - len(f"{self.name}/{_LONGEST_FILE}.{self.format}".encode())
-            rules.append(PartitionPath(columns=self.partition_by, name_bytes=NAME_BYTES, path_bytes=room))
-        return rules
+        return declared_rules(self)
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

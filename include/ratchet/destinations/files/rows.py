@@ -14,11 +14,11 @@ from urllib.parse import quote
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.checks.partitions import NAME_BYTES, NULL_PARTITION
 from ratchet.destinations import sql_encoding
 from ratchet.destinations.arrow_rows import arrow_rows, read_csv
 from ratchet.destinations.content import Content
 from ratchet.destinations.files.config import LEVELS, FilesConfig
+from ratchet.destinations.partition_paths import NAME_BYTES, NULL_PARTITION
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.types import SENT, TXID
 from ratchet.spec.columns import Column

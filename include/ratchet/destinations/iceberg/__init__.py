@@ -25,13 +25,9 @@ class Iceberg(IcebergConfig, frozen=True):
             return Dataset.of_place(catalog.load_table(self.name).location())
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        from ratchet.checks.destination_rules import OutputValues, TruncatedNumber
+        from ratchet.destinations.iceberg.limits import declared_rules
 
-        rules: list[Rule] = [OutputValues(format="iceberg")]
-        for part in self.parts:
-            if part.transform == "truncate" and part.size:
-                rules.append(TruncatedNumber(column=part.column, width=part.size))
-        return rules
+        return declared_rules(self)
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

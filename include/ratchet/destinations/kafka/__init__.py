@@ -8,14 +8,8 @@ from contextlib import contextmanager
 
 from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
-from ratchet.destinations.kafka.config import COMPACTION_ADVICE, PRODUCER_MAX_BYTES, TRUNCATE_ADVICE, KafkaTopicConfig
+from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE, KafkaTopicConfig
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
-
-_DEFAULT_MAX_BYTES = 1_048_588
-"""Kafka's default max.message.bytes."""
-_APPEND_HEADER = '{"pipeline":"","txid":999999999,"source":99999,"partition":,"offset":,"n":}'
-_KEYED_HEADER = '{"pipeline":"","step":999999999,"txid":999999999}'
-"""Record headers, with room for the numbers that a row check does not know."""
 
 
 class KafkaTopic(KafkaTopicConfig, frozen=True):
@@ -32,29 +26,20 @@ class KafkaTopic(KafkaTopicConfig, frozen=True):
         return Dataset.of_topic(json.loads(by)["bootstrap.servers"], self.name)
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        return self._rules(owner, _DEFAULT_MAX_BYTES, compacted=False)
+        from ratchet.destinations.kafka.limits import topic_rules
+
+        return topic_rules(self, owner)
 
     def read_limits(self, owner: Owner, by: str) -> Sequence[Rule]:
+        from ratchet.destinations.kafka.limits import topic_rules
         from ratchet.destinations.kafka.marks import Marks
 
         with Marks(json.loads(by), f"{owner}: {self.address}") as brokers:
             # This reports a missing topic at once, whereas a request for its settings would be retried.
             brokers.topic_id(self.name)
-            return self._rules(owner, brokers.longest_record(self.name), compacted=brokers.is_compacted(self.name))
-
-    def _rules(self, owner: Owner, max_bytes: int, *, compacted: bool) -> Sequence[Rule]:
-        from ratchet.checks.destination_rules import OutputValues, RecordKey, RecordSize
-
-        header = _KEYED_HEADER if owner.key else _APPEND_HEADER
-        size = RecordSize(
-            format=self.format,
-            key=(self.key,) if self.key else tuple(column.name for column in owner.key),
-            max_bytes=min(max_bytes, PRODUCER_MAX_BYTES),
-            header_bytes=len(header) + len(owner.pipeline),
-            header_has_position=not owner.key,
-        )
-        key = [RecordKey(column=self.key)] if compacted and self.key else []
-        return [OutputValues(format=self.format), *key, size]
+            return topic_rules(
+                self, owner, brokers.longest_record(self.name), compacted=brokers.is_compacted(self.name)
+            )
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

@@ -24,7 +24,7 @@ class Table(TableConfig, frozen=True):
         return Dataset.of_table(host, port, parameters.get("dbname", parameters.get("user", "postgres")), self.place)
 
     def limits(self, owner: Owner) -> Sequence[Rule]:
-        from ratchet.destinations.postgres.client import rules_of
+        from ratchet.destinations.postgres.limits import rules_of
 
         return rules_of(owner, self.place)
 

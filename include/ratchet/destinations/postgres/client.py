@@ -136,6 +136,9 @@ class PostgresClient(Outside):
 
     def rules(self) -> list[Rule]:
         """Return the table's limits, including those in its catalog."""
+        # Commit tasks import this module and do not need Arrow.
+        from ratchet.destinations.postgres.limits import rules_of
+
         with self._begin() as conn:
             return rules_of(self._owner, self._relation, conn)
 
@@ -331,14 +334,6 @@ class PostgresClient(Outside):
             f"{self._where}: {message}; nothing was sent; correct that there, or `ratchet detach "
             f"{self._owner.pipeline} {self._address} --reason …`"
         )
-
-
-def rules_of(owner: Owner, relation: Relation, conn: Connection | None = None) -> list[Rule]:
-    """Return the limits of the table as ratchet creates it, and with a connection those that users added."""
-    from ratchet.checks.postgres_tables import table_rules
-
-    columns, key = ([column.name for column in each] for each in (owner.columns, owner.key))
-    return table_rules(owner.fields, [columns], [key], conn=conn, relations=[relation])
 
 
 def _names(columns: Sequence[Column]) -> list[sql.Identifier]:

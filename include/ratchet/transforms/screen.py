@@ -13,9 +13,8 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-# Importing a rule's module registers the rule.
-from ratchet.checks import destination_rules, postgres_tables  # noqa: F401  # pyright: ignore[reportUnusedImport]
 from ratchet.checks.rule import Rule
+from ratchet.destinations.stored_rules import restore_rule
 from ratchet.errors import BadRow, TransformError
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.topics import Topics
@@ -46,7 +45,7 @@ class Screen:
         self._pipeline, self._limits, self._topics = spec.name, limits, topics
         self.private = spec.private
         self._sinks = {sink.name: sink for sink in sinks_of(spec)[:-1]}
-        self._rules = [[(limit, Rule.from_json(limit.rule)) for limit in each] for each in limits.alternatives]
+        self._rules = [[(limit, restore_rule(limit.rule)) for limit in each] for each in limits.alternatives]
 
     def __call__(
         self, records: pa.Table, outputs: Mapping[str, pa.Table], *, normalized: bool = False

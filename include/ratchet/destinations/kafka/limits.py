@@ -1,4 +1,4 @@
-"""The rules for the records of a Kafka destination."""
+"""The row checks of a Kafka topic."""
 
 from __future__ import annotations
 
@@ -8,17 +8,41 @@ from typing import ClassVar, Literal
 import numpy as np
 import pyarrow as pa
 
-from ratchet.checks import encoded_sizes as sizes
 from ratchet.checks.rule import Rule, Violation
 from ratchet.checks.vectors import true_indexes
+from ratchet.destinations.kafka import encoded_sizes as sizes
+from ratchet.destinations.kafka.config import PRODUCER_MAX_BYTES, KafkaTopicConfig
+from ratchet.destinations.output_values import OutputValues
+from ratchet.destinations.port import Owner
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 
+_DEFAULT_MAX_BYTES = 1_048_588
+"""Kafka's default max.message.bytes."""
+_APPEND_HEADER = '{"pipeline":"","txid":999999999,"source":99999,"partition":,"offset":,"n":}'
+_KEYED_HEADER = '{"pipeline":"","step":999999999,"txid":999999999}'
+"""Record headers, with room for the numbers that a row check does not know."""
 _BATCH_HEADER = 61
 _RECORD_FIELDS = 12
 """Attributes, timestamp delta, offset delta, header count, and the header name `ratchet` with its length."""
 _FRAMING_BOUND = 150
 """More than those two, all length prefixes, the registry's framing and the digits of a position together."""
+
+
+def topic_rules(
+    config: KafkaTopicConfig, owner: Owner, max_bytes: int = _DEFAULT_MAX_BYTES, *, compacted: bool = False
+) -> list[Rule]:
+    """Return the rules of a topic with these settings."""
+    header = _KEYED_HEADER if owner.key else _APPEND_HEADER
+    size = RecordSize(
+        format=config.format,
+        key=(config.key,) if config.key else tuple(column.name for column in owner.key),
+        max_bytes=min(max_bytes, PRODUCER_MAX_BYTES),
+        header_bytes=len(header) + len(owner.pipeline),
+        header_has_position=not owner.key,
+    )
+    key = [RecordKey(column=config.key)] if compacted and config.key else []
+    return [OutputValues(format=config.format), *key, size]
 
 
 class RecordKey(Rule, frozen=True):

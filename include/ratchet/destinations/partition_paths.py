@@ -1,4 +1,4 @@
-"""The rules for the columns by which files and lake tables are partitioned."""
+"""The rule for the columns by which files and Delta Lake tables are partitioned."""
 
 # pyarrow makes its functions when it is imported.
 # pyright: reportAttributeAccessIssue=false
@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from decimal import Decimal
 from typing import ClassVar
 from urllib.parse import quote
 
@@ -15,8 +14,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.checks.rule import Rule, Violation
-from ratchet.checks.vectors import true_indexes
-from ratchet.spec import types
 from ratchet.spec.columns import Column
 
 NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
@@ -54,27 +51,3 @@ class PartitionPath(Rule, frozen=True):
         if names and self.path_bytes is not None:
             for index in np.flatnonzero(total > self.path_bytes).tolist():
                 yield index, f"partitioning by {', '.join(names)} needs a path of more than {self.path_bytes:,} bytes"
-
-
-class TruncatedNumber(Rule, frozen=True):
-    """Iceberg's `truncate` rounds down, and must not overflow: the row would land in a partition that filters skip."""
-
-    name: ClassVar[str] = "iceberg_truncated_number"
-    column: str
-    width: int
-
-    def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
-        match next((column.type for column in columns if column.name == self.column), None):
-            case types.Integer(bits):
-                lowest = self._lowest(max(bits, 32))
-            case types.Decimal(precision, scale):
-                # Manifests store a decimal in the fewest bytes that hold its precision.
-                unscaled = self._lowest(((10**precision).bit_length() // 8 + 1) * 8)
-                lowest = pa.scalar(Decimal(f"{max(unscaled, 1 - 10**precision)}E-{scale}"), rows[self.column].type)
-            case _:
-                return
-        for index in true_indexes(pc.less(rows.column(self.column), lowest)):
-            yield index, f"column {self.column} overflows in the partition transform truncate({self.width})"
-
-    def _lowest(self, bits: int) -> int:
-        return -(2 ** (bits - 1) // self.width * self.width)
