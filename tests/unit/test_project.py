@@ -4,6 +4,7 @@ import json
 import os
 import runpy
 import sys
+import tarfile
 
 import pytest
 from airflow.dag_processing.dagbag import DagBag
@@ -15,7 +16,8 @@ from ratchet.commands import context as command
 from ratchet.dev.demo import project as demo_project
 from ratchet.dev.stack import CHECKOUT, addresses
 from ratchet.errors import SettingsError, SpecError, StackError
-from ratchet.spark.archive import contents_for
+from ratchet.spark.archive import Contents, contents_for
+from ratchet.spark.archive import write as write_archive
 from ratchet.spec.loading import load_pipelines
 
 pytestmark = pytest.mark.filterwarnings("ignore:GitWildMatchPattern:DeprecationWarning")  # raised inside Airflow
@@ -188,6 +190,15 @@ def test_the_archive_follows_imports_and_leaves_airflow_out(write):
     assert not [name for name in contents.distributions if "airflow" in name or "spark" in name]
     with pytest.raises(SettingsError, match="no module 'typo'"):
         contents_for(specs, ["typo"])
+
+
+def test_the_archive_has_ratchet_and_the_projects_code(write, tmp_path):
+    write({"dags/ratchet_pipelines/a.py": spec("a")})
+    load_pipelines()
+    write_archive(Contents(["ratchet_pipelines"], {}), tmp_path / "env.tar.gz")
+    with tarfile.open(tmp_path / "env.tar.gz") as archive:
+        names = set(archive.getnames())
+    assert {"bin/python", "site-packages/ratchet/__init__.py", "site-packages/ratchet_pipelines/a.py"} <= names
 
 
 def test_the_demo_writes_the_checkouts_pipelines(write, tmp_path):
