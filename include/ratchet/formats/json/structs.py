@@ -19,6 +19,7 @@ from msgspec import Raw
 
 from ratchet.formats.cells import NULL, members_of
 from ratchet.formats.columnar.arrays import ABSENT, Vector, convert_each, raw_bytes, vector, wire_type
+from ratchet.formats.json.wide import KeyFilter
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.values.unfit import Unfit, excerpt
 
@@ -67,8 +68,8 @@ class StructParser:
         self.usable = not any(_UNSUPPORTED_NAME.search(name) for column in columns for name in path_of(column))
         kind: Any = self._struct(_tree(columns), (), ())
         whole: Any = list[kind] if rows == "array" else kind
-        self._many: Callable[[bytes], list[Any]] = msgspec.json.Decoder(list[whole | int]).decode
-        self._one: Callable[[bytes], Any] = msgspec.json.Decoder(whole).decode
+        keys = KeyFilter(map(path_of, columns))
+        self._many, self._one = _decoder(list[whole | int], keys), _decoder(whole, keys)
 
     def read(self, buffer: bytes, count: int) -> list[list[Any]] | list[Any] | None:
         """Parse `count` values from `join_values` in one call. Returns None if any of them fails."""
@@ -163,6 +164,11 @@ def join_values(values: pa.BinaryArray) -> bytes:
     """Join the values with a separator that contains no bracket, quote or escape."""
     whole = pa.ListArray.from_arrays(pa.array([0, len(values)], pa.int32()), values)
     return pc.binary_join(whole, _SEPARATOR)[0].as_py()
+
+
+def _decoder(kind: Any, keys: KeyFilter) -> Callable[[bytes], Any]:
+    decode = msgspec.json.Decoder(kind).decode
+    return (lambda text: decode(keys(text))) if keys.is_needed else decode
 
 
 def _tree(columns: tuple[Column, ...]) -> dict[str, _Node]:
