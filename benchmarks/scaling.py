@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from time import process_time
 
+import pyarrow as pa
+
 from ratchet import Append, Avro, Csv, Json, Pipeline, Protobuf, Topic
 from ratchet.formats.port import Format
 from ratchet.source.columns import Decoder
@@ -25,14 +27,14 @@ Work = Callable[[], object]
 RECORDS = 20
 
 
-def _pipeline(value: Callable[[], Format], records: Sequence[bytes]) -> Work:
+def _pipeline(value: Callable[[], Format], records: Sequence[bytes], transform: str | None = None) -> Work:
     def work() -> None:
         parse_columns.cache_clear()
         source = Topic("scaling", value=value())
         # A PostgreSQL table has at most 1,600 columns.
         columns = list(map(str, source.columns))
         sinks = [Append(f"s{n}", columns=", ".join(columns[n : n + 1000])) for n in range(0, len(columns), 1000)]
-        result = run(Pipeline(name="scaling", source=source, sinks=sinks), records)
+        result = run(Pipeline(name="scaling", source=source, transform=transform, sinks=sinks), records)
         assert len(result["s0"]) >= len(records) and not result.dead_letters, result.dead_letters
 
     return work
@@ -58,8 +60,12 @@ def _record_bytes(size: int) -> Work:
     return _pipeline(partial(Json, "text string"), [json.dumps({"text": "a" * size}).encode()])
 
 
-def _rows(size: int) -> Work:
-    return _pipeline(partial(Json, "id int", rows="array"), [json.dumps([{"id": 1}] * size).encode()])
+def unchanged(records: pa.Table) -> dict[str, pa.Table]:
+    return {"s0": records}
+
+
+def _rows(transform: str | None, size: int) -> Work:
+    return _pipeline(partial(Json, "id int", rows="array"), [json.dumps([{"id": 1}] * size).encode()], transform)
 
 
 def _nesting(size: int) -> Work:
@@ -74,7 +80,8 @@ def _batch_bytes(codec: int, size: int) -> Work:
 DIMENSIONS: dict[str, tuple[Callable[[int], Work], int]] = {
     **{f"columns-{kind}": (partial(_columns, kind), 300) for kind in "json absent struct csv avro protobuf".split()},
     "record-bytes": (_record_bytes, 1_000_000),
-    "rows-per-record": (_rows, 10_000),
+    "rows-per-record": (partial(_rows, None), 10_000),
+    "rows-with-transform": (partial(_rows, "benchmarks.scaling:unchanged"), 10_000),
     "nesting": (_nesting, 10),
     "batch-bytes-zstd": (partial(_batch_bytes, ZSTD), 5_000_000),
     "batch-bytes-snappy": (partial(_batch_bytes, SNAPPY), 5_000_000),

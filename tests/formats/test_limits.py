@@ -8,9 +8,10 @@ from dataclasses import replace
 from pathlib import Path
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pytest
 
-from ratchet import Append, Csv, Json, Limits, Pipeline, Sql, Text, Topic
+from ratchet import Append, Csv, Json, Limits, Pipeline, Sql, Text, Topic, testing
 from ratchet.errors import BrokenBatch, SettingsError
 from ratchet.formats import envelope, measures
 from ratchet.ledger.topics import LineTopic, Topics, of_line
@@ -79,6 +80,10 @@ def test_counting_continues_across_chunks(monkeypatch):
     assert measures.csv_lines(b'"a\n\n\n""\nb",1\n' * 7) == 7
 
 
+def value_sizes(records: pa.Table):
+    return {"s": records.set_column(0, "id", pc.binary_length(pc.struct_field(records["_record"], "value")))}
+
+
 @pytest.mark.parametrize(
     ("transform", "copies"),
     [
@@ -86,13 +91,22 @@ def test_counting_continues_across_chunks(monkeypatch):
         (Sql(s="select *, (id * 2) as twice from records"), 1),
         (Sql(s="select length(_RECORD.value) as id from records"), 3),
         (Sql(s="select hash(*) as id from records"), 3),
-        (Sql(s="select id from records", dead_letters="select * from records where id = 2"), 3),
-        ("tests.spark.rig:every", 3),
+        (Sql(s="select id from records", dead_letters="select * from records where id = 2"), 1),
+        ("tests.formats.rejecting:later_rows", 1),
+        ("tests.formats.test_limits:value_sizes", 3),
     ],
 )
 def test_the_value_is_copied_to_each_row_only_if_the_transform_may_need_it(transform, copies):
     (opened,) = read(pipeline(ARRAY, transform), [b"[{},{},{}]"])
     assert opened.rows["_record"].field("value").to_pylist() == [b"[{},{},{}]"] * copies + [None] * (3 - copies)
+
+
+def test_a_dead_letter_from_a_later_row_has_its_records_value():
+    values = [b'[{"id":1}]', b'[{"id":1},{"id":2}]', b'[{"id":2},{"id":3}]', b'[{},{},{"id":2}]']
+    source = Topic("t", value=ARRAY, limits=Limits(repeated_bytes=1))
+    sinks = [Append("s", columns="id int")]
+    spec = Pipeline(name="p", source=source, transform="tests.formats.rejecting:later_rows", sinks=sinks)
+    assert [letter["value"] for letter in testing.run(spec, values).given["dead_letters"]] == values[1:]
 
 
 def test_a_batch_with_many_copies_is_split_between_records(monkeypatch):

@@ -19,6 +19,7 @@ from ratchet.protocol.failures import last_code
 from ratchet.protocol.process import process_slice
 from ratchet.spark import slice as slices
 from ratchet.spark.preview import preview
+from tests.formats.rejecting import later_rows_of_frames
 
 from .rig import spec_of
 
@@ -89,6 +90,20 @@ def test_a_bad_record_is_one_dead_letter_and_in_no_sink(rig, transform):
     values = query(rig, "select value from ratchet.dead_letters")
     assert values == sorted(json.dumps(items).encode() for items in RECORDS[1:4])
     assert not any(check.faults for check in verify(rig.ledger, spec))
+
+
+REJECTING = Sql(s="select id from records where id < 0", dead_letters="select 'two' as error from records where id = 2")
+
+
+@pytest.mark.parametrize("transform", [later_rows_of_frames, pytest.param(REJECTING, marks=pytest.mark.all)])
+def test_a_dead_letter_from_a_later_row_has_its_records_value(rig, transform):
+    topic, values = rig.topic(), [b'[{"id":1},{"id":2}]', b'[{"id":1}]', b'[{"id":2},{"id":3}]', b"broken"]
+    rig.send(topic, *values)
+    spec = spec_of(topic, transform, "id int", [Append("s", columns="id int")])
+    spec = spec.model_copy(update={"source": Topic(topic, value=Json("id int", rows="array"))})
+    finish(rig, spec, rig.begin(spec))
+    assert query(rig, "select value from ratchet.dead_letters") == sorted([values[0], *values[2:]])
+    assert_verified(rig, spec)
 
 
 @pytest.mark.all

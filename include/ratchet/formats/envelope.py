@@ -28,8 +28,9 @@ from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
 from ratchet.formats.port import Decoded, TooManyRows, Use
 from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
+from ratchet.spec import code
 from ratchet.spec.columns import Column, RecordPart
-from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
 from ratchet.spec.types import Integer, Map
@@ -315,10 +316,12 @@ class Envelope:
 
 
 def needs_value_in_every_row(spec: Pipeline) -> bool:
-    """Return whether the transform may read `_record` from any row, as it does to make that row a dead letter."""
+    """Return whether the transform may read `_record`. Its dead letters get the value from their record's first row."""
+    if spec.transform is None or not spec.source.value.may_give_several_rows:
+        return False
     if isinstance(spec.transform, Sql):
-        return DEAD_LETTERS in spec.transform.statements or spec.transform.may_read("_record")
-    return spec.transform is not None
+        return spec.transform.may_read("_record")
+    return code.mentions(spec.transform.partition(":")[0], "_record")
 
 
 def _texts(column: Column, values: pa.BinaryArray, where: str) -> _PerRecord:

@@ -96,7 +96,19 @@ def transformed(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[
 
 def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
     """What the transform makes of good records, which have the time of their transaction then."""
-    given = good.withColumn("_txn_time", F.lit(txn_time))
+    result = _results(spec, good.withColumn("_txn_time", F.lit(txn_time)))
+    position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
+    if letters is None or not spec.source.value.may_give_several_rows:
+        return result
+    if not {*position, "_record"} <= set(letters.columns):
+        # `letters_of` and `rows_of` report the missing column.
+        return result
+    # Only a record's first row is sure to carry its value.
+    records = good.where(F.col("_n") == 0).select(*position, "_record")
+    return {**result, DEAD_LETTERS: letters.drop("_record").join(records, position, "left")}
+
+
+def _results(spec: Pipeline, given: DataFrame) -> dict[str, DataFrame]:
     if isinstance(spec.transform, Sql):
         return results(spec, given)
     function = spec.load_transform()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
@@ -63,6 +64,12 @@ def local_modules(module: str) -> set[str]:
             names.add(name)
             pending += imports_of(name)
     return names
+
+
+def mentions(module: str, word: str) -> bool:
+    """Return whether the source of a module, or of the local modules that it imports, contains a word."""
+    files = (_file(name, {}) for name in local_modules(module))
+    return any(re.search(rf"\b{word}\b".encode(), file.read_bytes()) for file in files if file and file.is_file())
 
 
 def source_hash(module: str) -> str | None:

@@ -31,8 +31,7 @@ _PROBLEMS = {
     "batch_bytes": "the record batch has more than {:,} bytes when decompressed",
     "record_bytes": "the record has more than {:,} bytes",
     "rows_per_record": "the record has more than {:,} rows",
-    "repeated_bytes": "the copies of the record in its rows would take more than {:,} bytes (its value is not copied "
-    "without a transform, or with SQL that has no dead_letters statement)",
+    "repeated_bytes": "the copies of the record in its rows would take more than {:,} bytes",
     "columns": "the spec declares more than {:,} columns for the record",
     "nesting": "a column of the record is nested more than {:,} levels deep",
 }

@@ -92,6 +92,11 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
         return self.one_row and "lines" not in self.unwrap
 
     @property
+    def may_give_several_rows(self) -> bool:
+        """Whether one record can decode to more than one row."""
+        return not (self.one_row_per_record or self.describes_one_key)
+
+    @property
     def describes_one_key(self) -> bool:
         """Whether each record holds the whole state of its Kafka key, as a compacted topic requires."""
         return self.one_row_per_record and not self.deletes

@@ -66,7 +66,7 @@ class TableTransform:
         *declared, letters = self._sinks
         given = {sink.name: self._rows(sink, result[sink.name]) for sink in declared}
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
-            given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS]))
+            given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records))
         return given
 
     def _rows(self, sink: Sink, table: pa.Table) -> pa.Table:
@@ -110,7 +110,7 @@ def letters(dead: pa.RecordBatch) -> pa.Table:
     return pa.table({**parts, "error": table.column("error"), **place})
 
 
-def _letters(spec: Pipeline, table: pa.Table) -> pa.Table:
+def _letters(spec: Pipeline, table: pa.Table, records: pa.Table) -> pa.Table:
     """What the transform gave up, with the record's bytes and its reason as columns of their own."""
     if "_record" not in table.column_names:
         raise lost_column(spec, DEAD_LETTERS, "_record")
@@ -122,7 +122,20 @@ def _letters(spec: Pipeline, table: pa.Table) -> pa.Table:
     error = table.column("error") if has_reason else pa.chunked_array([nothing])
     place = {name: table.column(name) for name in ("_partition", "_offset") if name in table.column_names}
     error = pc.replace_substring(pc.fill_null(error.cast(pa.string()), GIVEN_UP), *ESCAPED_NUL)
+    if given["value"].null_count and len(place) == 2:
+        given["value"] = _values_at(table, records)
     return pa.table({**given, "error": error, **place})
+
+
+def _values_at(rows: pa.Table, records: pa.Table) -> pa.ChunkedArray:
+    """Return the value of each row's record, which only the record's first row is sure to carry."""
+
+    def positions(table: pa.Table) -> list[tuple[int, int]]:
+        return list(zip(table["_partition"].to_pylist(), table["_offset"].to_pylist(), strict=True))
+
+    first_rows = records.select(["_partition", "_offset", "_record"]).filter(pc.equal(records["_n"], 0))
+    numbers = {position: number for number, position in enumerate(positions(first_rows))}
+    return pc.struct_field(first_rows["_record"], "value").take(pa.array(map(numbers.get, positions(rows)), pa.int64()))
 
 
 def _or_default(table: pa.Table, column: Column, otherwise: object) -> pa.ChunkedArray:
