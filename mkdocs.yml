@@ -7,6 +7,7 @@ exclude_docs: |
   *.py
   *.yml
   *.json
+  !monitoring/*
 hooks: [docs/fences.py]
 theme:
   name: material
