@@ -20,10 +20,16 @@ def compact(iceberg) -> int:
     return table.current_snapshot().snapshot_id
 
 
-def expire_history(iceberg) -> None:
+def expire_snapshots(iceberg) -> None:
     table = iceberg.loaded()
     ids = {snapshot.snapshot_id for snapshot in table.snapshots()} - {table.current_snapshot().snapshot_id}
     table.maintenance.expire_snapshots().by_ids(list(ids)).commit()
+
+
+def expire_history(iceberg) -> None:
+    """Also drop the metadata files that list the expired snapshots."""
+    expire_snapshots(iceberg)
+    iceberg.loaded().transaction().set_properties({"write.metadata.previous-versions-max": "1"}).commit_transaction()
 
 
 def keep_properties_of(release: str, iceberg) -> None:
@@ -82,6 +88,40 @@ def test_replays_and_retention_are_not_mistaken_for_a_rollback(in_postgresql):
         iceberg.loaded().delete(f'"_txid" <= {txid}')
         expire_history(iceberg)
         assert iceberg.mark().step == 4
+
+
+@pytest.mark.parametrize("release", RELEASES)
+def test_a_rollback_of_only_a_replay_is_found_in_earlier_metadata(iceberg, release):
+    iceberg.run("a")
+    before = iceberg.loaded().current_snapshot().snapshot_id
+    iceberg.run("a", clear_number=1, drop=1)
+    keep_properties_of(release, iceberg)
+    iceberg.loaded().manage_snapshots().set_current_snapshot(before).commit()
+    for _ in range(2):
+        compact(iceberg)
+        expire_snapshots(iceberg)
+    assert iceberg.mark().step == 1
+    with pytest.raises(MarkMoved):
+        iceberg.run("b")
+    attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ON, "rollback", "me", iceberg.opens)
+    assert iceberg.rows() == appended(iceberg.ledger)
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("rolls_back", [True, False])
+def test_earlier_metadata_tells_a_rolled_back_deletion_from_a_users_own(bare, elsewhere, log, tmp_path, rolls_back):
+    keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path)
+    keyed.run("a", {0: row("x", 0), 1: row("y", 0)})
+    keyed.run("b", {0: row("z", 0)})
+    before = iceberg.loaded().current_snapshot().snapshot_id
+    keyed.run("c", {0: row("x", 1, gone=True)})
+    if rolls_back:
+        iceberg.loaded().manage_snapshots().set_current_snapshot(before).commit()
+    else:
+        iceberg.loaded().delete("k = 'z'")
+    compact(iceberg)
+    expire_snapshots(iceberg)
+    assert keyed.mark().step == (2 if rolls_back else 3)
 
 
 def keyed_table(ledger, elsewhere, log, path, **options) -> tuple[Keyed, IcebergOf]:

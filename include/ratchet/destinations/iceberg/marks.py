@@ -1,15 +1,17 @@
 """The commit marker of an Iceberg table, and the detection of rollbacks.
 
 The marker is in each snapshot's summary and in the table's properties. Summaries follow a rollback but expire.
-Properties never expire but ignore a rollback, so they count only if nothing in the table contradicts them.
+Earlier metadata files still list the expired snapshots. Once those files are gone too, only the properties are left,
+which ignore a rollback and so count only if nothing in the table contradicts them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from pyiceberg.expressions import GreaterThanOrEqual
 from pyiceberg.manifest import DataFile
+from pyiceberg.serializers import FromInputFile
 from pyiceberg.table import Table
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
 
@@ -31,6 +33,8 @@ def read_mark(table: Table) -> Mark | None:
     for oldest in ancestors_of(table.current_snapshot(), table.metadata):
         if inherited := _mark_in(oldest):
             return inherited
+    if oldest is not None and (inherited := next(filter(None, map(_mark_in, _expired_ancestors(table, oldest))), None)):
+        return inherited
     if oldest is None or not _may_descend(table, oldest, mark) or _lacks_newest_rows(table, oldest):
         return None
     return mark
@@ -43,6 +47,21 @@ def rollback_evidence(table: Table, added: Sequence[DataFile], dropped: Sequence
         # A replay, a deletion or an empty commit: the newest rows may be in files that stay.
         newest = max(newest, _newest_txid(table, _files_since(table, newest + 1) - set(dropped)))
     return {SEQUENCE: str(table.metadata.next_sequence_number()), NEWEST_TXID: str(newest)}
+
+
+def _expired_ancestors(table: Table, oldest: Snapshot) -> Iterator[Snapshot]:
+    """Yield the ancestors of the oldest retained snapshot, as far back as earlier metadata files show them."""
+    for entry in reversed(table.metadata.metadata_log):
+        try:
+            metadata = FromInputFile.table_metadata(table.io.new_input(entry.metadata_file))
+        except (FileNotFoundError, PermissionError):
+            return
+        # Expiry may have removed the link to the parent, so prefer this file's version of the snapshot.
+        same = metadata.snapshot_by_id(oldest.snapshot_id) or oldest
+        if same.parent_snapshot_id is not None:
+            ancestors = list(ancestors_of(metadata.snapshot_by_id(same.parent_snapshot_id), metadata))
+            yield from ancestors
+            oldest = ancestors[-1] if ancestors else same
 
 
 def _may_descend(table: Table, oldest: Snapshot, mark: Mark) -> bool:
