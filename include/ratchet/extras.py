@@ -36,7 +36,7 @@ def require(extra: str, purpose: str) -> None:
 
 def check_spec(spec: Pipeline) -> None:
     """Raise SettingsError with one install command for all missing extras that the pipeline needs."""
-    _require_all(sorted(set(_extras_of(spec))), f"Pipeline {spec.name!r}")
+    _require_all(sorted(set(extras_of(spec))), f"Pipeline {spec.name!r}")
 
 
 def install_command(extras: Sequence[str] = ()) -> str:
@@ -79,7 +79,7 @@ def _require_all(extras: Sequence[str], purpose: str) -> None:
     raise SettingsError(f"{purpose} needs the {names}. Install with: {command}")
 
 
-def _extras_of(part: object) -> Iterator[str]:
+def extras_of(part: object) -> Iterator[str]:
     """Yield the extra of every format and destination in a part of a spec, at any depth."""
     from pydantic import BaseModel
 
@@ -89,4 +89,4 @@ def _extras_of(part: object) -> Iterator[str]:
         part = [value for _, value in part]
     if isinstance(part, list | tuple):
         for child in part:
-            yield from _extras_of(child)
+            yield from extras_of(child)

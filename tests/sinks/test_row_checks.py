@@ -38,7 +38,7 @@ def pipeline(sink):
     return Pipeline(name="p", source=Topic("t", value=Json("a int")), transform="tests.spark.rig:every", sinks=[sink])
 
 
-def inspect(spec, limits, values, deletions=False):
+def inspect(spec, limits, values, deletions=False, url=""):
     """Return the normalized rows and {row: error}."""
     (sink,) = spec.sinks
     count = len(next(iter(values.values())))
@@ -46,7 +46,7 @@ def inspect(spec, limits, values, deletions=False):
     zeros = pa.array([0] * count, pa.int32())
     deleted = {"_deleted": [deletions] * count} if sink.takes_deletions else {}
     rows = pa.table({**columns, **deleted, "_partition": zeros, "_offset": list(range(count)), "_n": zeros})
-    rows, findings = Screen(spec, limits, Topics.one("t")).inspect(sink.name, rows)
+    rows, findings = Screen(spec, limits, Topics.one("t"), url).inspect(sink.name, rows)
     return rows, {finding.offset: finding.error for finding in findings}
 
 
@@ -78,7 +78,7 @@ def verdicts(url, sink, values, ddl=None):
         if ddl:
             conn.exec_driver_sql(ddl)
         limits = row_limits.current(conn, spec)
-    rows, errors = inspect(spec, limits, values)
+    rows, errors = inspect(spec, limits, values, url=url)
     if not ddl:
         assert inspect(spec, row_limits.current(None, spec), values)[1] == errors
     with psycopg.connect(url) as conn:

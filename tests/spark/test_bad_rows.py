@@ -92,6 +92,23 @@ def test_a_bad_record_is_one_dead_letter_and_in_no_sink(rig, transform):
     assert not any(check.faults for check in verify(rig.ledger, spec))
 
 
+@pytest.mark.parametrize("transform", [None, pytest.param(over_frames, marks=pytest.mark.all)])
+def test_a_record_that_violates_a_check_constraint_is_a_dead_letter_until_released(rig, transform):
+    spec = several_rows_each(rig, transform, on_bad_row="dead_letter")
+    migrate(rig.ledger.url, [spec])
+    query(rig, "alter table pages add constraint not_b check (url not like 'b%')")
+    finish(rig, spec, rig.begin(spec))
+    assert query(rig, "select id from visits") == [7, 8]
+    assert (
+        sum("check constraint 'not_b'" in error for error in query(rig, "select error from ratchet.dead_letters")) == 1
+    )
+    query(rig, "alter table pages drop constraint not_b")
+    assert_verified(rig, spec)
+    release.ask(rig.ledger, spec, None, None, "not_b", "the constraint is dropped", "operator")
+    finish(rig, spec, rig.begin(spec, "release"))
+    assert query(rig, "select id from visits") == [1, 2, 7, 8]
+
+
 REJECTING = Sql(s="select id from records where id < 0", dead_letters="select 'two' as error from records where id = 2")
 
 

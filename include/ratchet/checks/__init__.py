@@ -1,4 +1,4 @@
 """Row checks before the vote: the `Rule` interface, and the limits of PostgreSQL tables.
 
-Imports: errors, ledger, sinks, spec, values.
+Imports: errors, ledger, logs, sinks, spec, values.
 """

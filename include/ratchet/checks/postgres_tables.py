@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 import sqlalchemy as sa
 
 from ratchet.checks.not_null import NotNull
+from ratchet.checks.postgres_constraints import constraint_rules
 from ratchet.checks.postgres_sizes import IndexEntry, TableRow, fixed_size
 from ratchet.checks.postgres_values import PostgresValues
 from ratchet.checks.rule import Rule
@@ -22,7 +23,8 @@ _WIDTHS = {c.name: size[0] for c in (*SENT, DELETED) if (size := fixed_size(c.ty
 """The widths of hidden columns. The others, and the expressions in ratchet's indexes, are bigint."""
 
 _CATALOG = sa.text("""
-    select current_setting('server_encoding') as encoding, current_setting('default_toast_compression') as compression,
+    select t.oid, current_setting('server_encoding') as encoding,
+        current_setting('default_toast_compression') as compression,
         array(select attname::text from pg_attribute where attrelid = t.oid and attnotnull order by attnum) as required,
         array(
             select json_agg(json_build_array(a.attname, f.attlen) order by f.attnum)
@@ -73,7 +75,7 @@ def table_rules(
     """Return the rules for rows of `columns` in tables and indexes, each given as its column names in order.
 
     `required` and `deletions` are the fields of `NotNull`. With a connection, the catalog entries of `relations` add
-    their indexes, their NOT NULL constraints, and the database's encoding and compression.
+    their indexes, their NOT NULL and CHECK constraints, and the database's encoding and compression.
     """
     names = {column.name for column in columns}
 
@@ -82,7 +84,10 @@ def table_rules(
 
     entries, not_null, encoding, compression = set(map(layout, indexes)), set(required), "utf-8", "pglz"
     wanted = {"schemas": [schema for schema, _ in relations], "names": [name for _, name in relations]}
-    for table in conn.execute(_CATALOG, wanted) if conn else ():
+    checks: list[Rule] = []
+    for table in conn.execute(_CATALOG, wanted).all() if conn else ():
+        assert conn is not None
+        checks += constraint_rules(conn, table.oid, names)
         encoding, compression = _codec(table.encoding), table.compression
         not_null |= names.intersection(table.required)
         entries |= {tuple(n if n in names else max(width, 1) for n, width in index) for index in table.indexes}
@@ -93,7 +98,7 @@ def table_rules(
         *(TableRow(fields=fields, compression=compression) for fields in sorted(set(map(layout, tables)), key=str)),
     ]
     nulls = [NotNull(columns=tuple(sorted(not_null)), deletions=tuple(deletions))] if not_null or deletions else []
-    return [PostgresValues(encoding=encoding), *nulls, *(rule for rule in sizes if rule.can_fail(columns))]
+    return [PostgresValues(encoding=encoding), *nulls, *(rule for rule in sizes if rule.can_fail(columns)), *checks]
 
 
 def _declared_indexes(table: sa.Table) -> list[list[str]]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from pydantic import BaseModel
 
@@ -28,6 +28,8 @@ class Rule(BaseModel, ABC, frozen=True, extra="forbid"):
     """
 
     name: ClassVar[str]
+    checks_aggregates: ClassVar[bool] = True
+    """False if one row says nothing about its key's total. An Accumulate then passes only its key in `columns`."""
 
     @classmethod
     def __pydantic_init_subclass__(cls, **kwargs: Any) -> None:
@@ -46,6 +48,10 @@ class Rule(BaseModel, ABC, frozen=True, extra="forbid"):
                 Accumulate's row is the state of a key that has only this row.
             columns: The sink's columns. In a replay they may lack one that the rule names, which it then ignores.
         """
+
+    def using(self, ledger_url: str) -> Self:
+        """Return the rule with access to the ledger's database, if it needs that."""
+        return self
 
     def to_json(self) -> dict[str, Any]:
         return {"rule": self.name, **self.model_dump(mode="json")}

@@ -28,7 +28,7 @@ from ratchet.errors import RatchetError
 from ratchet.ledger.work import counted
 
 if TYPE_CHECKING:
-    from ratchet.ledger.row_limits import RowLimits
+    from ratchet.ledger.work import SliceWork
     from ratchet.spark.preview import Preview
     from ratchet.spec.pipeline import Pipeline
 
@@ -65,7 +65,7 @@ def preview(
                 known = KnownLogs(pipeline.topics) if pipeline else None
                 offsets = brokers.offsets(spec.source, None, known, *times(spec))
                 work = next_records(ledger, spec, offsets, records)
-    work = replace(work, limits=_current_limits(spec))
+    work = _with_current_limits(spec, work)
     url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
@@ -77,16 +77,16 @@ def preview(
         print_parts(_format_preview(result))
 
 
-def _current_limits(spec: Pipeline) -> RowLimits:
-    """Return the limits that the next run would apply. A preview by offset also works without a ledger."""
+def _with_current_limits(spec: Pipeline, work: SliceWork) -> SliceWork:
+    """Add the limits that the next run would apply. A preview by offset also works without a ledger."""
     from ratchet.ledger import migrations
     from ratchet.protocol import row_limits
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
         migrations.check(conn)
-        return row_limits.current(conn, spec, reports)
-    return row_limits.current(None, spec, reports)
+        return replace(work, limits=row_limits.current(conn, spec, reports), ledger_url=ledger.url)
+    return replace(work, limits=row_limits.current(None, spec, reports))
 
 
 def _format_preview(result: Preview) -> Iterator[Text | Table]:

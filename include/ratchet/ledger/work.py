@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
@@ -218,3 +218,5 @@ class SliceWork:
     limits: RowLimits = UNCHECKED
     was_committed: bool = False
     """Whether the records were committed before, as in a replay or a recomputation."""
+    ledger_url: str = field(default="", repr=False, compare=False)
+    """The database that evaluates the CHECK constraints among the `limits`."""

@@ -242,6 +242,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         releases=row.releases,
         limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,
+        ledger_url=conn.engine.url.render_as_string(hide_password=False),
     )
 
 

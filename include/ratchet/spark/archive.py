@@ -20,7 +20,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from ratchet.errors import SettingsError
-from ratchet.extras import DISTRIBUTION
+from ratchet.extras import DISTRIBUTION, extras_of
 from ratchet.spark.version_check import IN_ARCHIVE
 from ratchet.spec import code, project
 from ratchet.spec.loading import modules
@@ -68,7 +68,9 @@ def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Cont
         if not code.exists(module):
             raise SettingsError(f"There is no module {module!r}, so no archive was written. Check the name.")
     owners = metadata.packages_distributions()
-    requirements = [Requirement(f"{DISTRIBUTION}[protobuf]"), Requirement("pyspark-client")]
+    # Executors evaluate a Delta Lake table's constraints with its library.
+    extras = "protobuf,delta" if "delta" in extras_of(specs) else "protobuf"
+    requirements = [Requirement(f"{DISTRIBUTION}[{extras}]"), Requirement("pyspark-client")]
     packages: set[str] = set()
     seen: set[str] = set()
     while pending:

@@ -179,7 +179,7 @@ def _run(
 ) -> tuple[dict[str, SinkVote], Tally]:
     """The slice through the lane of its transform."""
     intake, given = _intake(spark, spec, work, servers, into.ledger_url)
-    screen = Screen(spec, work.limits, work.topics)
+    screen = Screen(spec, work.limits, work.topics, work.ledger_url)
     if kind_of(spec).only_spark:
         return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
     with clock.step("work"):
@@ -201,7 +201,7 @@ def _given(
     rows = {sink.name: rows_of(spec, sink_of(spec, sink.name), result[sink.name]) for sink in spec.sinks}
     dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)
     outputs = rows if dead is None else {**rows, DEAD_LETTERS: dead}
-    return screened(spec, Screen(spec, work.limits, work.topics), decoded, outputs)
+    return screened(spec, Screen(spec, work.limits, work.topics, work.ledger_url), decoded, outputs)
 
 
 def _intake(

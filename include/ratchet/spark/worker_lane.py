@@ -94,7 +94,8 @@ class Giving:
     @withholding
     def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform, screen = TableTransform(self.spec), Screen(self.spec, self.work.limits, self.work.topics)
+        transform = TableTransform(self.spec)
+        screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
         for opened in self.intake.opened(given, Tally()):
             tables: list[pa.Table] = []
             if opened.rows.num_rows:

@@ -41,11 +41,13 @@ class Finding(NamedTuple):
 class Screen:
     """The row checks of one slice."""
 
-    def __init__(self, spec: Pipeline, limits: RowLimits, topics: Topics):
+    def __init__(self, spec: Pipeline, limits: RowLimits, topics: Topics, ledger_url: str = ""):
         self._pipeline, self._limits, self._topics = spec.name, limits, topics
         self.private = spec.private
         self._sinks = {sink.name: sink for sink in sinks_of(spec)[:-1]}
-        self._rules = [[(limit, restore_rule(limit.rule)) for limit in each] for each in limits.alternatives]
+        self._rules = [
+            [(limit, restore_rule(limit.rule).using(ledger_url)) for limit in each] for each in limits.alternatives
+        ]
 
     def __call__(
         self, records: pa.Table, outputs: Mapping[str, pa.Table], *, normalized: bool = False
@@ -133,12 +135,15 @@ def _apply(rules: Sequence[tuple[RowLimit, Rule]], sink: Sink, rows: pa.Table, e
     # A custom sink that combines rows without overriding `uncombined` is checked on the columns that it passes through.
     present = set(rows.column_names)
     columns = [column for column in sink.declared if column.name in present]
+    is_aggregate = bool(sink.key_names) and not sink.takes_deletions
+    unaggregated = [column for column in columns if not is_aggregate or column.name in sink.key_names]
     for limit, rule in rules:
         remaining = np.delete(np.arange(rows.num_rows), list(errors)) if errors else range(rows.num_rows)
         if not len(remaining):
             return
         table = delivered if limit.destination else rows
-        for index, reason in rule.violations(table.take(remaining) if errors else table, columns):
+        checked = columns if rule.checks_aggregates else unaggregated
+        for index, reason in rule.violations(table.take(remaining) if errors else table, checked):
             errors.setdefault(int(remaining[index]), _error(limit.holder, reason))
 
 

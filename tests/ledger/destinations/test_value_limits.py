@@ -174,3 +174,25 @@ def test_a_date_in_an_array_is_traced_to_its_row():
     days = pa.array([[LAST_DAY + 1], None, [], [None, LAST_DAY + 1], [LAST_DAY]], pa.list_(pa.date32()))
     violations = OutputValues(format="json").violations(pa.table({"a": days[1:]}), parse_columns("a array<date>"))
     assert list(violations) == [(2, "column a has a date outside the years 1 to 9999")]
+
+
+@pytest.mark.parametrize(
+    "constraints",
+    [
+        {"positive": "n > 0"},
+        {"named": "`Name` <> '' or `Name` is null", "ratio": "10 / (n + 1) < 5 or n is null"},
+        slow({"exact": "m > 0", "recent": "day > '2020-01-01'"}),
+    ],
+    ids=["null", "two", "decimal"],
+)
+def test_delta_lake_accepts_exactly_the_rows_that_pass_its_constraints(bare, tmp_path, constraints):
+    amounts = [Decimal(0), Decimal("1.000000000000000002")]
+    rows = [
+        {"n": n, "Name": name, "m": amounts[at % 2], "day": 18_000 + 100 * at}
+        for at, (n, name) in enumerate([(2, "a"), (-1, "b"), (None, "c"), (3, ""), (0, None), (9, None)])
+    ]
+    candidates, to = Candidates(bare, "n int, Name string, m decimal(38,18), day date", rows), DeltaLake(str(tmp_path))
+    candidates.deliver(to, [5])
+    DeltaTable(to.name).delete()
+    DeltaTable(to.name).alter.add_constraint({**constraints, "not_the_sinks": "_offset < 100"})
+    assert set() != candidates.rejected(to) == candidates.refused(to, range(len(rows))) != set(range(len(rows)))

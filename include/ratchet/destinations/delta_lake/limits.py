@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import pyarrow as pa
+
 from ratchet.checks.not_null import NotNull
 from ratchet.checks.rule import Rule
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
+from ratchet.destinations.delta_lake.constraints import constraint_rules
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.output_values import OutputValues
 from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
@@ -35,17 +38,18 @@ def read_rules(config: DeltaLakeConfig, owner: Owner, store: ObjectStore | None)
     options = storage.options and storage.options | _QUICK
     try:
         table = DeltaTable(storage.place, storage_options=options)
-        metadata, fields = table.metadata(), table.schema().fields
+        metadata, schema = table.metadata(), pa.schema(table.schema().to_arrow())
     except TableNotFoundError:
         return None
     except Exception as error:
         # delta-rs raises some errors without a class of its own.
         raise DestinationUnreachable(f"{owner}: {config.address}: {summarize(error, owner.private)}") from error
-    required = tuple(field.name for field in fields if not field.nullable)
+    required = tuple(field.name for field in schema if not field.nullable)
     return [
         OutputValues(format="delta"),
         *_partition_rules(config.name, metadata.partition_columns, metadata.configuration),
         *([NotNull(columns=required)] if required else []),
+        *constraint_rules(metadata.configuration, owner.fields, schema),
     ]
 
 
