@@ -34,12 +34,12 @@ def tell(ledger: Ledger, spec: Pipeline, who: str) -> None:
     except Exception as error:
         # What a task is there for is done, and maintenance tells what is left to be told.
         said = named(error) if spec.private else f"{type(error).__name__}: {error}"
-        get_logger().error(f"nobody may have been told of the halt: {said}")
+        get_logger().error(f"the halt notification may not have been sent: {said}")
 
 
 def _told(spec: Pipeline, name: str, halt: Halt) -> str | None:
     """Call what is named so, for so long at most; what went wrong, in a line."""
-    went_wrong = [f"it has not returned within {LONGEST_SECONDS} s"]
+    went_wrong = [f"timed out after {LONGEST_SECONDS} s"]
 
     def work() -> None:
         try:

@@ -70,13 +70,13 @@ class Awaited:
         """
         state, held, has_turn = row
         if state is None:
-            return {"why": f"transaction {self.txid} is not in the ledger any more", "held": False}
+            return {"why": f"transaction {self.txid} is no longer in the ledger", "held": False}
         if state != State.PREPARED:
             return {"why": f"transaction {self.txid} is {state}", "held": held}
         if not held:
-            return {"why": f"transaction {self.txid} was taken over from this run", "held": False}
+            return {"why": f"transaction {self.txid} was taken over by another run", "held": False}
         if has_turn:
-            return {"why": f"transaction {self.txid} has its turn", "held": True}
+            return {"why": f"transaction {self.txid} is next to commit", "held": True}
         return None
 
 
@@ -137,7 +137,7 @@ class Waiting:
                     # The leases outlive a short loss, and an expired lease alone loses nothing.
                     said = " ".join(str(error).split()) or type(error).__name__
                     get_logger().warning(
-                        f"lost the ledger while {len(self._waiters)} commits wait, tries again: {said}"
+                        f"lost the ledger connection with {len(self._waiters)} commits waiting, retrying: {said}"
                     )
                     if time.monotonic() - began > MOST_SECONDS:
                         pause = FIRST_SECONDS
@@ -203,8 +203,8 @@ class Waiting:
             self._polls(str(error))
         else:
             self._polls(
-                f"a pooler stands before PostgreSQL; in the extra of the ledger's connection, name one past it as "
-                f"{DIRECT!r}"
+                f"PostgreSQL is behind a connection pooler. Set {DIRECT!r} in the ledger connection's extra to the "
+                "id of a connection that bypasses it."
             )
         return None
 
@@ -213,7 +213,8 @@ class Waiting:
         if not self._has_said_why:
             self._has_said_why = True
             get_logger().warning(
-                f"is told of no move, and looks every {POLL_SECONDS:.0f} s instead: {' '.join(why.split())}"
+                f"ledger notifications are unavailable, polling every {POLL_SECONDS:.0f} s instead: "
+                f"{' '.join(why.split())}"
             )
 
     async def _listen(self, conn: psycopg.AsyncConnection, heard: set[str], waiters: list[_Waiter]) -> set[str]:

@@ -96,14 +96,13 @@ class Watching:
                     if error is not None:
                         raise error
                     if lost:
-                        get_logger().info("the servers answer again, pipelines are watched")
+                        get_logger().info("the servers are reachable again, resumed watching pipelines")
                     took = time.monotonic() - began
                     pause, lost = max(LOOK_SECONDS, min(5 * took, BUSY_SECONDS)), False
                 except Exception as error:
                     if not lost:
                         get_logger().warning(
-                            f"{counted(len(self._watches), 'pipeline is', 'pipelines are')} not watched, "
-                            f"tries again: {_said(error)}"
+                            f"cannot watch {counted(len(self._watches), 'pipeline')}, retrying: {_said(error)}"
                         )
                     pause, lost = min(2 * pause, MOST_SECONDS), True
                     with suppress(Exception):
@@ -171,7 +170,7 @@ class _Look:
         for watch in watches:
             found, missing = _ends_of(watch.of.source, stable)
             if missing is not None:
-                watch.say(f"{missing} is not there, or a partition of it has no leader; watches for it")
+                watch.say(f"{missing} does not exist or has a partition without a leader; waiting for it")
             elif watch.arrived.sees(now, found):
                 grown.append(watch)
         if not grown:
@@ -197,7 +196,7 @@ class _Look:
             if not arrived.may_ask(now, None) or arrived.holds(now, self._is_begun_soon(of)):
                 return None
             arrived.asked(now, None)
-            return "the line begins with this run, at the last stable offsets"
+            return "the pipeline starts with this run, at the last stable offsets"
         records = arrived.waiting(now, standing.line.topics.places(standing.planned) if standing else {})
         is_between = standing is not None and standing.is_between
         if not is_between and arrived.why(now, records) is None:
@@ -229,7 +228,7 @@ class _Look:
             return None
         except RatchetError as error:
             watch.say(str(error))
-            return f"what waits cannot be taken: {error}"
+            return f"pending records cannot be planned: {error}"
         watch.say(None)
         if found is None:
             watch.arrived.rests(now)
@@ -242,7 +241,7 @@ class _Look:
         try:
             return begins_to_come(of.pipeline) > 0
         except AirflowRuntimeError as error:
-            get_logger().warning(f"{of.pipeline}: Airflow does not say whether a run is about to begin: {error}")
+            get_logger().warning(f"{of.pipeline}: cannot ask Airflow whether a run is about to start: {error}")
             return True
 
 

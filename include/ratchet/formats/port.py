@@ -74,7 +74,7 @@ class Use:
         """Return the endpoint of a connection. Raises SettingsError if it was not provided."""
         if connection not in self.endpoints:
             raise SettingsError(
-                f"connection {connection!r} is not given, and a format reads by it; in a test of a pipeline give "
+                f"the format needs connection {connection!r}, which was not provided. In a pipeline test, pass "
                 f'endpoints={{"{connection}": Endpoint("http://HOST:8081")}}'
             )
         return self.endpoints[connection]

@@ -47,7 +47,7 @@ def _marker(frames: Frames, batch: int) -> int | None:
         if at + 4 > end:
             raise IndexError
     except IndexError:
-        raise frames.place.broken(int(frames.bases[batch]), "its marker cannot be read") from None
+        raise frames.place.broken(int(frames.bases[batch]), "its transaction marker cannot be read") from None
     return int.from_bytes(data[at + 2 : at + 4], "big")
 
 

@@ -89,13 +89,13 @@ class Client:
                     await connection
                     return None
                 except OSError as error:
-                    return f"a PEM file cannot be used: {error}"
+                    return f"cannot load a PEM file: {error}"
                 except client_errors.KafkaError as error:
                     if "Handshake failed" in str(error):
                         return str(error).rpartition("KafkaConnectionError: ")[2]
                     if connection.broker_version is not None:
                         # The broker's own words are lost: the client drops what arrives together with the end.
-                        refused = "the broker ended the connection during the login"
+                        refused = "the broker closed the connection during authentication"
             return refused
 
         try:
@@ -106,9 +106,9 @@ class Client:
         if refused:
             mechanism, user = self._settings.get("sasl_mechanism"), user_of(self._settings)
             raise SettingsError(
-                f"no connection to Kafka at {self.servers}: {refused}; correct security.protocol, "
-                f"ssl.truststore.location ({self._settings.get('ssl_cafile', 'not set')}), or sasl.mechanism "
-                f"({mechanism or 'not set'}) and sasl.jaas.config (user {user or 'not set'})"
+                f"cannot connect to Kafka at {self.servers}: {refused}. Check security.protocol, "
+                f"ssl.truststore.location ({self._settings.get('ssl_cafile', 'not set')}), sasl.mechanism "
+                f"({mechanism or 'not set'}) and sasl.jaas.config (user {user or 'not set'})."
             )
 
     def versions(self) -> dict[int, tuple[int, ...]]:
@@ -127,7 +127,8 @@ class Client:
         user = user_of(self._settings)
         named = f"user {user}" if user else "this connection's user"
         return NotGranted(
-            f"Kafka at {self.servers} does not grant {named} {right} ({why}); grant it, or correct the connection"
+            f"Kafka at {self.servers} does not grant {named} {right} ({why}). Grant the privilege, or correct the "
+            "connection."
         )
 
     def _reaching(self, ask: Callable[[], T], right: str = "DESCRIBE on the cluster") -> T:
@@ -148,8 +149,8 @@ class Client:
             raise self._lacking(right, type(error).__name__) from error
         except (client_errors.KafkaError, OSError) as error:
             raise BrokerUnreachable(
-                f"no answer from Kafka at {self.servers} ({type(error).__name__}: {error}); "
-                "check that it runs and that bootstrap.servers and the security properties are right"
+                f"Kafka at {self.servers} is unreachable ({type(error).__name__}: {error}). Check that it is running "
+                "and that bootstrap.servers and the security properties are correct."
             ) from error
 
 

@@ -49,7 +49,7 @@ class Cluster:
     def connect(self, node: int) -> Connection:
         """A new connection to a broker of the last layout. Raises Lost."""
         if node not in self._brokers:
-            raise Lost(f"no broker {node} is known")
+            raise Lost(f"unknown broker {node}")
         return Connection(self._brokers[node], self._settings)
 
     def close(self) -> None:

@@ -73,7 +73,7 @@ class Scratch:
             elif codec in _STREAMS:
                 end = self._add_stream(_STREAMS[codec], source)
             else:
-                raise Undecodable(f"codec {codec} is not known")
+                raise Undecodable(f"unknown codec {codec}")
         except cramjam.DecompressionError as error:
             raise Undecodable(f"codec {codec}: {error}") from error
         self.used = end
@@ -93,14 +93,14 @@ class Scratch:
                 elif _FULL in str(error):
                     raise TooLarge(limit) from error
                 else:
-                    raise Undecodable(f"not decompressed within {limit:,} bytes: {error}") from error
+                    raise Undecodable(f"cannot decompress within {limit:,} bytes: {error}") from error
 
     def _add_snappy(self, source: memoryview) -> int:
         # Two passes, because a list of all blocks would keep the garbage collector busy.
         sizes = [int(_snappy.decompress_raw_len(block)) for block in _snappy_blocks(source)]
         total, limit = sum(sizes), self._limit or LARGEST
         if total > _SNAPPY_RATIO * len(source):
-            raise Undecodable("the snappy data is too short for the size that it states")
+            raise Undecodable("the snappy data is too short for its declared size")
         if total > limit:
             raise TooLarge(limit)
         if len(self._buffer) - self.used < total:
@@ -130,6 +130,6 @@ def _snappy_blocks(source: memoryview) -> Iterator[memoryview]:
         length = int.from_bytes(source[at : at + 4], "big", signed=True)
         at += 4
         if not 0 < length <= len(source) - at:
-            raise Undecodable("the length of a snappy block does not fit")
+            raise Undecodable("invalid snappy block length")
         yield source[at : at + length]
         at += length

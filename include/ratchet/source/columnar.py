@@ -81,7 +81,7 @@ class ColumnarSource:
         self._settings: dict[str, Any] = client_settings(dict(properties))
         unfit = unfit_for_columnar(properties)
         if unfit is not None:
-            raise SettingsError(f"the columnar source cannot read by this connection: {unfit}")
+            raise SettingsError(f"the columnar source does not support this connection: {unfit}")
         self._origins = dict(origins or {})
         self._fetch_bytes, self._batch_bytes = fetch_bytes, batch_bytes
 
@@ -205,8 +205,8 @@ class ColumnarReading:
                 self._stall(
                     cursor,
                     BrokerUnreachable(
-                        f"no answer from Kafka at {self._cluster.servers} ({error}); "
-                        "check that it runs and that bootstrap.servers and the security properties are right"
+                        f"Kafka at {self._cluster.servers} is unreachable ({error}). Check that it is running and "
+                        "that bootstrap.servers and the security properties are correct."
                     ),
                     BOOTSTRAP_SECONDS if first else TAKEOVER_SECONDS,
                 )
@@ -226,7 +226,7 @@ class ColumnarReading:
         if found.error == NOT_ALLOWED:
             raise _not_allowed(topic, servers)
         if found.error in (UNKNOWN_TOPIC, INVALID_TOPIC):
-            why = UnknownTopic(f"there is no topic {topic!r} at {servers}; create it or correct the spec's topic")
+            why = UnknownTopic(f"topic {topic!r} not found at {servers}. Create it, or correct the topic in the spec.")
             self._stall(cursor, why, TAKEOVER_SECONDS if topic in self._topic_ids else UNKNOWN_SECONDS)
             return False
         if found.error != OK and not found.leaders:
@@ -236,8 +236,8 @@ class ColumnarReading:
         wanted = wanted if wanted is not None else self._topic_ids.get(topic)
         if found.topic_id is not None and wanted is not None and str(found.topic_id) != str(wanted):
             raise TopicChanged(
-                f"topic {topic!r} at {servers} was deleted and made again: its id is {found.topic_id}, not {wanted}; "
-                "its offsets no longer mean what the ledger says"
+                f"topic {topic!r} at {servers} was deleted and recreated (its id is {found.topic_id}, not {wanted}), "
+                "so its offsets no longer match the ledger"
             )
         self._topic_ids[topic] = found.topic_id
         return True
@@ -283,7 +283,7 @@ class ColumnarReading:
         for cursor in [c for c in self._cursors if c.leader == node or c in cursors]:
             cursor.leader, cursor.asked = None, False
             if cursor.ranges:
-                self._stall(cursor, BrokerUnreachable(f"the connection to a broker of Kafka was lost: {error}"))
+                self._stall(cursor, BrokerUnreachable(f"lost the connection to a Kafka broker: {error}"))
 
     def _answered(self) -> int | None:
         """A broker whose answer has begun to come; None after a while, or where none is due."""
@@ -302,7 +302,7 @@ class ColumnarReading:
             return min((int(key.data) for key, _ in ready), key=lambda node: due[node].asked_at)
         for node, leader in due.items():
             if self._clock() - leader.asked_at >= ANSWER_SECONDS:
-                error = Lost(f"{leader.connection.address} has not answered for {ANSWER_SECONDS} s")
+                error = Lost(f"{leader.connection.address} has not responded for {ANSWER_SECONDS} s")
                 self._lose(node, leader.cursors, error)
         return None
 
@@ -345,7 +345,7 @@ class ColumnarReading:
             part = fetched.get(cursor.partition)
             if part is None:
                 if not answer.throttled:
-                    self._stall(cursor, BrokerUnreachable(f"a broker of {cursor.ranges[0]} gives no answer for it"))
+                    self._stall(cursor, BrokerUnreachable(f"the broker's fetch response omits {cursor.ranges[0]}"))
             elif part.error != OK:
                 self._refuse(connection, cursor, part)
             elif part.records:
@@ -361,8 +361,8 @@ class ColumnarReading:
                 self._stall(
                     cursor,
                     IncompleteRead(
-                        f"{cursor.ranges[0]} could be read up to offset {cursor.position} only: Kafka has nothing "
-                        f"there that is decided (its last stable offset is {part.last_stable})"
+                        f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: Kafka returned no "
+                        f"committed records from there (its last stable offset is {part.last_stable})"
                     ),
                 )
         return pieces
@@ -403,7 +403,7 @@ class ColumnarReading:
         if answer.error == NOT_ALLOWED:
             raise _not_allowed(topic, self._cluster.servers)
         if answer.error == CORRUPT:
-            raise BrokenBatch(f"{where}: the broker finds its log broken at or after offset {cursor.position}")
+            raise BrokenBatch(f"{where}: the broker reports a corrupt log at or after offset {cursor.position}")
         why: RatchetError = BrokerUnreachable(f"{where} cannot be read: {error_name(answer.error)}")
         if answer.error == OUT_OF_RANGE:
             try:
@@ -416,7 +416,8 @@ class ColumnarReading:
                 raise cursor.lost(start)
             # A new leader learns late how far its log counts; one that never does has lost the end of it.
             why = IncompleteRead(
-                f"{cursor.ranges[0]} could be read up to offset {cursor.position} only: {where} ends before it"
+                f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: the log of {where} ends "
+                "before that offset"
             )
         cursor.leader = None
         self._look_at = max(self._look_at, self._clock() + PAUSE_SECONDS)
@@ -438,4 +439,7 @@ class ColumnarReading:
 
 
 def _not_allowed(topic: str, servers: str) -> NotGranted:
-    return NotGranted(f"the user may not read topic {topic!r} at {servers}; grant READ on it, or correct the user")
+    return NotGranted(
+        f"the user is not authorized to read topic {topic!r} at {servers}. Grant READ on the topic, or use another "
+        "user."
+    )

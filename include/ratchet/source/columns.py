@@ -91,7 +91,7 @@ class Decoder:
         elif self._limit and end - start > self._limit:
             raise exceeded("batch_bytes", self._limit, *place)
         if count > (end - start) // _SMALLEST:
-            raise frames.place.broken(base, f"{count} records are more than fit into {end - start} bytes")
+            raise frames.place.broken(base, f"{count} records cannot fit into {end - start} bytes")
         return codec, start, end, count, base, *more
 
     def _columns(

@@ -122,14 +122,17 @@ _FIXED_VALUES = {"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.grant.type
 """Properties that are accepted only with the value that ratchet always uses."""
 
 _UNSUPPORTED = {
-    "oauth_cb": "a function of one process is not there in every worker; tokens are asked for by a client's id and "
-    "secret, with sasl.oauthbearer.method=oidc",
-    "ssl.certificate.location": "put certificate and key into one PEM file, as ssl.keystore.location with "
-    "ssl.keystore.type=PEM",
-    "ssl.key.location": "put certificate and key into one PEM file, as ssl.keystore.location with "
-    "ssl.keystore.type=PEM",
-    "ssl.ca.pem": "put it into a file, which ssl.ca.location names",
-    "interceptor.classes": "records are read as they were sent",
+    "oauth_cb": (
+        "a callback cannot be passed to the workers. Use a client id and secret with sasl.oauthbearer.method=oidc"
+    ),
+    "ssl.certificate.location": (
+        "put the certificate and key in one PEM file, and set ssl.keystore.location and ssl.keystore.type=PEM"
+    ),
+    "ssl.key.location": (
+        "put the certificate and key in one PEM file, and set ssl.keystore.location and ssl.keystore.type=PEM"
+    ),
+    "ssl.ca.pem": "save the certificate to a file, and set ssl.ca.location",
+    "interceptor.classes": "records are always read unmodified",
 }
 
 
@@ -142,8 +145,8 @@ class KafkaConfig:
 
     def __str__(self) -> str:
         return (
-            f"ignored Kafka's {', '.join(self.ignored)}: which offsets are read is the ledger's, and no consumer group "
-            "or producer has a part in it"
+            f"ignored Kafka properties {', '.join(self.ignored)}: the ledger determines which offsets are read, so "
+            "consumer group and producer settings do not apply"
         )
 
 
@@ -163,29 +166,32 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
         elif name == "isolation.level":
             if value != "read_committed":
                 raise SettingsError(
-                    f"Kafka property isolation.level={value} is not supported; only what is committed is read"
+                    f"Kafka property isolation.level={value} is not supported. Remove it, or set it to read_committed."
                 )
         elif name in _FIXED_VALUES:
             if value.lower() != _FIXED_VALUES[name]:
-                raise SettingsError(f"Kafka property {name}={value} is not supported; it can be {_FIXED_VALUES[name]}")
+                raise SettingsError(
+                    f"Kafka property {name}={value} is not supported. Remove it, or set it to {_FIXED_VALUES[name]}."
+                )
         elif name == "sasl.oauthbearer.extensions":
             if "sasl.jaas.config" in given:
-                raise SettingsError(f"Kafka property {name} is given beside sasl.jaas.config; give one login")
+                raise SettingsError(f"Kafka property {name} conflicts with sasl.jaas.config. Set only one of them.")
             properties["sasl.jaas.config"] = _oauth_jaas_config(value)
         elif name == "enable.ssl.certificate.verification":
             if value.lower() != "true":
                 raise SettingsError(
-                    f"Kafka property {name}={value} is not supported; give the broker's authority as ssl.ca.location"
+                    f"Kafka property {name}={value} is not supported. Set ssl.ca.location to the broker's CA "
+                    "certificate instead."
                 )
         elif name in TUNING | KNOWN | _JAVA_NAMES.keys() or name.startswith(("ssl.", "sasl.")):
             java = _JAVA_NAMES.get(name, name)
             if properties.get(java, value) != value:
-                raise SettingsError(f"Kafka property {java} is given twice, by Java's name and by librdkafka's")
+                raise SettingsError(
+                    f"Kafka property {java} is set twice, under its Java and librdkafka names. Remove one of them."
+                )
             properties[java] = value
         else:
-            raise SettingsError(
-                f"Kafka property {name} is none that is known here; correct it, or take it out of the connection"
-            )
+            raise SettingsError(f"Unknown Kafka property {name}. Check the spelling or remove it from the connection.")
     if "ssl.ca.location" in given:
         properties.setdefault("ssl.truststore.type", "PEM")
     for name in ("security.protocol", "sasl.mechanism"):
@@ -202,7 +208,7 @@ def _oauth_jaas_config(extensions: str) -> str:
     for extension in extensions.split(","):
         name, separator, value = extension.partition("=")
         if not separator or not name.isalnum():
-            raise SettingsError("Kafka property sasl.oauthbearer.extensions is not understood; write name=value,…")
+            raise SettingsError("Kafka property sasl.oauthbearer.extensions is invalid. Use the form name=value,…")
         options.append(f" extension_{name}={_quoted(value)}")
     return f"org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required{''.join(options)};"
 
@@ -214,16 +220,16 @@ def _with_login(properties: dict[str, str]) -> dict[str, str]:
         return properties
     if "sasl.jaas.config" in properties:
         raise SettingsError(
-            f"Kafka property {next(iter(credentials))} is given beside sasl.jaas.config; give one login"
+            f"Kafka property {next(iter(credentials))} conflicts with sasl.jaas.config. Set only one of them."
         )
     for name in ("sasl.username", "sasl.password"):
         if name not in credentials:
-            raise SettingsError(f"Kafka property {name} is missing; a login has sasl.username and sasl.password")
+            raise SettingsError(f"Kafka property {name} is missing. Set both sasl.username and sasl.password.")
     mechanism = properties.get("sasl.mechanism", "")
     if mechanism != "PLAIN" and not mechanism.startswith("SCRAM"):
         raise SettingsError(
-            f"Kafka property sasl.mechanism is {mechanism or 'missing'}; a login by sasl.username and sasl.password is "
-            "PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512"
+            f"Kafka property sasl.mechanism is {mechanism or 'missing'}. With sasl.username and sasl.password, set it "
+            "to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512."
         )
     module = "plain.PlainLoginModule" if mechanism == "PLAIN" else "scram.ScramLoginModule"
     user, password = (_quoted(credentials[name]) for name in ("sasl.username", "sasl.password"))

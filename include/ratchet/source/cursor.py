@@ -86,8 +86,8 @@ class Cursor:
         range_ = self.ranges[0]
         last = min(start, range_.until_offset) - 1
         return RecordsLost(
-            f"{range_}: Kafka no longer has offsets {self.position} to {last}, its log begins at {start}; "
-            "a person must decide what they were worth"
+            f"{range_}: Kafka no longer has offsets {self.position} to {last}; its log starts at {start}. An operator "
+            "must decide whether to accept the loss."
         )
 
 

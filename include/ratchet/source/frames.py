@@ -51,7 +51,7 @@ class Place:
 
     def broken(self, offset: int, why: str) -> BrokenBatch:
         """The error that names where it is."""
-        return BrokenBatch(f"{self.topic}-{self.partition}: the record batch at offset {offset} is broken: {why}")
+        return BrokenBatch(f"{self.topic}-{self.partition}: the record batch at offset {offset} is unreadable: {why}")
 
 
 @dataclass(frozen=True)
@@ -140,7 +140,7 @@ def frames_of(place: Place, records: bytes, position: int) -> Frames:
         at += _BEFORE_LENGTH + length
     if size and not starts:
         # Brokers cut the end of what they send, but never its first batch.
-        raise place.broken(position, "it is longer than what the broker sent")
+        raise place.broken(position, "it is longer than the data that the broker sent")
     headers = np.frombuffer(b"".join(heads), _HEADER)
     bases = headers["base"].astype(np.int64)
     deltas = headers["last_delta"].astype(np.int64)
@@ -150,9 +150,7 @@ def frames_of(place: Place, records: bytes, position: int) -> Frames:
     wrong = (deltas < 0) | (headers["count"] < 0) | (bases < before) | (ends <= position)
     if wrong.any():
         batch = int(np.argmax(wrong))
-        raise place.broken(
-            int(bases[batch]), f"its offsets do not follow those before it, or lie before offset {position}"
-        )
+        raise place.broken(int(bases[batch]), f"its offsets are out of order, or precede offset {position}")
     return Frames(
         place, records, np.array(starts, np.int64), headers, bases, ends, headers["attributes"].astype(np.int64)
     )
@@ -165,6 +163,7 @@ def _base(records: bytes, at: int) -> int:
 def _of_format(found: int) -> str:
     if found in (0, 1):
         return (
-            f'it has message format {found}, which brokers before Kafka 0.11 wrote; Topic(…, reader="spark") reads it'
+            f'it has message format {found}, from a broker older than Kafka 0.11. Use Topic(…, reader="spark") to '
+            "read it"
         )
-    return f"message format {found} is not known"
+    return f"unknown message format {found}"

@@ -81,7 +81,9 @@ class Ahead:
     def __str__(self) -> str:
         # Years may have more digits than a datetime can hold.
         time = str(np.datetime64(self.millis, "ms")).replace("T", " ").partition(".")[0]
-        return f"stamped {time} UTC" if self.records == 1 else f"stamped so, the first {time} UTC"
+        return (
+            f"timestamped {time} UTC" if self.records == 1 else f"timestamped in the future (the first at {time} UTC)"
+        )
 
 
 Read = Callable[[list[OffsetRange]], Iterator[Stamps]]

@@ -83,8 +83,8 @@ class Describing(Client):
         by_topic = self._readable_topics(subscription, known)
         topics = numbered(known.topics, {name: self._id_of(metadata) for name, metadata in by_topic.items()})
         if len(topics) > MOST_TOPICS:
-            many = f"{len(topics):,} topics at {self.servers} are too many"
-            raise SettingsError(f"{many}; a line has {MOST_TOPICS:,} at most")
+            many = f"too many topics at {self.servers} ({len(topics):,})"
+            raise SettingsError(f"{many}. A pipeline can read at most {MOST_TOPICS:,}.")
         partitions = [
             of_line(number, p["partition_index"])
             for number, name in enumerate(topics.names)
@@ -104,7 +104,7 @@ class Describing(Client):
             by_topic = self._matching(subscription, extra_names)
         for name, metadata in by_topic.items():
             if "READ" not in (metadata.get("authorized_operations") or ["READ"]):
-                raise self._lacking(f"READ on topic {name!r}", "the broker says what it grants")
+                raise self._lacking(f"READ on topic {name!r}", "not among the broker's authorized operations")
         return by_topic
 
     def _matching(self, subscription: Subscription, extra_names: Collection[str]) -> _Metadata:
@@ -113,8 +113,8 @@ class Describing(Client):
         wanted = sorted(name for name in visible if subscription.wants(name) or name in extra_names)
         if not wanted:
             raise UnknownTopic(
-                f"no topic at {self.servers} has a name that the pattern {subscription.pattern!r} matches "
-                "as a whole; create one, correct the pattern, or grant DESCRIBE on the topics"
+                f"no topic name at {self.servers} fully matches the pattern {subscription.pattern!r}. Create a "
+                "matching topic, correct the pattern, or grant DESCRIBE on the topics."
             )
         return {name: self._without_error(name, visible[name]) for name in wanted}
 
@@ -128,9 +128,9 @@ class Describing(Client):
             or client_errors.for_code(metadata[topic]["error_code"]) in (_MISSING, client_errors.InvalidTopicError)
         ]
         if absent and not (may_lack and len(absent) < len(topics)):
-            are = "there is no" if len(absent) == 1 else "there are no"
+            them = "it" if len(absent) == 1 else "them"
             named = titled([repr(topic) for topic in absent])
-            raise UnknownTopic(f"{are} {named} at {self.servers}; create it or correct the spec's topic")
+            raise UnknownTopic(f"{named} not found at {self.servers}. Create {them}, or correct the topic in the spec.")
         return {topic: self._without_error(topic, metadata[topic]) for topic in topics if topic not in absent}
 
     def _without_error(self, topic: str, metadata: dict[str, Any]) -> dict[str, Any]:
@@ -145,9 +145,9 @@ class Describing(Client):
         topic_id = str(metadata.get("topic_id"))
         if topic_id in _NO_TOPIC_IDS:
             raise SettingsError(
-                f"Kafka at {self.servers} gives topic {metadata['name']!r} no id, by which one that is made "
-                "again is told from it. Services without topic ids, such as Azure Event Hubs, are not supported; "
-                "Apache Kafka needs version 2.8 or later, and an inter.broker.protocol.version as new."
+                f"Kafka at {self.servers} reports no id for topic {metadata['name']!r}, so a recreated topic could "
+                "not be detected. Services without topic ids, such as Azure Event Hubs, are not supported; Apache "
+                "Kafka and its inter.broker.protocol.version must be 2.8 or later."
             )
         return topic_id
 
@@ -173,8 +173,8 @@ class Describing(Client):
             policy = values.get(name)
             if not policy:
                 raise SettingsError(
-                    f"Kafka at {self.servers} does not say the {name} of topic {topic!r}; whether it is compacted must "
-                    "be known, since records that compaction removes cannot be told from losses"
+                    f"Kafka at {self.servers} does not report the {name} of topic {topic!r}. It is required because "
+                    "gaps left by compaction cannot be distinguished from lost records."
                 )
             if ("compact" in policy) != compacted:
                 raise CompactedTopic(
@@ -183,8 +183,8 @@ class Describing(Client):
             if compacted:
                 if not values.get(_TOMBSTONE_RETENTION):
                     raise SettingsError(
-                        f"Kafka at {self.servers} does not say the {_TOMBSTONE_RETENTION} of topic {topic!r}; "
-                        "until when its tombstones can be read must be known"
+                        f"Kafka at {self.servers} does not report the {_TOMBSTONE_RETENTION} of topic {topic!r}. It "
+                        "is required to determine how long tombstones remain readable."
                     )
                 # Unlimited retention is configured as the largest integer, which would overflow timedelta.
                 retentions.append(timedelta(milliseconds=min(int(values[_TOMBSTONE_RETENTION]), _MAX_RETENTION_MS)))
@@ -198,9 +198,9 @@ class Describing(Client):
         if old:
             least = ".".join(map(str, _KEEPS_TOMBSTONES))
             raise SettingsError(
-                f"broker {old[0]} at {self.servers} is older than Kafka {least}, and counts {_TOMBSTONE_RETENTION} "
-                "from another time than that at which it first cleaned: a compacted topic cannot be read exactly "
-                "there; upgrade it"
+                f"broker {old[0]} at {self.servers} is older than Kafka {least} and does not count "
+                f"{_TOMBSTONE_RETENTION} from the first cleaning, so a compacted topic cannot be read reliably. "
+                "Upgrade the broker."
             )
 
 
@@ -208,12 +208,12 @@ def _policy_mismatch(topic: str, policy: str, *, compacted: bool) -> str:
     """Describe a mismatch between a topic's cleanup policy and the spec."""
     if compacted:
         return (
-            f"{topic} has cleanup.policy={policy}, and the spec says compacted=True: a hole in it would be a loss, "
-            "and would not be told; leave compacted out, or have Kafka compact the topic"
+            f"{topic} has cleanup.policy={policy} but the spec sets compacted=True, so lost records would go "
+            "undetected. Remove compacted from the spec, or enable compaction on the topic."
         )
     return (
-        f"{topic} has cleanup.policy={policy}: compaction removes records, so its holes cannot be told from losses; "
-        "read a topic with cleanup.policy=delete, or say compacted=True in Topic to read the last value of each key"
+        f"{topic} has cleanup.policy={policy}, and gaps left by compaction cannot be distinguished from lost records. "
+        "Use a topic with cleanup.policy=delete, or set compacted=True in Topic to read the latest value of each key."
     )
 
 

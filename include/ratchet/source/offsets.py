@@ -118,14 +118,14 @@ class TopicOffsets:
     def stamped_ahead(self) -> str | None:
         """Which records have times that are too late to be true, and how these are treated."""
         said = [
-            f"{found.records:,} records of {self.topics.said(partition)} from offset {found.offset} on are {found}"
+            f"{found.records:,} records of {self.topics.said(partition)} starting at offset {found.offset} are {found}"
             if found.records > 1
             else f"the record at offset {found.offset} of {self.topics.said(partition)} is {found}"
             for partition, found in sorted(self.ahead.items())
         ]
         if not said:
             return None
-        treated = "more than max_future from now, so each is taken with its neighbours as if of their time"
+        treated = "more than max_future ahead of now, so each is assigned to the same interval as its neighbours"
         return f"{'; '.join(said)}: {treated}"
 
     def held_back(self, *, only_hanging: bool = False) -> str | None:
@@ -136,15 +136,15 @@ class TopicOffsets:
                 continue
             where = self.topics.said(partition)
             said.append(
-                f"{self.end[partition] - held.offset:,} offsets of {where} from {held.offset} on wait "
-                f"for a Kafka transaction of producer {held.producer_id} (epoch {held.epoch}), which wrote last at "
+                f"{self.end[partition] - held.offset:,} offsets of {where} starting at {held.offset} are blocked by "
+                f"an open Kafka transaction of producer {held.producer_id} (epoch {held.epoch}), which last wrote at "
                 f"{utc(held.wrote_at)}"
             )
             if held.hangs:
                 topic, at = self.topics.place(partition)
                 ends = f"abort --topic {topic} --partition {at} --start-offset {held.offset}"
                 said[-1] += (
-                    f" and may hang: if its producer is gone, `kafka-transactions.sh --bootstrap-server … {ends}` ends "
-                    "it, and its records are not taken"
+                    " and may be hanging. If the producer is gone, run `kafka-transactions.sh --bootstrap-server … "
+                    f"{ends}`, which discards the transaction's records"
                 )
         return "; ".join(said) or None

@@ -23,14 +23,14 @@ of every record.
 """
 
 FAULTS = {
-    1: "the length of a record does not fit",
-    2: "the timestamp of a record cannot be read",
-    3: "the offset of a record is not in order, or not in the batch",
-    4: "the length of a key does not fit",
-    5: "the length of a value does not fit",
-    6: "the headers of a record do not fit",
-    7: "a record does not end where its length says",
-    8: "the batch does not end after its last record",
+    1: "invalid record length",
+    2: "invalid record timestamp",
+    3: "a record offset is out of order or outside the batch",
+    4: "invalid key length",
+    5: "invalid value length",
+    6: "invalid record headers",
+    7: "a record does not match its declared length",
+    8: "unexpected data after the last record",
 }
 
 # numba has no types of its own; what it compiles is annotated for the reader, not for it.

@@ -71,7 +71,7 @@ def _asked(by: Grant) -> _Token:
             by.endpoint, form, auth=(by.client_id, by.secret), timeout=LIMITS, verify=by.authority or True
         )
         if found.status_code == 429 or found.status_code >= 500:
-            raise _NotNow(f"it answers {found.status_code} {found.reason}")
+            raise _NotNow(f"HTTP {found.status_code} {found.reason}")
         return found
 
     passing = (requests.ConnectionError, requests.Timeout, _NotNow)
@@ -86,16 +86,17 @@ def _asked(by: Grant) -> _Token:
         found = retrying(answer)
     except requests.exceptions.SSLError as error:
         raise SettingsError(
-            f"TLS to the token endpoint {shown} fails: {excerpt(str(error))}; name the file of its authority as "
-            f"{AUTHORITY}"
+            f"TLS connection to the token endpoint {shown} failed: {excerpt(str(error))}. Set {AUTHORITY} to its CA "
+            "certificate file."
         ) from error
     except passing as error:
         raise BrokerUnreachable(
-            f"no token for Kafka from {shown} ({excerpt(str(error))}); check that it runs and that {ENDPOINT} is right"
+            f"cannot get a Kafka token from {shown} ({excerpt(str(error))}). Check that the endpoint is running and "
+            f"that {ENDPOINT} is correct."
         ) from error
     except (requests.RequestException, OSError, ValueError) as error:
         raise SettingsError(
-            f"the token endpoint {shown} cannot be asked: {excerpt(str(error))}; correct {ENDPOINT} or {AUTHORITY}"
+            f"request to the token endpoint {shown} failed: {excerpt(str(error))}. Check {ENDPOINT} and {AUTHORITY}."
         ) from error
     return _read(found, shown, by, before)
 
@@ -110,9 +111,9 @@ def _read(found: requests.Response, shown: str, by: Grant, before: float) -> _To
     if found.status_code != 200 or not isinstance(text, str):
         why = " ".join(str(of[name]) for name in ("error", "error_description") if name in of)
         raise SettingsError(
-            f"the token endpoint {shown} gives client {by.client_id} no token: it answers {found.status_code} "
-            f"{found.reason}{': ' + excerpt(why) if why else ''}; correct {ENDPOINT}, {CLIENT_ID} and {CLIENT_SECRET}, "
-            f"or {SCOPE}"
+            f"the token endpoint {shown} returned no token for client {by.client_id}: HTTP {found.status_code} "
+            f"{found.reason}{': ' + excerpt(why) if why else ''}. Check {ENDPOINT}, {CLIENT_ID}, {CLIENT_SECRET} and "
+            f"{SCOPE}."
         )
     try:
         seconds = float(lasts)  # pyright: ignore[reportArgumentType]

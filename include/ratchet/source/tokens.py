@@ -51,8 +51,8 @@ def grant(properties: Mapping[str, str], login: Mapping[str, str]) -> Grant:
     ]
     if missing:
         raise SettingsError(
-            f"a login by OAUTHBEARER needs {', '.join(missing)}; tokens are asked for by a client's id and secret, and "
-            "in no other way"
+            f"OAUTHBEARER authentication requires {', '.join(missing)}. Only the client credentials grant (client id "
+            "and secret) is supported."
         )
     assert client_id and secret
     mark = "extension_"

@@ -234,7 +234,7 @@ class Connection:
         """The answer to `fetch`; waits for it."""
         found: Any = self._receive()
         if found.error_code:
-            raise Lost(f"{self.address} refuses to be read from: {error_name(found.error_code)}")
+            raise Lost(f"{self.address} rejected the request: {error_name(found.error_code)}")
         partitions = [
             Fetched(
                 self._names[topic.topic_id] if topic.topic_id in self._names and not topic.topic else topic.topic,
@@ -259,7 +259,7 @@ class Connection:
             options = {**KafkaSSLTransport.DEFAULT_CONFIG, **self._settings}
             context: Any = KafkaSSLTransport._build_ssl_context(options) if secure else None
         except OSError as error:
-            raise self._refused(f"a PEM file cannot be used: {error}") from error
+            raise self._refused(f"cannot load a PEM file: {error}") from error
         try:
             plain = socket.create_connection(self.address, CONNECT_SECONDS)
         except OSError as error:
@@ -271,7 +271,7 @@ class Connection:
             return context.wrap_socket(plain, server_hostname=self.address.host.rstrip(".")) if secure else plain
         except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError) as error:
             plain.close()
-            raise Lost(f"{self.address}: the connection ended during the TLS handshake: {error}") from error
+            raise Lost(f"{self.address}: the connection closed during the TLS handshake: {error}") from error
         except ssl.SSLError as error:
             plain.close()
             raise self._refused(str(error)) from error
@@ -290,7 +290,7 @@ class Connection:
         )
         if answer.error_code:
             offered = ", ".join(answer.mechanisms)
-            raise self._refused(f"the broker knows other mechanisms: {offered}")
+            raise self._refused(f"the broker supports only these SASL mechanisms: {offered}")
         try:
             mechanism: Any = get_sasl_mechanism(mechanism_name)(host=self.address.host, **self._settings)
         except (KeyError, KafkaError) as error:
@@ -303,17 +303,17 @@ class Connection:
             try:
                 mechanism.receive(answer.auth_bytes)
             except (ValueError, KeyError) as error:
-                raise self._refused(f"the broker's side of the login is wrong: {error}") from error
+                raise self._refused(f"invalid authentication response from the broker: {error}") from error
         if not mechanism.is_authenticated():
-            raise self._refused("the login did not succeed")
+            raise self._refused("authentication failed")
 
     def _refused(self, why: str) -> SettingsError:
         truststore = self._settings.get("ssl_cafile", "not set")
         mechanism, user = self._settings.get("sasl_mechanism"), user_of(self._settings)
         return SettingsError(
-            f"no connection to Kafka at {self.address}: {why}; correct security.protocol, "
-            f"ssl.truststore.location ({truststore}), or sasl.mechanism ({mechanism or 'not set'}) "
-            f"and sasl.jaas.config (user {user or 'not set'})"
+            f"cannot connect to Kafka at {self.address}: {why}. Check security.protocol, ssl.truststore.location "
+            f"({truststore}), sasl.mechanism ({mechanism or 'not set'}) and sasl.jaas.config (user "
+            f"{user or 'not set'})."
         )
 
     # Requests and answers
@@ -323,8 +323,8 @@ class Connection:
         version = min(highest, _HIGHEST[request])
         if version < lowest:
             raise SettingsError(
-                f"the broker at {self.address} takes {request.__name__} in versions {lowest} to {highest}, "
-                f"and this client speaks {_HIGHEST[request]}; Kafka 2.1 and later can be read"
+                f"the broker at {self.address} supports {request.__name__} versions {lowest} to {highest}, but this "
+                f"client supports at most version {_HIGHEST[request]}. Kafka 2.1 and later are supported."
             )
         return version
 
@@ -337,7 +337,7 @@ class Connection:
 
     def _send(self, request: Any, version: int, answer: Any) -> None:
         if self._pending is not None:
-            raise RuntimeError("an answer is due")
+            raise RuntimeError("a response is still pending")
         self._correlation += 1
         request.API_VERSION = version
         request.with_header(correlation_id=self._correlation, client_id=self._client_id)
@@ -349,20 +349,20 @@ class Connection:
 
     def _receive(self) -> Any:
         if self._pending is None:
-            raise RuntimeError("no answer is due")
+            raise RuntimeError("no response is pending")
         (answer, version), self._pending = self._pending, None
         size = int.from_bytes(self._read(4), "big", signed=True)
         if not 0 < size <= LARGEST_ANSWER:
-            raise Lost(f"{self.address}: an answer of {size:,} bytes is none of Kafka's")
+            raise Lost(f"{self.address}: invalid Kafka response size of {size:,} bytes")
         content = self._read(size)
         try:
             head = io.BytesIO(content[:256])
             header = answer.parse_header(head, version=version)
             if header.correlation_id != self._correlation:
-                raise Lost(f"{self.address}: the answer is to another request")
+                raise Lost(f"{self.address}: the response belongs to another request")
             return answer.decode(content[head.tell() :], version=version)
         except (ValueError, IndexError, struct.error) as error:
-            raise Lost(f"{self.address}: the answer cannot be read: {error}") from error
+            raise Lost(f"{self.address}: cannot decode the response: {error}") from error
 
     def _read(self, size: int) -> memoryview:
         buffer = memoryview(cast(Any, np.empty(size, np.uint8)))
@@ -373,6 +373,6 @@ class Connection:
             except OSError as error:
                 raise Lost(f"{self.address}: {error or type(error).__name__}") from error
             if not got:
-                raise Lost(f"{self.address}: the broker ended the connection")
+                raise Lost(f"{self.address}: the broker closed the connection")
             at += got
         return buffer

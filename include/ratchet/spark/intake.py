@@ -106,7 +106,7 @@ class Intake:
         for r in ranges:
             position = reading.reached.get(r.place, r.from_offset)
             if position < r.until_offset:
-                raise IncompleteRead(f"the source stopped at offset {position} of {r}; the slice is tried again")
+                raise IncompleteRead(f"the source stopped at offset {position} of {r}. The slice will be retried.")
 
     def _names(self, partitions: pa.Int32Array) -> pa.StringArray:
         """The topic of each of these partitions of the line."""
@@ -138,12 +138,12 @@ def spark_instead(topic: Topic, kafka: Mapping[str, str]) -> str | None:
     The spec and the properties of the connection decide, before anything is read: every try gives the same answer, and
     what goes wrong while the columnar source reads is an error. SettingsError where Spark's cannot read either.
     """
-    why = "the spec names it" if topic.reader == "spark" else unfit_for_columnar(kafka)
+    why = 'the spec sets reader="spark"' if topic.reader == "spark" else unfit_for_columnar(kafka)
     if why is not None:
         if topic.compacted:
             raise SettingsError(
-                f"topic {topic.title} is compacted, and Spark's Kafka source, which this connection asks for, takes "
-                f"what compaction removed for a loss: {why}; correct the connection"
+                f"topic {topic.title} is compacted, but this connection requires Spark's Kafka source, which treats "
+                f"compacted records as lost: {why}. Correct the connection."
             )
         check_for_spark(kafka)
     return why

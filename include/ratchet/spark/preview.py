@@ -57,7 +57,7 @@ def _here(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Tab
     """The tasks of the worker lane, one after the other, without Spark."""
     instead = kind_of(spec).only_spark or spark_instead(spec.source, servers.kafka)
     if instead:
-        raise SettingsError(f"{spec.name}: only Spark can do this, since {instead}; set RATCHET_SPARK=sc://HOST:15002")
+        raise SettingsError(f"{spec.name}: this requires Spark because {instead}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)
     intake = Intake.of(spec, work.topics, servers, parts)
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])

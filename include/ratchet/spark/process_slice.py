@@ -68,7 +68,8 @@ def token_of(arguments: list[str]) -> SliceToken:
     """The token that the arguments name; SettingsError when they name none."""
     if len(arguments) != 7 or not all(re.fullmatch("[0-9]{1,19}", number) for number in arguments[1:]):
         raise SettingsError(
-            f"process_slice takes PIPELINE TXID REVISION EPOCH SLICE TRY NONCE, six numbers, not {arguments}"
+            "process_slice expects PIPELINE TXID REVISION EPOCH SLICE TRY NONCE (a name and six numbers), got "
+            f"{arguments}"
         )
     txid, revision, epoch, number, try_number, nonce = map(int, arguments[1:])
     return SliceToken(arguments[0], txid, epoch, number, try_number, revision, nonce)
@@ -81,14 +82,14 @@ def secrets() -> tuple[str, Servers]:
         said = _json("RATCHET_SECRETS_FILE", _private(Path(file)))
         if not isinstance(said, dict) or not isinstance(said.get("ledger_url"), str):
             raise SettingsError(
-                "the file that RATCHET_SECRETS_FILE names has no ledger_url; give it ledger_url and kafka"
+                "the file in RATCHET_SECRETS_FILE has no ledger_url. It must contain ledger_url and kafka."
             )
         kafka = _properties("RATCHET_SECRETS_FILE", said.get("kafka"))
         return said["ledger_url"], Servers(kafka, endpoints_of("RATCHET_SECRETS_FILE", said.get("connections", {})))
     try:
         url, kafka = os.environ["RATCHET_LEDGER_URL"], os.environ["RATCHET_KAFKA"]
     except KeyError as missing:
-        raise SettingsError(f"{missing.args[0]} is not set, nor is RATCHET_SECRETS_FILE; set one of them") from None
+        raise SettingsError(f"neither {missing.args[0]} nor RATCHET_SECRETS_FILE is set. Set one of them.") from None
     connections = _json(CONNECTIONS, os.environ.get(CONNECTIONS, "{}").encode())
     properties = _properties("RATCHET_KAFKA", _json("RATCHET_KAFKA", kafka.encode()))
     return url, Servers(properties, endpoints_of(CONNECTIONS, connections))
@@ -99,12 +100,14 @@ def _json(where: str, said: bytes) -> object:
         return json.loads(said)
     except (ValueError, RecursionError):
         # Not shown: it may hold a password.
-        raise SettingsError(f"{where}: what it holds is no JSON") from None
+        raise SettingsError(f"{where}: invalid JSON") from None
 
 
 def _properties(where: str, said: object) -> dict[str, str]:
     if not isinstance(said, dict) or not all(isinstance(value, str) for value in said.values()):
-        raise SettingsError(f'{where}: Kafka\'s properties are no JSON object of texts, as {{"bootstrap.servers": …}}')
+        raise SettingsError(
+            f'{where}: Kafka properties must be a JSON object of strings, such as {{"bootstrap.servers": …}}'
+        )
     return said
 
 
@@ -122,7 +125,7 @@ def _check_private(file: Path) -> None:
     found = file.stat()
     root_s = found.st_uid == 0 and os.geteuid() != 0
     if found.st_mode & (0o037 if root_s else 0o077):
-        raise SettingsError(f"{file} can be read by other users; chmod 600 it")
+        raise SettingsError(f"{file} is accessible to other users. Restrict it with chmod 600.")
 
 
 def run() -> None:

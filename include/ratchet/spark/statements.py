@@ -74,8 +74,8 @@ def _result(spec: Pipeline, name: str, statement: Statement, given: DataFrame) -
     for each in (*wanted, *sorted(statement.made)):
         if counts[each.lower()] > 1:
             raise TransformError(
-                f"{spec.name}: statement {name!r} returns column {each!r} {counts[each.lower()]} times; leave one out, "
-                f"as `* except ({each})` does"
+                f"{spec.name}: statement {name!r} returns column {each!r} {counts[each.lower()]} times. Return it "
+                f"only once, for example with `* except ({each})`."
             )
     for column in declared:
         if column.name.lower() not in found:

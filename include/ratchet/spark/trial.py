@@ -37,9 +37,7 @@ def failing(
         return slices.failing(spark, spec, works, ledger_url, endpoints)
     only_spark = kind_of(spec).only_spark
     if only_spark:
-        raise SettingsError(
-            f"{spec.name}: only Spark can do this, since {only_spark}; set RATCHET_SPARK=sc://HOST:15002"
-        )
+        raise SettingsError(f"{spec.name}: this requires Spark because {only_spark}. Set RATCHET_SPARK=sc://HOST:15002")
     found: Counter[str] = Counter()
     for work in works:
         parts = parts_of(work.ranges)

@@ -57,8 +57,8 @@ class WorkerLane:
         tag, tally = Tag(task.partitionId(), task.taskAttemptId()), Tally()
         if self.spec.code_hash != self.code_hash:
             raise OtherCode(
-                f"{self.spec.name}: this worker has code {self.spec.code_hash}, the driver {self.code_hash}; install "
-                "the same version on every machine of the cluster"
+                f"{self.spec.name}: this worker has code hash {self.spec.code_hash}, but the driver has "
+                f"{self.code_hash}. Install the same version on every machine in the cluster."
             )
         transform, sinks = TableTransform(self.spec), sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}

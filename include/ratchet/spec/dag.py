@@ -10,9 +10,9 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_valida
 
 from ratchet.spec.reference import References
 
-_ORDER = "order and admission are decided in the ledger; leave it out"
-_SLOTS = "a commit that waits for its turn would keep others from it; bound the tasks by a pool, or by max_in_flight"
-_DATES = "a line has no dates; pause the DAG, or set Pipeline.schedule"
+_ORDER = "the ledger controls ordering and admission. Remove this argument"
+_SLOTS = "a commit waiting for its turn could block the others. Limit tasks with a pool or max_in_flight"
+_DATES = "a pipeline has no start or end date. Pause the DAG, or set Pipeline.schedule"
 
 
 class _Passed(BaseModel, frozen=True):
@@ -33,7 +33,7 @@ class _Passed(BaseModel, frozen=True):
                 raise ValueError(f"{name}: {cls.instead[name]}")
             if name not in cls.model_fields:
                 raise ValueError(
-                    f"{name!r} is not passed to Airflow; what may be given is {', '.join(cls.model_fields)}"
+                    f"unsupported Airflow argument {name!r}. Supported arguments: {', '.join(cls.model_fields)}"
                 )
         return cast(object, given)
 
@@ -60,14 +60,14 @@ class TaskArguments(_Passed, frozen=True):
         "wait_for_downstream": _ORDER,
         "ignore_first_depends_on_past": _ORDER,
         "wait_for_past_depends_before_skipping": _ORDER,
-        "trigger_rule": "what follows what is part of the protocol; leave it out",
-        "weight_rule": "what is prepared is committed before anything else begins; set priority_weight",
+        "trigger_rule": "the commit protocol defines the trigger rules. Remove this argument",
+        "weight_rule": "commits of prepared transactions must run before new work. Set priority_weight instead",
         "max_active_tis_per_dag": _SLOTS,
         "max_active_tis_per_dagrun": _SLOTS,
         "start_date": _DATES,
         "end_date": _DATES,
-        "do_xcom_push": "begin hands the slices on by it; leave it out",
-        "sla": "Airflow has deadlines in its place; set deadline beside default_args",
+        "do_xcom_push": "the begin task passes slices through XCom. Remove this argument",
+        "sla": "Airflow replaced SLAs with deadlines. Set deadline on the DAG, outside default_args",
     }
 
     owner: str = "ratchet"
@@ -97,20 +97,22 @@ class DagArguments(_Passed, frozen=True):
     """Arguments of a DAG."""
 
     instead = {
-        "dag_id": "it is the pipeline's name",
+        "dag_id": "the DAG id is always the pipeline's name",
         "description": "set Pipeline.description",
-        "doc_md": "the DAG's page shows Pipeline.description, in Markdown, before what is made of the spec",
+        "doc_md": (
+            "the DAG's documentation is generated from the spec. Set Pipeline.description, which accepts Markdown"
+        ),
         "tags": "set Pipeline.tags",
-        "params": "they belong to the tasks of ratchet; leave it out",
+        "params": "params are reserved for ratchet's tasks. Remove this argument",
         "schedule": "set Pipeline.schedule, or Pipeline.runs",
         "timetable": "set Pipeline.schedule, or Pipeline.runs",
-        "catchup": "every record is taken once, whenever a run starts; leave it out",
+        "catchup": "each record is processed once, regardless of when a run starts. Remove this argument",
         "start_date": _DATES,
         "end_date": _DATES,
         "max_active_runs": "set Pipeline.max_in_flight",
-        "allowed_run_types": "runs of several kinds finish what is left; leave it out",
-        "fail_fast": "settle has to run behind what has failed; leave it out",
-        "sla_miss_callback": "Airflow has deadlines in its place; set deadline",
+        "allowed_run_types": "recovery needs several run types. Remove this argument",
+        "fail_fast": "the settle task must run after a failure. Remove this argument",
+        "sla_miss_callback": "Airflow replaced SLAs with deadlines. Set deadline instead",
         "depends_on_past": _ORDER,
     }
 

@@ -57,7 +57,9 @@ def _are_destinations(given: object) -> object:
     parts = cast("Sequence[object]", given if isinstance(given, list | tuple) else (given,))
     for part in parts:
         if not isinstance(part, DeclaredDestination):
-            raise ValueError(f"it is a {type(part).__name__}; give an object such as Table(…), or a list of these")
+            raise ValueError(
+                f"expected a destination, got {type(part).__name__}. Use an object such as Table(…), or a list of them"
+            )
     return tuple(parts)
 
 
@@ -75,10 +77,13 @@ def misfit_of_keys(key: Sequence[Column]) -> str | None:
     """Return a one-line reason why destinations cannot identify rows by this key, or None."""
     for column in key:
         if column.nullable:
-            return f"key {column.name!r} may be null, by which no destination finds a row; declare it not null"
+            return (
+                f"key {column.name!r} is nullable, and destinations cannot match rows on a null key. Declare it not "
+                "null"
+            )
         if column.floating:
             return (
-                f"key {column.name!r} is a {column.type}, which a destination may compare otherwise; cast it in the "
+                f"key {column.name!r} is a {column.type}, which a destination may compare differently. Cast it in the "
                 f"transform and declare {column.name} decimal(18,6)"
             )
     return None

@@ -54,24 +54,30 @@ MAKES_TIME = frozenset(
 """What casts a text to a date or a timestamp."""
 
 SUMS_BELONG_TO_SINKS = (
-    "a statement makes rows of each record by itself; sums and counts are an Accumulate's, last rows an Upsert's"
+    "a statement processes each record independently. Use Accumulate for sums and counts, or Upsert for the latest "
+    "row per key"
 )
-CLOCK = "another try would give another time; _txn_time is the transaction's, the same in every try and replay"
+CLOCK = "the current time changes between attempts. Use _txn_time, which is the same in every attempt and replay"
 NO_PARENTHESES = CLOCKS | SESSIONS
 """Those of them that may be called without parentheses, where no column has their name."""
 
 _INSTEAD = (
     (AGGREGATES, SUMS_BELONG_TO_SINKS),
-    (WINDOWS, "a statement makes rows of each record by itself, and which ones are beside it is nobody's promise"),
+    (WINDOWS, "window functions depend on which records share a slice. Compute each row from a single record"),
     (CLOCKS, CLOCK),
     (
         CHANCE,
-        "another try would give another value; make it of the record, as md5(concat_ws('-', _partition, _offset)) does",
+        "the value changes between attempts. Derive it from the record, for example md5(concat_ws('-', _partition, "
+        "_offset))",
     ),
-    (PLACES, "another try may read elsewhere; _partition, _offset and _n say where a row comes from"),
-    (SESSIONS, "it depends on Spark's session; write the value into the statement"),
-    (OUTSIDE, "Spark cannot know what it depends on; use a function over DataFrames"),
-    (TIME_WINDOWS, "it groups rows, which is a sink's work; date_trunc and time_bucket give the beginning of a period"),
+    (
+        PLACES,
+        "the value depends on how Spark splits the input, which can change between attempts. Use _partition, _offset "
+        "and _n to identify a row",
+    ),
+    (SESSIONS, "the value depends on the Spark session. Use a literal instead"),
+    (OUTSIDE, "Spark cannot tell whether the result is deterministic. Use a DataFrame transform"),
+    (TIME_WINDOWS, "grouping rows is the sink's job. Use date_trunc or time_bucket to get the start of a period"),
 )
 
 

@@ -19,8 +19,8 @@ def _named(given: object) -> object:
         if not isinstance(part, str):
             kind = type(part).__name__  # pyright: ignore[reportUnknownArgumentType]: any object has a class
             raise ValueError(
-                f'it is a {kind}; name it by text, as in "alerts:page" for `page` of module `alerts`: jobs read the '
-                "spec as well, without Airflow"
+                f'expected a "module:name" string, got {kind}. Spark jobs load the spec without Airflow, so refer to '
+                'the object by name, for example "alerts:page" for `page` in module `alerts`'
             )
     return (given,) if isinstance(given, str) else given  # pyright: ignore[reportUnknownVariableType]: a list of texts
 
@@ -28,7 +28,7 @@ def _named(given: object) -> object:
 def _well_formed(given: tuple[str, ...]) -> tuple[str, ...]:
     for reference in given:
         if not _REFERENCE.fullmatch(reference):
-            raise ValueError(f'{reference!r} is not "module:name"')
+            raise ValueError(f'{reference!r} is not in the form "module:name"')
     return given
 
 

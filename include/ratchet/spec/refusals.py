@@ -8,10 +8,10 @@ from ratchet.errors import SpecError
 from ratchet.spec.functions import CLOCK, FEWEST, MAKES_TIME, NOW, instead_of
 from ratchet.spec.tokens import Token, place
 
-NO_QUERY = "a statement reads the records once and nothing else; to look something up, use a function over DataFrames"
-_NO_WINDOW = "a window looks at other records, and which ones are in a slice is nobody's promise; leave it to a sink"
+NO_QUERY = "joins, subqueries and other tables are not supported. Use a DataFrame transform for lookups"
+_NO_WINDOW = "window functions depend on which records share a slice. Use a sink to combine records"
 _AGAIN = {
-    "aes_encrypt": "without an initialization vector of the record's it gives another value in every try",
+    "aes_encrypt": "the result changes between attempts. Pass an initialization vector derived from the record",
     "unix_timestamp": CLOCK,
 }
 
@@ -32,11 +32,11 @@ def refuse(text: str, tokens: Sequence[Token]) -> None:
         if token.text == "(" and _is_query(following):
             raise refused(text, following[0], NO_QUERY)
         if token.text == "{" and before.text == "$":
-            raise refused(text, before, "what it stands for is a setting of Spark's session; write the value")
+            raise refused(text, before, "variable substitution depends on the Spark session. Use a literal instead")
         if token.text == ";":
-            raise refused(text, token, "a sink has one statement, and this is the end of it")
+            raise refused(text, token, "only one statement is allowed per sink")
         if name == "identifier":
-            raise refused(text, token, "write the name itself")
+            raise refused(text, token, "dynamic identifiers are not supported. Write the name directly")
         why = instead_of(name)
         if why is None and name in FEWEST and _arguments(tokens[i + 1 :]) < FEWEST[name]:
             why = _AGAIN[name]

@@ -30,7 +30,7 @@ class Sql(Declaration, frozen=True):
         given = dict(statements or {})
         twice = sorted(given.keys() & named.keys())
         if twice:
-            raise SpecError(f"Sql.statements: {twice[0]!r} is given twice, in the dict and by its name")
+            raise SpecError(f"Sql.statements: {twice[0]!r} is given both in the dict and as a keyword argument")
         super().__init__(statements={**given, **named})
 
     def __str__(self) -> str:
@@ -64,12 +64,12 @@ class Sql(Declaration, frozen=True):
         for name in self.statements:
             if name not in (*names, beside):
                 yield (
-                    f"statement {name!r} is for no sink; the sinks are {', '.join(names)}, and {beside} is for records "
-                    "that are given up"
+                    f"statement {name!r} does not match any sink. Use a sink's name ({', '.join(names)}), or {beside} "
+                    "for rejected records"
                 )
         for sink in sinks:
             if sink.name not in self.statements:
-                yield f"sink {sink.name!r} has no statement; give one, which selects what it declares from {RECORDS}"
+                yield f"sink {sink.name!r} has no statement. Add one that selects its declared columns from {RECORDS}"
         columns = [column.name for column in source.columns]
         for name, text in self.statements.items():
             statement = statement_of(text)
@@ -81,6 +81,6 @@ class Sql(Declaration, frozen=True):
             missing = [c.name for c in sink.needed if returns is not None and c.name.lower() not in returns]
             if missing:
                 yield (
-                    f"statement {sink.name!r} does not return column {missing[0]!r}, which the sink declares; it "
+                    f"statement {sink.name!r} does not return column {missing[0]!r}, which the sink declares. It "
                     f"returns {', '.join(sorted(returns or ()))}"
                 )

@@ -22,14 +22,15 @@ RECORDS = "records"
 MADE = ("_n", "_deleted")
 """The columns with an underscore that a statement may make; the others are the record's."""
 
-_ORDER = "a table has no order of rows; leave it out"
-_ALL_ROWS = "all records are taken, each by itself; leave it out, or select by where"
+_ORDER = "a table's rows are unordered. Remove this clause"
+_ALL_ROWS = "every record is processed independently. Remove this clause, or filter with where"
 _CLAUSES = {
     **dict.fromkeys(("GROUP", "HAVING", "PIVOT"), SUMS_BELONG_TO_SINKS),
     **dict.fromkeys(("ORDER", "SORT", "CLUSTER", "DISTRIBUTE"), _ORDER),
     **dict.fromkeys(("LIMIT", "OFFSET", "TABLESAMPLE", "QUALIFY", "WINDOW"), _ALL_ROWS),
     **dict.fromkeys(
-        ("UNION", "UNPIVOT"), "let a generator such as stack or explode make several rows of a record instead"
+        ("UNION", "UNPIVOT"),
+        "this clause is not supported. Use a generator such as stack or explode to produce several rows per record",
     ),
     **dict.fromkeys("INTERSECT EXCEPT MINUS JOIN INNER LEFT RIGHT FULL CROSS NATURAL SEMI ANTI".split(), NO_QUERY),
 }
@@ -68,7 +69,7 @@ class Statement:
     def misfit(self, topics: Sequence[str], columns: Sequence[str]) -> str | None:
         """Why it does not fit topics with these columns, in a line; None where it does."""
         if self.relation.lower() not in (RECORDS, *(topic.lower() for topic in topics if len(topics) == 1)):
-            return f"it reads {self.relation!r}; write `from {RECORDS}`, which are those of the topic"
+            return f"unknown table {self.relation!r}. Use `from {RECORDS}` to read the topic's records"
         known = {column.lower() for column in columns}
         for where, word in self.bare:
             if word.lower() not in known:
@@ -83,9 +84,9 @@ def statement_of(text: str) -> Statement:
     if tokens and tokens[-1].text == ";":
         tokens = tokens[:-1]
     if not tokens:
-        raise SpecError("it is empty; write `select … from records`")
+        raise SpecError("the statement is empty. Write `select … from records`")
     if tokens[0].keyword != "SELECT":
-        raise refused(text, tokens[0], "a statement is one `select … from records where …`")
+        raise refused(text, tokens[0], "expected a single `select … from records where …`")
     refuse(text, tokens)
     return _Parser(text, tokens).statement()
 
@@ -125,19 +126,21 @@ class _Parser:
 
     def _items(self) -> list[list[Token]]:
         if self._keyword() == "DISTINCT":
-            raise self._wrong("it looks at other records; leave it out, and the last row of a key to an Upsert")
+            raise self._wrong(
+                "deduplication depends on other records. Remove it, and use Upsert to keep the latest row per key"
+            )
         self._at += self._keyword() == "ALL"
         items: list[list[Token]] = [[]]
         while not (self._keyword() == "FROM" and not self._here().depth):
             if self._at == len(self._tokens):
-                raise SpecError("it reads nothing; write `from records`")
+                raise SpecError("the from clause is missing. Add `from records`")
             if self._said() == "," and not self._here().depth:
                 items.append([])
             else:
                 items[-1].append(self._here())
             self._at += 1
         if not all(items):
-            raise self._wrong("before it a column is missing, or a comma is too many")
+            raise self._wrong("the select list has a missing column or an extra comma")
         self._at += 1
         return items
 
@@ -171,11 +174,17 @@ class _Parser:
         self._at += 1
         call = self._tokens[start : self._at]
         if len(call) < 3 or call[0].name is None or call[1].text != "(":
-            raise refused(self._text, self._tokens[start - 1], "a generator must follow, such as explode(items)")
+            raise refused(
+                self._text, self._tokens[start - 1], "expected a generator after this, such as explode(items)"
+            )
         self._views.append(self._name().lower())
         columns = self._columns()
         if any(column.startswith("_") for column in columns):
-            raise self._wrong("a lateral view's columns have names without an underscore; select pos as _n", -1)
+            raise self._wrong(
+                "lateral view column names cannot start with an underscore. Alias the column in the select list, as "
+                "in `select pos as _n`",
+                -1,
+            )
         return call, is_outer, columns
 
     def _columns(self) -> list[str]:
@@ -198,10 +207,10 @@ class _Parser:
             return ()
         if self._keyword() != "WHERE":
             what = NO_QUERY if self._said() == "," else _CLAUSES.get(self._keyword())
-            raise self._wrong(what or "behind the records only lateral view and where have a place")
+            raise self._wrong(what or "only lateral view and where are allowed after the from clause")
         condition = self._tokens[self._at + 1 :]
         if not condition:
-            raise self._wrong("the condition must follow")
+            raise self._wrong("expected a condition after this")
         for before, token in pairwise(condition):
             if token.keyword in _CLAUSES and not token.depth and _is_value(before):
                 raise refused(self._text, token, _CLAUSES[token.keyword])
@@ -215,7 +224,7 @@ class _Parser:
             if dot.text != "." or not is_first or (alias.name or "").lower() not in self._views:
                 continue
             if self._tokens[i + 2 : i + 3] and self._tokens[i + 2].text == "*":
-                raise refused(text, alias, "name the columns of a lateral view one by one")
+                raise refused(text, alias, "* is not supported for a lateral view. List its columns explicitly")
             text = text[: alias.start] + " " * (dot.end - alias.start) + text[dot.end :]
         return text
 
@@ -239,10 +248,10 @@ class _Parser:
 
     def _name(self) -> str:
         if self._at >= len(self._tokens):
-            raise refused(self._text, self._tokens[-1], "a name must follow")
+            raise refused(self._text, self._tokens[-1], "expected a name after this")
         name = self._here().name
         if name is None:
-            raise self._wrong("here a name must stand")
+            raise self._wrong("expected a name")
         self._at += 1
         return name
 
@@ -262,7 +271,7 @@ def _generator(text: str, call: Sequence[Token], is_outer: bool, columns: Sequen
     if is_outer and call[0].text.lower() not in {"explode_outer", "posexplode_outer", "inline_outer"}:
         outer = f"{call[0].text}_outer"
         if outer.lower() not in GENERATORS:
-            raise refused(text, call[0], "it has no outer form; leave outer out")
+            raise refused(text, call[0], "this generator has no outer variant. Remove outer")
         # The places behind the name are Spark's to tell: its longer name takes some of the spaces.
         head, _, rest = said.partition(call[0].text)
         said = head.removesuffix(" " * len("_outer")) + outer + rest
@@ -286,7 +295,9 @@ def _names_of(text: str, item: Sequence[Token]) -> tuple[list[str] | None, list[
     for name in made:
         if name.startswith("_") and name not in MADE:
             raise refused(
-                text, last, f"{name} is the record's own, and goes along with its rows by itself; give another name"
+                text,
+                last,
+                f"{name} is reserved for record metadata, which is passed through automatically. Use another name",
             )
     return known, made
 

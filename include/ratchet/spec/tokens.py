@@ -74,7 +74,7 @@ def _tokens(text: str) -> Iterator[Token]:
             raise SpecError(f"{place(text, at)}: the {said} is not closed")
         if said == ")":
             if not opened:
-                raise SpecError(f"{place(text, at)}: nothing is open that this ) closes")
+                raise SpecError(f"{place(text, at)}: the ) has no matching (")
             opened.pop()
         if kind != "space":
             yield Token(kind, said, at, len(opened))
@@ -88,7 +88,10 @@ def _tokens(text: str) -> Iterator[Token]:
 def _behind_comment(text: str, start: int) -> int:
     """Where a comment ends, which may have others within it."""
     if text.startswith("/*+", start):
-        raise SpecError(f"{place(text, start)}: a hint may move rows away from their record's others; leave it out")
+        raise SpecError(
+            f"{place(text, start)}: hints are not supported because they can separate the rows of a record. Remove "
+            "the hint"
+        )
     depth, at = 1, start + 2
     while depth:
         edge = _COMMENT_EDGE.search(text, at)

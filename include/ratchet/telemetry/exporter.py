@@ -95,7 +95,7 @@ class Eye:
 
     def _forget(self, error: Exception) -> None:
         """Connect anew the next time: whatever was wrong with a connection is over then."""
-        get_logger().warning(f"could not look, tries again: {' '.join(str(error).split())}")
+        get_logger().warning(f"poll failed, retrying: {' '.join(str(error).split())}")
         self._open.close()
         self._ledger = self._topics = None
 

@@ -42,13 +42,13 @@ class Following:
                     sent += 1
                 elif self._tries[commit.event] < TRIES:
                     self._tries[commit.event] += 1
-                    get_logger().warning(f"{about} is not taken, tries again")
+                    get_logger().warning(f"{about} was not accepted, retrying")
                     refused.add(name)
                     continue
                 else:
-                    get_logger().error(f"{about} is given up")
+                    get_logger().error(f"{about} was dropped after repeated failures")
                 self._tries.pop(commit.event, None)
                 self._commits.told(commit)
         except PASSES as error:
-            get_logger().warning(f"could not read what was committed, tries again: {' '.join(str(error).split())}")
+            get_logger().warning(f"could not read recent commits, retrying: {' '.join(str(error).split())}")
         return sent

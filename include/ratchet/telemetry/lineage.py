@@ -82,7 +82,9 @@ class Lineage:
 
     def __init__(self, servers: str | None, named: Named):
         if not servers:
-            raise SettingsError("OpenLineage names topics by their brokers; set RATCHET_KAFKA, or no OPENLINEAGE_URL")
+            raise SettingsError(
+                "OpenLineage needs the Kafka brokers to name topics. Set RATCHET_KAFKA, or unset OPENLINEAGE_URL."
+            )
         self._servers, self._named = servers, named
         self._client = OpenLineageClient()
 

@@ -53,22 +53,22 @@ def check(
     # Step 2
     _check_identity(spec, given, whole)
     # Step 3
-    _check_same(given, whole.given, result_of(everyone).given, "the first time", "the second time")
+    _check_same(given, whole.given, result_of(everyone).given, "on the first run", "on the second run")
     # Step 4
     cuts: list[tuple[str, Sequence[int]]] = [
-        ("beside no other", ()),
-        ("beside every second one", everyone[::2]),
-        ("beside every second one", everyone[1::2]),
+        ("in an empty slice", ()),
+        ("with every second record", everyone[::2]),
+        ("with every second record", everyone[1::2]),
         *(("alone", [number]) for number in everyone),
     ]
     for how, numbers in cuts:
         try:
             part = _numbered(result_of(numbers).given, numbers)
         except RatchetError as error:
-            who = shown(given, numbers[0]) if len(numbers) == 1 else "a slice of fewer records"
-            raise AssertionError(f"{who}: beside all others it raises nothing, and {how}: {error}") from error
+            who = shown(given, numbers[0]) if len(numbers) == 1 else "a smaller slice"
+            raise AssertionError(f"{who}: the transform succeeds with all records, but fails {how}: {error}") from error
         mine = {n: [r for r in rows if r["_offset"] in set(numbers)] for n, rows in whole.given.items()}
-        _check_same(given, mine, part, "beside all others", how)
+        _check_same(given, mine, part, "with all records", how)
     return whole
 
 
@@ -79,7 +79,7 @@ def _culprit(given: Sequence[object], result_of: Callable[[Iterable[int]], Resul
             result_of([number])
         except RatchetError:
             return shown(given, number)
-    return "all records together, and none of them alone"
+    return "the records fail together, but none fails alone"
 
 
 def _check_identity(spec: Pipeline, given: Sequence[object], whole: Result) -> None:
@@ -89,9 +89,13 @@ def _check_identity(spec: Pipeline, given: Sequence[object], whole: Result) -> N
             continue
         for place, count in Counter(tuple(row[name] for name in kept) for row in whole.given[sink.name]).items():
             assert count == 1, (
-                f"{shown(given, place[1])}: sink {sink.name!r}: it has {count} rows whose "
-                f"{', '.join(kept)} are {', '.join(map(str, place))}; "
-                + ("number the rows of a record in _n" if len(kept) > 2 else "a record is one dead letter at most")
+                f"{shown(given, place[1])}: sink {sink.name!r}: {count} rows have the same {', '.join(kept)} "
+                f"({', '.join(map(str, place))}). "
+                + (
+                    "Number each record's rows in _n."
+                    if len(kept) > 2
+                    else "A record can produce at most one dead letter."
+                )
             )
 
 
@@ -106,8 +110,8 @@ def _check_same(given: Sequence[object], one: Rows, other: Rows, how: str, other
         for number in sorted(first.keys() | second.keys()):
             these, those = first.get(number, []), second.get(number, [])
             assert sorted(these) == sorted(those), (
-                f"{shown(given, number)}: sink {name!r}: {how} it gives {_said(these)}, and {other_how} "
-                f"{_said(those)}; what a transform gives for a record must follow from it alone, and from _txn_time"
+                f"{shown(given, number)}: sink {name!r}: the transform returns {_said(these)} {how}, but "
+                f"{_said(those)} {other_how}. Its output for a record must depend only on that record and _txn_time."
             )
 
 

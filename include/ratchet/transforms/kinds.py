@@ -27,7 +27,7 @@ class Kind(StrEnum):
     @property
     def only_spark(self) -> str | None:
         """Why its slices take the DataFrame lane, which only Spark can do, in a line; None where they do not."""
-        return {Kind.FRAMES: "its transform is over DataFrames", Kind.SQL: "its transform is in SQL"}.get(self)
+        return {Kind.FRAMES: "its transform uses DataFrames", Kind.SQL: "its transform uses SQL"}.get(self)
 
 
 _NAMES = {
@@ -55,7 +55,10 @@ def kind_of_function(function: Callable[..., Any], named: str) -> Kind:
     """The kind of one function, which a spec names so."""
     parameters = list(inspect.signature(function).parameters.values())
     if len([p for p in parameters if p.default is p.empty and p.kind is not p.VAR_KEYWORD]) != 1:
-        raise SpecError(f"Pipeline.transform: {named} takes {len(parameters)} parameters; it is given one, the records")
+        raise SpecError(
+            f"Pipeline.transform: {named} takes {len(parameters)} parameters. It must have exactly one required "
+            "parameter, the records."
+        )
     first = parameters[0]
     if first.annotation is first.empty:
         return Kind.FRAMES
@@ -71,7 +74,7 @@ def kind_of_function(function: Callable[..., Any], named: str) -> Kind:
     )
     if kind is None:
         raise SpecError(
-            f"Pipeline.transform: {named} annotates its parameter {first.name!r} as {said}; annotate it as "
-            f"{Kind.TABLES} to work on Arrow tables, or as {Kind.FRAMES} to work on DataFrames"
+            f"Pipeline.transform: {named} annotates its parameter {first.name!r} as {said}. Annotate it as "
+            f"{Kind.TABLES} for Arrow tables, or as {Kind.FRAMES} for DataFrames."
         )
     return kind

@@ -27,17 +27,17 @@ def check_names(spec: Pipeline, result: object, kind: type[T] | Any, noun: str) 
     wanted = [sink.name for sink in spec.sinks]
     if not isinstance(result, dict):
         raise TransformError(
-            f"{spec.name}: {spec.transform} returned a {type(result).__name__}; return a dict of a {noun} for each "
+            f"{spec.name}: {spec.transform} returned a {type(result).__name__}. Return a dict with a {noun} for each "
             f"sink: {', '.join(wanted)}"
         )
     given = cast("dict[object, object]", result)
     missing = [name for name in wanted if name not in given]
     unknown = [str(name) for name in given if name not in wanted and name != DEAD_LETTERS]
     if missing or unknown:
-        said = [f"lacks {name!r}" for name in missing] + [f"has {name!r}, which no sink is called" for name in unknown]
+        said = [f"lacks {name!r}" for name in missing] + [f"has the unknown sink {name!r}" for name in unknown]
         raise TransformError(
-            f"{spec.name}: what {spec.transform} returned {' and '.join(said)}; its keys must be {', '.join(wanted)}, "
-            f"and {DEAD_LETTERS} if it gives records up"
+            f"{spec.name}: the result of {spec.transform} {' and '.join(said)}. Its keys must be {', '.join(wanted)}, "
+            f"and optionally {DEAD_LETTERS} for rejected records."
         )
     for name, part in given.items():
         if not isinstance(part, kind):
@@ -65,8 +65,8 @@ def raised(spec: Pipeline, error: Exception) -> RatchetError:
 def lost_column(spec: Pipeline, sink: str, hidden: str) -> TransformError:
     """The error of a result without a hidden column that it must keep."""
     return TransformError(
-        f"{spec.name}: sink {sink!r}: {spec.transform} has lost the hidden column {hidden}; keep it in every select, "
-        "and leave sums and last rows to the sinks"
+        f"{spec.name}: sink {sink!r}: {spec.transform} dropped the hidden column {hidden}. Keep it in every select, "
+        "and leave aggregation and deduplication to the sinks."
     )
 
 
@@ -74,7 +74,7 @@ def missing_column(spec: Pipeline, sink: str, column: Column, returned: Iterable
     """The error of a result without a declared column."""
     names = ", ".join(name for name in returned if not name.startswith("_"))
     return TransformError(
-        f"{spec.name}: sink {sink!r}: column {column.name!r} is declared, and {_maker(spec)} did not return it; it "
+        f"{spec.name}: sink {sink!r}: column {column.name!r} is declared, but {_maker(spec)} did not return it. It "
         f"returned {names}"
     )
 
@@ -82,8 +82,8 @@ def missing_column(spec: Pipeline, sink: str, column: Column, returned: Iterable
 def other_type(spec: Pipeline, sink: str, column: Column, actual: str) -> TransformError:
     """The error of a column that has another type than declared, and is not widened."""
     return TransformError(
-        f"{spec.name}: sink {sink!r}: column {column.name!r} is declared {column.type}, and {_maker(spec)} returned "
-        f"{actual}; cast it there, or declare it {actual}"
+        f"{spec.name}: sink {sink!r}: column {column.name!r} is declared {column.type}, but {_maker(spec)} returned "
+        f"{actual}. Cast it in the transform, or declare it {actual}."
     )
 
 

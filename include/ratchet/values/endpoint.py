@@ -29,7 +29,7 @@ def endpoints_of(where: str, said: object) -> dict[str, Endpoint]:
     SettingsError, which shows nothing but names, for anything else.
     """
     if not isinstance(said, dict):
-        raise SettingsError(f'{where}: connections are no JSON object, as {{"orders_registry": {{"url": …}}}}')
+        raise SettingsError(f'{where}: connections must be a JSON object, such as {{"orders_registry": {{"url": …}}}}')
     named = cast("dict[str, object]", said)
     return {name: _endpoint(f"{where}: connection {name!r}", fields) for name, fields in named.items()}
 
@@ -46,7 +46,7 @@ def _endpoint(where: str, said: object) -> Endpoint:
         or fields.keys() - {"url", "login", "password", "extra"}
     ):
         raise SettingsError(
-            f'{where} is no object of texts url, login and password, and an object extra, as {{"url": '
-            '"https://HOST:8081", "login": "…", "password": "…"}'
+            f"{where} must be an object with the string url and, optionally, the strings login and password and the "
+            'object extra, such as {"url": "https://HOST:8081", "login": "…", "password": "…"}'
         )
     return Endpoint(url, login, password, cast("dict[str, Any]", extra))

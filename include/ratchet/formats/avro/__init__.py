@@ -46,17 +46,17 @@ class Avro(Format, frozen=True):
             parsed = json.loads(text)
             reader_of(text)
         except RecursionError:
-            raise ValueError("its types are within each other too often") from None
+            raise ValueError("its types are nested too deeply") from None
         except InvalidSchema as error:
             raise ValueError(str(error)) from None
         except ValueError as error:
-            raise ValueError(f"it is no JSON: {error}") from None
+            raise ValueError(f"invalid JSON: {error}") from None
         return json.dumps(parsed, ensure_ascii=False, separators=(",", ":"))
 
     @model_validator(mode="after")
     def _check_schema_source(self) -> Avro:
         if self.schema is None and self.registry is None:
-            raise ValueError("give schema, by which values are written, or registry, the connection that knows it")
+            raise ValueError("set schema (the writer's schema) or registry (a schema registry connection)")
         for step in self.unwrap:
             if step in FRAMINGS and self.registry is None:
                 raise ValueError(
@@ -97,7 +97,5 @@ class Avro(Format, frozen=True):
 def _read_schema_file(name: str) -> str:
     """Read a schema file from the spec package."""
     if not name.endswith(_FILE):
-        raise ValueError(
-            f"it is neither JSON nor the name of a file of package {spec_package()} that ends with {_FILE}"
-        )
+        raise ValueError(f"expected JSON, or the name of a {_FILE} file in package {spec_package()}")
     return schema_file(name)[0].read_text(encoding="utf-8-sig")

@@ -120,16 +120,18 @@ class _Inferrer:
             precision, scale = declared.get("precision", 0), declared.get("scale", 0)
             if not 0 <= scale <= precision <= _MAX_PRECISION or not precision:
                 raise UnsupportedType(
-                    f"it is a decimal({precision},{scale}), and a column has up to {_MAX_PRECISION} digits"
+                    f"decimal({precision},{scale}) is not supported; a column holds up to {_MAX_PRECISION} digits"
                 )
             return Decimal(precision, scale)
         known = _LOGICAL.get((kind, str(logical)))
         if str(logical).startswith("local-timestamp") and known:
-            self._builder.remark(path, "it is a time without a zone, which is taken for UTC")
+            self._builder.remark(path, "it has no time zone and is read as UTC")
         elif str(logical).endswith("timestamp-nanos"):
-            self._builder.remark(path, "it is nanoseconds since 1970; timestamp(nanos) would cut them to microseconds")
+            self._builder.remark(
+                path, "it holds nanoseconds since 1970; timestamp(nanos) would truncate them to microseconds"
+            )
         elif logical is not None and known is None:
-            self._builder.remark(path, f"its logical type {logical} is not known; it is kept as the {kind} that it is")
+            self._builder.remark(path, f"unknown logical type {logical}; it is read as the underlying {kind}")
         return known or _PLAIN[kind]
 
     def _union(self, branches: list[Any], path: Path) -> InferredType:

@@ -131,7 +131,7 @@ def reader_of(text: str) -> Schema:
                 try:
                     field["default"] = _default(schema, field["type"], field["default"])
                 except (ValueError, TypeError, KeyError, OverflowError, AttributeError, ArithmeticError) as error:
-                    raise InvalidSchema(f"the default of its field {field['name']} is none of its type") from error
+                    raise InvalidSchema(f"the default of field {field['name']} does not match its type") from error
                 field[_CONVERTED] = True
     return schema
 

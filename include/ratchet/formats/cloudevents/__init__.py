@@ -39,18 +39,20 @@ class CloudEvents(Format, frozen=True):
             assert isinstance(path, FieldPath)
             name, *inner = path.names
             if not inner and name in _DATA:
-                raise ValueError(f"columns: {name!r} is no attribute; say data=Json(…), or another format")
+                raise ValueError(f"columns: {name!r} is not an attribute. Use data=Json(…) or another format")
             if inner or not _ATTRIBUTE.fullmatch(name):
                 raise ValueError(
-                    f"columns: column {column.name!r}: {path} is no attribute, whose names are a to z and 0 to 9; "
-                    f"write {column.name} {column.type} from …"
+                    f"columns: column {column.name!r}: {path} is not a valid attribute name (a to z and 0 to 9). Use "
+                    f"{column.name} {column.type} from …"
                 )
         if self.data is not None and self.data.deletes:
-            raise ValueError(f"data: {type(self.data).__name__}(…) deletes rows, and an event's data is a row")
+            raise ValueError(
+                f"data: {type(self.data).__name__}(…) can delete rows, which is not supported for event data"
+            )
         names = {column.name.lower() for column in parse_columns(self.columns)}
         for column in () if self.data is None else self.data.fields:
             if column.name.lower() in names:
-                raise ValueError(f"data: column {column.name!r} is declared of the attributes too")
+                raise ValueError(f"data: column {column.name!r} is also declared as an attribute")
         return self
 
     @property

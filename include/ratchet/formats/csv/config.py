@@ -33,7 +33,7 @@ class CsvConfig(Format, frozen=True):
     @classmethod
     def _check_null(cls, null: str | None) -> str | None:
         if null is not None and set(null) & set('"\r\n'):
-            raise ValueError(f"{null!r} cannot stand without quotes")
+            raise ValueError(f"{null!r} cannot appear in an unquoted field")
         return null
 
     @field_validator("names")
@@ -42,29 +42,29 @@ class CsvConfig(Format, frozen=True):
         if names is not None:
             fields = split(names)
             if "" in fields or len(set(fields)) < len(fields):
-                raise ValueError('give the name of each field once, for example names="id,customer,amount"')
+                raise ValueError('field names must be unique and non-empty, for example names="id,customer,amount"')
         return names
 
     @model_validator(mode="after")
     def _columns_have_fields(self) -> CsvConfig:
         if self.header and (self.rows == "line" or self.names is not None):
-            raise ValueError('header: the first line has names where rows="lines", and then names has none')
+            raise ValueError('header: header=True requires rows="lines" and cannot be combined with names')
         if self.null is not None and self.separator in self.null:
-            raise ValueError(f"null: {self.null!r} has the separator within it")
+            raise ValueError(f"null: {self.null!r} contains the separator")
         names = None if self.names is None else set(split(self.names))
         for column in self.written:
             path = column.source
             assert isinstance(path, FieldPath)
             if names is None and not self.header and column.origin is not None:
                 raise ValueError(
-                    f"columns: column {column.name!r} is the field at its place, and comes from no name; give names, "
-                    "or header=True"
+                    f"columns: column {column.name!r} is read by position, so it cannot use from. Set names or "
+                    "header=True"
                 )
             name, *inner = path.names
             if inner:
-                raise ValueError(f"columns: column {column.name!r}: a field has no fields within it")
+                raise ValueError(f"columns: column {column.name!r}: CSV fields cannot be nested")
             if names is not None and name not in names:
-                raise ValueError(f"columns: column {column.name!r}: names has no {name!r}")
+                raise ValueError(f"columns: column {column.name!r}: {name!r} is not in names")
         return self
 
     @property

@@ -50,15 +50,21 @@ class Debezium(Format, frozen=True):
         own = {column.name.lower() for column in parse_columns(self.columns)}
         for column in self.enveloping:
             if column.name.lower() in own:
-                raise ValueError(f"envelope: column {column.name!r} is declared in columns too")
+                raise ValueError(f"envelope: column {column.name!r} is also declared in columns")
             if not isinstance(column.source, FieldPath):
-                raise ValueError(f"envelope: column {column.name!r} is a part of the record; declare it in columns")
+                raise ValueError(
+                    f"envelope: column {column.name!r} reads from the Kafka record, not the envelope. Declare it in "
+                    "columns"
+                )
         taken: dict[tuple[str, ...], str] = {}
         for column in self.changing:
             assert isinstance(column.source, FieldPath)
             if column.source.names in taken:
                 other = taken[column.source.names]
-                raise ValueError(f"columns: {other!r} and {column.name!r} come from one field; make one of the other")
+                raise ValueError(
+                    f"columns: {other!r} and {column.name!r} read the same field. Derive one from the other in a "
+                    "transform"
+                )
             taken[column.source.names] = column.name
         Settings.of(self).check(self.written)
         return self

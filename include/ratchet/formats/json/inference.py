@@ -47,7 +47,7 @@ def infer(text: str, references: Mapping[str, str]) -> InferredSchema:
     try:
         root, *others = (json.loads(each, parse_float=Exact) for each in (text, *references.values()))
     except (ValueError, RecursionError):
-        raise UnsupportedType("it is no JSON") from None
+        raise UnsupportedType("it is not valid JSON") from None
     return _Inferrer(root, dict(zip(references, others, strict=True))).infer()
 
 
@@ -60,7 +60,7 @@ class _Inferrer:
     def infer(self) -> InferredSchema:
         root, _ = self._resolve(self._root, self._root)
         if not isinstance(root.get("properties"), dict):
-            raise UnsupportedType("its values have no properties that it names")
+            raise UnsupportedType("it declares no properties")
         return self._builder.build(self._builder.members((), self._fields(root, self._root)))
 
     def _fields(self, node: Node, document: Any) -> Iterator[tuple[str, Callable[[Path], InferredType]]]:
@@ -122,8 +122,8 @@ class _Inferrer:
             case "date-time":
                 self._builder.remark(
                     path,
-                    "as a timestamp it loses its offset from UTC, and strict refuses digits beyond microseconds; a "
-                    "string keeps the text",
+                    "a timestamp drops the UTC offset, and strict rejects digits beyond microseconds; declare string "
+                    "to keep the text",
                 )
                 return Timestamp(strict=True)
             case "date":
@@ -141,7 +141,9 @@ class _Inferrer:
             if scale <= _MAX_SCALE:
                 return Decimal(_MAX_PRECISION, scale)
         self._builder.also(path, Decimal, Floating, Integer)
-        self._builder.remark(path, "it is a number of any digits; declare decimal(p,s), or double where that is meant")
+        self._builder.remark(
+            path, "it is a number of unlimited precision; declare decimal(p,s), or double if it is floating-point"
+        )
         return JSON
 
     def _array(self, node: Node, document: Any, path: Path) -> Type:
@@ -171,11 +173,11 @@ class _Inferrer:
             name, _, pointer = declared["$ref"].partition("#")
             if name and name not in self._known:
                 raise UnsupportedType(
-                    f"it refers to {declared['$ref']!r}, which the registry does not have as a reference"
+                    f"it refers to {declared['$ref']!r}, which is not among its references in the registry"
                 )
             document = self._known[name] if name else document
             node = _resolve_pointer(document, pointer)
-        raise UnsupportedType("its references lead to one another")
+        raise UnsupportedType("its references are circular")
 
 
 def _is_null(node: Any) -> bool:
@@ -187,6 +189,6 @@ def _resolve_pointer(document: Any, pointer: str) -> Any:
     for step in pointer.split("/")[1:]:
         name = unquote(step).replace("~1", "/").replace("~0", "~")
         if not isinstance(document, dict) or name not in document:
-            raise UnsupportedType(f"it refers to #{pointer}, which is not there")
+            raise UnsupportedType(f"it refers to #{pointer}, which does not exist")
         document = cast("Node", document)[name]
     return document

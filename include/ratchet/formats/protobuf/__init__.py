@@ -55,12 +55,12 @@ class Protobuf(Format, frozen=True):
     def _check_schema_source(self) -> Protobuf:
         if self.registry is not None:
             if self.schema is not None:
-                raise ValueError("give schema or registry, not both: a registry has the schema of each value")
+                raise ValueError("set schema or registry, not both: the registry provides each value's schema")
             return self
         if self.schema is None:
-            raise ValueError("give schema, by which values are written, or registry, the connection that knows it")
+            raise ValueError("set schema (the writer's schema) or registry (a schema registry connection)")
         if self.message is None:
-            raise ValueError("message: beside schema give the message type, as message='orders.v1.Order'")
+            raise ValueError("message: a message type is required with schema, for example message='orders.v1.Order'")
         try:
             message = schema_of(self.schema).message(self.message)
         except InvalidSchema as error:

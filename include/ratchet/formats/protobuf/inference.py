@@ -87,7 +87,7 @@ class _Inferrer:
         entry = entry_of(field)
         if entry is not None:
             if entry.fields_by_name["key"].type != STRING:
-                self._builder.remark(path, "its keys are no texts, and become such")
+                self._builder.remark(path, "its keys are converted to strings")
             return Map(self._one(entry.fields_by_name["value"], (*path, ELEMENT))), True
         if field.is_repeated:
             return Array(self._one(field, (*path, ELEMENT))), True
@@ -104,7 +104,7 @@ class _Inferrer:
         name = message.full_name
         if is_timestamp(message):
             self._builder.remark(
-                path, "strict refuses a moment with digits beyond microseconds; timestamp alone cuts them"
+                path, "strict rejects timestamps with digits beyond microseconds; plain timestamp truncates them"
             )
             return Timestamp(strict=True)
         if is_wrapper(message):
@@ -114,7 +114,7 @@ class _Inferrer:
             return _KNOWN[name]
         if is_well_known(message) and name.endswith(".Decimal"):
             raise UnsupportedType(
-                "it is a decimal of any number of digits; declare it as decimal(p,s) with enough for yours"
+                "it is a decimal of unlimited precision; declare decimal(p,s) with enough digits for your values"
             )
         if name in self._ancestors:
             raise UnsupportedType(RECURSIVE_TYPE)

@@ -108,7 +108,7 @@ def from_text(text: str) -> str:
         try:
             return from_bytes(b64decode(text, validate=True))
         except NoBase64:
-            raise InvalidSchema("it is neither the text of a .proto file nor base64") from None
+            raise InvalidSchema("expected the text of a .proto file, or base64") from None
     return _to_base64(run_protoc(text, (), ()))
 
 
@@ -119,7 +119,7 @@ def from_file(path: Path, folders: Sequence[Path]) -> str:
     try:
         return _to_base64(run_protoc(path.read_text(encoding="utf-8"), (), tuple(map(str, folders))))
     except UnicodeDecodeError:
-        raise InvalidSchema("it is no UTF-8") from None
+        raise InvalidSchema("the file is not valid UTF-8") from None
 
 
 def from_bytes(serialized: bytes) -> str:
@@ -130,7 +130,7 @@ def from_bytes(serialized: bytes) -> str:
     try:
         files = FileDescriptorSet.FromString(serialized)
     except DecodeError:
-        raise InvalidSchema("it is no set of compiled files, as `protoc --descriptor_set_out` writes it") from None
+        raise InvalidSchema("expected a descriptor set, as written by `protoc --descriptor_set_out`") from None
     Schema(files)
     return _to_base64(_strip_source_info(files))
 
@@ -179,10 +179,12 @@ def run_protoc(text: str, others: tuple[tuple[str, str], ...], folders: tuple[st
                 timeout=SECONDS,
             )
         except subprocess.TimeoutExpired:
-            raise IncompleteRead(f"protoc has not read a schema within {SECONDS} s; the slice is tried again") from None
+            raise IncompleteRead(
+                f"protoc did not compile a schema within {SECONDS} s. The slice will be retried."
+            ) from None
         if process.returncode < 0:
             # A signal, for example from the OOM killer, does not mean that the schema is invalid.
-            raise IncompleteRead(f"protoc was ended by signal {-process.returncode}; the slice is tried again")
+            raise IncompleteRead(f"protoc was terminated by signal {-process.returncode}. The slice will be retried.")
         if process.returncode or not out.is_file():
             raise InvalidSchema(f"protoc refuses it: {_diagnostics(process, own)}")
         return _strip_source_info(FileDescriptorSet.FromString(out.read_bytes()))

@@ -23,7 +23,7 @@ class Text(Format, frozen=True):
     @classmethod
     def _is_one_text(cls, columns: str) -> str:
         if isinstance(_value_column(columns, 'Text("line string")').type, Binary):
-            raise ValueError('a text is no bytes; declare Bytes("payload binary")')
+            raise ValueError('Text cannot read a binary column. Use Bytes("payload binary")')
         return columns
 
     @property
@@ -45,7 +45,7 @@ class Bytes(Format, frozen=True):
     @classmethod
     def _is_one_binary(cls, columns: str) -> str:
         if not isinstance(_value_column(columns, 'Bytes("payload binary")').type, Binary):
-            raise ValueError('bytes are no text; declare a binary column, or Text("line string")')
+            raise ValueError('Bytes requires a binary column. Declare one, or use Text("line string")')
         return columns
 
     @property
@@ -62,5 +62,5 @@ def _value_column(columns: str, example: str) -> Column:
     """Return the single column that reads the value. Other columns may read record metadata."""
     written = [column for column in parse_columns(columns) if isinstance(column.source, FieldPath)]
     if len(written) != 1 or written[0].origin is not None:
-        raise ValueError(f"a value is one column, which comes from nothing within it, for example {example}")
+        raise ValueError(f"declare exactly one column for the value, without from, for example {example}")
     return written[0]

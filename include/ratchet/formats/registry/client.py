@@ -163,12 +163,12 @@ class Registry:
         )
         if response is None:
             raise SettingsError(
-                f"connection {self._connection!r}: {label} is not in the registry at {self._where}; name the subject "
-                "under which the producers' schemas are registered"
+                f"connection {self._connection!r}: {label} is not in the registry at {self._where}. Use the subject "
+                "under which the producers register their schemas"
             )
         version_number, schema_id = response.get("version"), response.get("id")
         if not isinstance(version_number, int) or not isinstance(schema_id, int):
-            raise self._no_registry(f"its answer for {label} has no number and id")
+            raise self._no_registry(f"its response for {label} lacks a version number or id")
         try:
             return Version(subject, version_number, schema_id, self._registered(response, label, qualified))
         except NoRow as reason:
@@ -183,7 +183,7 @@ class Registry:
             response = self._read_post_response(self._request(f"{path}/versions", payload), subject)
         number = (response or {}).get("id")
         if not isinstance(number, int) or isinstance(number, bool) or not 0 <= number < 1 << 31:
-            raise self._no_registry(f"its answer for a schema of subject {excerpt(subject)!r} has no id of 4 bytes")
+            raise self._no_registry(f"its response for a schema of subject {excerpt(subject)!r} has no 4-byte id")
         return number
 
     def _read_post_response(self, response: requests.Response, subject: str) -> dict[str, Any] | None:
@@ -192,8 +192,8 @@ class Registry:
             body = _json(response)
             reason = cast("dict[str, Any]", body).get("message") if isinstance(body, dict) else response.text
             raise SettingsError(
-                f"connection {self._connection!r}: the registry at {self._where} does not take the schema for subject "
-                f"{excerpt(subject)!r}: it answers {response.status_code}: {excerpt(str(reason))}"
+                f"connection {self._connection!r}: the registry at {self._where} rejected the schema for subject "
+                f"{excerpt(subject)!r}: HTTP {response.status_code}: {excerpt(str(reason))}"
             )
         return self._read(response)
 
@@ -202,7 +202,7 @@ class Registry:
             raise NoRow(f"the value: {name} is reached by more than {_MAX_REFERENCES} references")
         text = body.get("schema")
         if not isinstance(text, str):
-            raise self._no_registry(f"its answer for {name} has no schema")
+            raise self._no_registry(f"its response for {name} has no schema")
         references: list[RegisteredSchema] = []
         for reference in cast("list[dict[str, Any]]", body.get("references") or []):
             referrer = _qualified(str(body.get("subject") or ""), own_subject)
@@ -253,53 +253,55 @@ class Registry:
     def _read(self, response: requests.Response) -> dict[str, Any] | None:
         if response.status_code in (401, 403):
             refused = SettingsError if response.status_code == 401 else NotGranted
-            right = "reading" if response.request.method == "GET" else "reading and registering"
+            right = "read" if response.request.method == "GET" else "read and write"
             raise refused(
-                f"connection {self._connection!r}: the registry at {self._where} answers {response.status_code} "
-                f"{response.reason}; correct its login and password, or the token in its extra, or grant it {right}"
+                f"connection {self._connection!r}: the registry at {self._where} returned {response.status_code} "
+                f"{response.reason}. Check the connection's login and password or the token in its extra, or grant it "
+                f"{right} access"
             )
         body = _json(response)
         if response.status_code == 200 and isinstance(body, dict):
             return cast("dict[str, Any]", body)
         if response.status_code == 404 and _code(body) in _UNKNOWN:
             return None
-        raise self._no_registry(f"it answers {response.status_code} {response.reason}: {excerpt(response.text)}")
+        raise self._no_registry(f"it returned {response.status_code} {response.reason}: {excerpt(response.text)}")
 
     def _translate_error(self, error: Exception) -> RatchetError:
         """Translate a request failure into a ratchet error."""
         match error:
             case _TransientResponse():
-                reason = f"it answers {error.response.status_code} {error.response.reason}"
+                reason = f"it returned {error.response.status_code} {error.response.reason}"
             case requests.exceptions.SSLError() if not _is_transient(error):
                 return SettingsError(
-                    f"connection {self._connection!r}: TLS to the registry at {self._where} fails: {_cause(error)}; "
-                    'name the file of its authority in the extra, as {"ca": "/etc/ssl/registry.pem"}'
+                    f"connection {self._connection!r}: TLS connection to the registry at {self._where} failed: "
+                    f'{_cause(error)}. Set its CA certificate file in the extra, for example {{"ca": '
+                    '"/etc/ssl/registry.pem"}'
                 )
             case requests.exceptions.Timeout():
-                reason = f"it is silent for {ANSWER_SECONDS} s"
+                reason = f"no response within {ANSWER_SECONDS} s"
             case requests.exceptions.ConnectionError() | requests.exceptions.ChunkedEncodingError():
                 reason = _cause(error)
             case _:
                 # Retrying cannot fix an invalid URL, a redirect loop or a missing CA file.
                 return SettingsError(
-                    f"connection {self._connection!r}: the registry at {self._where} cannot be asked: {_cause(error)}; "
-                    "correct the connection's host, or what its extra says"
+                    f"connection {self._connection!r}: request to the registry at {self._where} failed: "
+                    f"{_cause(error)}. Check the connection's host and extra"
                 )
         return RegistryUnreachable(
-            f"connection {self._connection!r}: the registry of schemas at {self._where} does not answer: {reason}; "
-            "check that it runs, and that the connection is right"
+            f"connection {self._connection!r}: the schema registry at {self._where} is unreachable: {reason}. Check "
+            "that it is running and that the connection is correct"
         )
 
     def _no_registry(self, reason: str) -> SettingsError:
         return SettingsError(
-            f"connection {self._connection!r}: what is at {self._where} is no registry with Confluent's interface: "
-            f"{reason}; correct its URL, which of Apicurio's ends with /apis/ccompat/v7"
+            f"connection {self._connection!r}: the server at {self._where} is not a Confluent-compatible schema "
+            f"registry: {reason}. Check the URL, which for Apicurio ends with /apis/ccompat/v7"
         )
 
     def _extra_string(self, endpoint: Endpoint, name: str) -> str | None:
         value = endpoint.extra.get(name)
         if value is not None and not isinstance(value, str):
-            raise SettingsError(f"connection {self._connection!r}: {name!r} in its extra is no text")
+            raise SettingsError(f"connection {self._connection!r}: {name!r} in its extra must be a string")
         return value
 
 

@@ -33,7 +33,7 @@ InferredType = tuple[Type, bool]
 ELEMENT = "[]"
 """The path step for an array element or a map value."""
 _INSTEAD = 'declare a column as: name type from "…"'
-RECURSIVE_TYPE = "it is within one of its own kind; declare it as json"
+RECURSIVE_TYPE = "its type is recursive; declare it as json"
 _DIGITS = {16: 5, 32: 10, 64: 19}
 """Maximum decimal digits by integer width."""
 
@@ -140,12 +140,14 @@ class SchemaBuilder:
             at = (*path, name)
             try:
                 if len(path) > DEEPEST:
-                    raise UnsupportedType(f"it is within more than {DEEPEST} types; declare one around it as json")
+                    raise UnsupportedType(
+                        f"it is nested more than {DEEPEST} levels deep; declare an enclosing field as json"
+                    )
                 key = name.lower() if path else column_name(name)
                 if key is None:
-                    raise UnsupportedType(f"its name makes no column; {_INSTEAD}")
+                    raise UnsupportedType(f"its name is not a valid column name; {_INSTEAD}")
                 if key in result:
-                    raise UnsupportedType(f"its name and that of {quoted(result[key].name)} make one; {_INSTEAD}")
+                    raise UnsupportedType(f"its name collides with {quoted(result[key].name)}; {_INSTEAD}")
                 kind, nullable = inferred(at)
             except UnsupportedType as reason:
                 self._remarks.append(Remark(at, str(reason), True))
@@ -157,7 +159,7 @@ class SchemaBuilder:
         """Like `members`, but return a struct type. Raises UnsupportedType if no field remains."""
         members = self.members(path, fields)
         if not members:
-            raise UnsupportedType("it has no field that can be kept")
+            raise UnsupportedType("it has no supported fields")
         return Struct(members)
 
     def one_of(self, kinds: list[Type], description: str) -> Type:
@@ -166,7 +168,7 @@ class SchemaBuilder:
             if all(holds(kind, other) for other in kinds):
                 return kind
         raise UnsupportedType(
-            f"it is {description}, and no type holds all of them; declared as json it is kept as each was sent"
+            f"it is {description}, and no column type holds all of them; declare it as json to keep each value as sent"
         )
 
     def build(self, members: tuple[Member, ...], is_whole: bool = False) -> InferredSchema:
