@@ -34,7 +34,7 @@ def attach(
     from ratchet.spec.loading import load_pipeline
 
     if anew and from_here:
-        raise typer.BadParameter("either --anew or --from-here")
+        raise typer.BadParameter("use either --anew or --from-here, not both")
     if with_skipped and not anew:
         raise typer.BadParameter("--with-skipped needs --anew")
     mode = destinations.How.ANEW if anew else destinations.How.FROM_HERE if from_here else destinations.How.ON

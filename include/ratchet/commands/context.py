@@ -32,9 +32,9 @@ if TYPE_CHECKING:
     from ratchet.spark.servers import Servers
     from ratchet.spec.pipeline import Pipeline
 
-JSON = typer.Option("--json", help="Print one JSON document instead of lines for people.")
-REASON = typer.Option("--reason", help="Why; it is kept in the history.", show_default=False)
-DRY_RUN = typer.Option("--dry-run", help="Say what would be done, and change nothing.")
+JSON = typer.Option("--json", help="Print one JSON document instead of text.")
+REASON = typer.Option("--reason", help="The reason, which is recorded in the history.", show_default=False)
+DRY_RUN = typer.Option("--dry-run", help="Show what would be done, without changing anything.")
 
 
 def _pipelines(prefix: str) -> list[str]:
@@ -48,10 +48,10 @@ def _pipelines(prefix: str) -> list[str]:
 
 
 NAME = typer.Argument(help="The pipeline.", show_default=False, autocompletion=_pipelines)
-NAMES = typer.Argument(help="The pipelines; all, where none is named.", show_default=False, autocompletion=_pipelines)
+NAMES = typer.Argument(help="The pipelines; all by default.", show_default=False, autocompletion=_pipelines)
 TXID = typer.Argument(help="The transaction.", min=1, show_default=False)
 
-TOPIC = typer.Option(help="Which topic is meant, where the line is of several.", show_default=False)
+TOPIC = typer.Option(help="The topic, if the pipeline reads several.", show_default=False)
 REGISTRY = '{"url": "https://HOST:8081", "login": "…", "password": "…"}'
 """An example endpoint of a schema registry."""
 FAULTS = 3
@@ -94,14 +94,14 @@ def ledger_url() -> str:
     url = variables().get("RATCHET_LEDGER_URL")
     if not url and (others := [name for name in _DATA_SERVERS[1:] if name in os.environ]):
         raise SettingsError(
-            f"no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE. While {others[0]} is set, "
-            "neither the embedded servers nor Airflow's connections are used."
+            f"no ledger is configured. Set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE. While {others[0]} is "
+            "set, neither the embedded servers nor Airflow's connections are used."
         )
     if not url:
         raise SettingsError(
-            "no ledger is named; set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE, or start the embedded "
-            "servers with `ratchet stack up`, or, in a project without them, "
-            "set AIRFLOW_HOME to use Airflow's connections"
+            "no ledger is configured. Set RATCHET_LEDGER_URL=postgresql://USER@HOST/DATABASE, start the embedded "
+            "servers with `ratchet stack up`, or, in a project without them, set AIRFLOW_HOME to use Airflow's "
+            "connections."
         )
     return url
 
@@ -168,14 +168,18 @@ def moment_given(text: str | None, option: str = "--at") -> datetime | None:
     except ValueError:
         timestamp = None
     if timestamp is None or timestamp.tzinfo is None:
-        raise SettingsError(f"{option} {text} is no moment with a time zone; give it as 2024-05-01T10:00:00+00:00")
+        raise SettingsError(
+            f"{option} {text} is not a timestamp with a time zone. Use the form 2024-05-01T10:00:00+00:00."
+        )
     return timestamp
 
 
 def check_order(first: int, last: int) -> None:
     """Raise SettingsError if a transaction range ends before it starts."""
     if last < first:
-        raise SettingsError(f"--to {last} is before --from {first}; --to is the last one, so give it {first} or more")
+        raise SettingsError(
+            f"--to {last} is before --from {first}. Set --to, the last transaction of the range, to {first} or higher."
+        )
 
 
 def optional_spark_url() -> str | None:
@@ -200,7 +204,7 @@ def spark_url() -> str:
         return target.url
     url = variables().get("RATCHET_SPARK")
     if not url:
-        raise SettingsError("no Spark is named; set RATCHET_SPARK=sc://HOST:15002")
+        raise SettingsError("no Spark server is configured. Set RATCHET_SPARK=sc://HOST:15002.")
     return url
 
 
@@ -259,10 +263,10 @@ def endpoint(name: str, user: str, example: str) -> Endpoint:
     try:
         entries = endpoints_of(CONNECTIONS, json.loads(variables().get(CONNECTIONS) or "{}"))
     except (ValueError, RecursionError):
-        raise SettingsError(f"{CONNECTIONS}: what it holds is no JSON") from None
+        raise SettingsError(f"{CONNECTIONS} is not valid JSON") from None
     if name not in entries:
         raise SettingsError(
-            f"{user}: connection {name!r} is not in {CONNECTIONS}; set that to a JSON object of endpoints, "
+            f"{user}: connection {name!r} is not in {CONNECTIONS}. Set that variable to a JSON object of endpoints, "
             f'for example {{"{name}": {example}}}'
         )
     return entries[name]
@@ -287,7 +291,7 @@ def kafka_properties() -> dict[str, str]:
         properties = None
     if not isinstance(properties, dict) or not all(isinstance(value, str) for value in properties.values()):
         raise SettingsError(
-            "RATCHET_KAFKA names no Kafka; set it to a JSON object of client properties, all texts, "
+            "RATCHET_KAFKA is missing or invalid. Set it to a JSON object of client properties with string values, "
             'for example {"bootstrap.servers": "HOST:9092"}'
         )
     config = configured(properties)

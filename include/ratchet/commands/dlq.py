@@ -51,9 +51,7 @@ def dlq(
     with ledger_of_environment() as ledger:
         letters = each(ledger, pipeline, reason, txid, limit)
         if out is not None:
-            typer.echo(
-                f"{counted(_write_json_lines(out, letters), 'letter is', 'letters are')} written to {out}", err=as_json
-            )
+            typer.echo(f"{counted(_write_json_lines(out, letters), 'dead letter')} written to {out}", err=as_json)
         elif as_json:
             print_json_each(map(asdict, letters))
         else:
@@ -61,9 +59,7 @@ def dlq(
 
 
 def _format_dead_letters(counts: Counts, letters: Iterable[Letter], raw: bool) -> Iterator[str | Table]:
-    total = (
-        counted(counts.counted, "dead letter") if counts.is_all else f"{counts.counted:,} of the newest dead letters"
-    )
+    total = counted(counts.counted, "dead letter") if counts.is_all else f"the newest {counts.counted:,} dead letters"
     yield f"{counts.pipeline}: {total}"
     table = plain_table("letters", "first", "last", "reason", numbers=("letters", "first", "last"))
     for reason in counts.reasons:

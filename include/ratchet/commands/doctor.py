@@ -82,7 +82,9 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
         api = environment.Api(url, variables().get("RATCHET_AIRFLOW_TOKEN"))
         yield from environment.airflow_checks(api, specs)
     else:
-        yield _not_configured("airflow", SettingsError("no Airflow is named; set RATCHET_AIRFLOW_URL=http://HOST:PORT"))
+        yield _not_configured(
+            "airflow", SettingsError("no Airflow server is configured. Set RATCHET_AIRFLOW_URL=http://HOST:PORT.")
+        )
 
 
 def _specs_and_errors(loaded: tuple[dict[str, Pipeline], list[str]]) -> tuple[list[Pipeline], list[str]]:
@@ -92,7 +94,7 @@ def _specs_and_errors(loaded: tuple[dict[str, Pipeline], list[str]]) -> tuple[li
 def _not_configured(code: str, error: SettingsError) -> Check:
     from ratchet.operate.doctor.finding import Check, warning
 
-    return Check(code, lambda: [warning(code, f"not checked: {error}", "Set it, and examine again.")])
+    return Check(code, lambda: [warning(code, f"not checked: {error}", "Configure it and run `ratchet doctor` again.")])
 
 
 def _spark(url: str) -> Check:
@@ -108,14 +110,16 @@ def _spark(url: str) -> Check:
             server_version, count = session.version, session.range(3).count()
         address = url.partition(";")[0]
         if count != 3:
-            yield warning("spark", f"Spark at {address} counts {count} rows of 3", "Start it anew.")
+            yield warning(
+                "spark", f"Spark at {address} counted {count} rows instead of 3", "Restart the Spark Connect server."
+            )
         elif (supported := check_version("spark", "Spark", server_version)).severity is not Severity.OK:
             yield supported
         elif release(server_version)[:2] != release(pyspark.__version__)[:2]:
-            message = f"Spark at {address} is {server_version}, the client here is {pyspark.__version__}"
+            message = f"Spark at {address} is {server_version}, but the local client is {pyspark.__version__}"
             yield warning("spark", message, "Install pyspark-client, and pyspark if present, in the server's version.")
         else:
-            yield ok("spark", f"Spark {server_version} at {address} answers")
+            yield ok("spark", f"Spark {server_version} at {address} is reachable")
 
     return Check("spark", check)
 

@@ -78,11 +78,13 @@ class DatasetResolver:
     def _warn_once(self, subject: str, error: Exception) -> None:
         if subject not in self._warned:
             self._warned.add(subject)
-            get_logger().warning(f"OpenLineage: {subject} is not named: {type(error).__name__}")
+            get_logger().warning(
+                f"OpenLineage: could not resolve the dataset name for {subject}: {type(error).__name__}"
+            )
 
 
 def _address(listen: str) -> tuple[str, int]:
     host, _, port = listen.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or int(port) > 65_535:
-        raise SettingsError(f"--listen {listen} is no address; give it as 127.0.0.1:{PORT}")
+        raise SettingsError(f"--listen {listen} is not a valid address. Use HOST:PORT, such as 127.0.0.1:{PORT}.")
     return host.strip("[]"), int(port)

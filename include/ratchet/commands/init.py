@@ -68,32 +68,34 @@ def init(
 
     def ask(question: str, given: str | None, suggestion: str | None) -> str:
         if given is None and yes and suggestion is None:
-            raise SettingsError(f"{question}: give it as an option, or leave --yes out")
+            raise SettingsError(f"{question}: no value was given. Pass it on the command line, or omit --yes.")
         return given or (suggestion or "" if yes else typer.prompt(question, default=suggestion, err=True))
 
     name = ask("Name of the pipeline", name, None)
     topic = ask("Topic", topic, name)
     if registry is None and (subject or message):
-        raise SettingsError("--subject and --message are of a registry; name its connection by --registry")
+        raise SettingsError(
+            "--subject and --message require a schema registry. Specify its connection with --registry."
+        )
     summary, keys, values = _sample(topic)
     if registry is None:
         inferred = suggest(keys, values, columns, sink)
         for note in inferred.notes:
             typer.echo(note, err=True)
         if inferred.columns is None:
-            reason = "none of the first values is a JSON object with fields" if values else summary
-            typer.echo(f"no columns are suggested: {reason}; name them by --columns", err=True)
+            reason = "none of the sampled values is a JSON object with fields" if values else summary
+            typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     else:
         inferred = _suggest_from_registry(registry, subject or f"{topic}-value", message, columns)
     columns = ask("Columns", columns, inferred.columns)
     is_cdc = inferred.format == "Debezium"
     sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
     if sink not in SINKS:
-        raise SettingsError(f"--sink {sink} is none of {', '.join(SINKS)}")
+        raise SettingsError(f"--sink {sink} is not a sink type. Use one of {', '.join(SINKS)}.")
     if sink != "append":
-        key = ask("Key, as 'id bigint'", key, inferred.key)
+        key = ask("Key, such as 'id bigint'", key, inferred.key)
     if sink == "upsert" and not is_cdc:
-        order = ask("Column that tells the last row of a key", order, None)
+        order = ask("Column that determines a key's latest row", order, None)
     draft = Draft(
         name,
         topic,
@@ -139,7 +141,9 @@ def _suggest_from_registry(connection: str, subject: str, message: str | None, c
     offer = offer_of(newest, message)
     columns = ", ".join(map(str, offer.columns))
     if not columns:
-        raise SpecError(f"{newest} offers no columns; {'; '.join(map(str, offer.remarks)) or 'it has no fields'}")
+        raise SpecError(
+            f"cannot infer columns from {newest}: {'; '.join(map(str, offer.remarks)) or 'it has no fields'}"
+        )
     for remark in offer.remarks:
         typer.echo(str(remark), err=True)
     return Suggestion(columns, kind, arguments, (f"columns: {newest}", *map(str, offer.remarks)))
@@ -157,7 +161,7 @@ def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
         with Kafka(kafka) as brokers:
             offsets = brokers.offsets(topic)
     except RatchetError as error:
-        return f"topic {topic} is not as it should be: {error}", [], []
+        return f"could not read topic {topic}: {error}", [], []
     summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
     ranges = [
         OffsetRange(topic, p, at, min(at + SAMPLE_SIZE, offsets.stable[p]))
@@ -182,7 +186,7 @@ def _describe_migration(spec: Pipeline) -> list[str]:
     try:
         result = migrate(ledger_url(), [spec], dry_run=True, tries=3, no_upgrade="Run `ratchet migrate`.")
     except RatchetError as error:
-        return [f"its tables are not as they should be: {error}"]
+        return [f"could not check the pipeline's tables: {error}"]
     changes = [str(change).removeprefix(f"{spec.name}: ") for change in result.sinks]
     return [f"ratchet migrate {spec.name} would do this:", *(f"  sink {change}" for change in changes)]
 

@@ -42,7 +42,7 @@ def lag(
     else:
         # A pipeline that has never run has no offsets to measure lag from.
         not_started = [
-            f"{spec.name} has not begun; `ratchet plan {spec.name}` says what its first run takes"
+            f"{spec.name} has not run yet. `ratchet plan {spec.name}` shows what its first run would read."
             for spec in specs
             if spec.name not in by_pipeline
         ]
@@ -52,10 +52,10 @@ def lag(
 def _lag_table(lags: Iterable[Lag]) -> Table:
     table = plain_table("pipeline", "records", "waiting", "oldest", "deleted in", "", numbers=("records", "waiting"))
     for entry in lags:
-        note = "" if entry.paused_behind is None else f"paused behind {entry.paused_behind}"
+        note = "" if entry.paused_behind is None else f"paused after {entry.paused_behind}"
         topics = titled(entry.topic.split(", "))
-        note = note if entry.is_told else f"{topics} {'are not all' if ', ' in topics else 'is not'} shown"
-        note = f"{topics} was made again" if entry.is_made_again else note
+        note = note if entry.is_told else f"{topics} {'were not all' if ', ' in topics else 'was not'} found"
+        note = f"{topics} was recreated" if entry.is_made_again else note
         note = f"{counted(entry.lost, 'offset is', 'offsets are')} LOST" if entry.lost else note
         retention_left = (entry.deleted_at - entry.at).total_seconds() if entry.deleted_at else None
         table.add_row(

@@ -48,6 +48,6 @@ def _format_origins(origins: Origins) -> Iterator[str | Table]:
         table.add_row(*format_cells(name_of(source.txid, source.revision), record))
     yield table
     if origins.more:
-        yield f"these are the first {len(origins.made)}; there are more"
+        yield f"only the first {len(origins.made)} matches are shown"
     if origins.merged:
-        yield f"up to transaction {origins.merged} one stands for those before it"
+        yield f"transactions up to {origins.merged} are compacted, so each may also represent earlier ones"

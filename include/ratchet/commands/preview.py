@@ -52,7 +52,7 @@ def preview(
     from ratchet.spec.loading import load_pipeline
 
     if (partition is None) != (offset is None):
-        raise typer.BadParameter("--partition and --offset go together")
+        raise typer.BadParameter("--partition and --offset must be used together")
     spec = load_pipeline(name)
     connections = servers(spec)
     with Kafka(connections.kafka) as brokers:
@@ -92,7 +92,7 @@ def _current_limits(spec: Pipeline) -> RowLimits:
 def _format_preview(result: Preview) -> Iterator[Text | Table]:
     """Yield a summary and one table per sink."""
     if not result.ranges:
-        yield Text(f"{result.pipeline}: no records wait")
+        yield Text(f"{result.pipeline}: no records are waiting")
         return
     ranges = ", ".join(map(str, result.ranges))
     yield Text(f"{result.pipeline}: {counted(sum(map(len, result.ranges)), 'offset')}, {ranges}, by {result.engine}")

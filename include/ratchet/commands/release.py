@@ -57,7 +57,7 @@ def release(
         _dry_run(spec, first, last, errors, as_json=as_json)
         return
     if reason is None:
-        raise typer.BadParameter("say why; it is kept in the history", param_hint="--reason")
+        raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     with ledger_of_environment() as ledger:
         result = releases.ask(ledger, spec, first, last, errors, reason_given(reason), who())
     print_done(result, releases.lines_of(result), as_json)

@@ -46,7 +46,7 @@ def _format_transaction(details: Whole) -> Iterator[str | Table]:
         )
     visible = (details.result.revision, *details.result.releases) if details.result else ()
     for row in details.revisions:
-        visibility = ", which sinks show" if row.revision in visible else ""
+        visibility = ", visible in the sinks" if row.revision in visible else ""
         kind = f", {what_of(row)}," if row.revision else ""
         yield (
             f"{details.pipeline}: {name_of(details.txid, row.revision)}{kind} is {row.state}{visibility}; "
@@ -70,9 +70,9 @@ def _format_transaction(details: Whole) -> Iterator[str | Table]:
     for lost in details.losses:
         prefix = f"{lost.topic}-" if len({r.topic for r in details.ranges}) > 1 else ""
         offsets = f"{prefix}{lost.partition}[{lost.from_offset},{lost.until_offset})"
-        yield f"{offsets} is taken out by {lost.who}: {lost.reason}"
+        yield f"{offsets} was removed from the plan by {lost.who}: {lost.reason}"
     table = plain_table(
-        "epoch", "slice", "try", "voted", "records", "dead", "seconds", "rows", "application", title="slices"
+        "epoch", "slice", "attempt", "voted", "records", "dead", "seconds", "rows", "application", title="slices"
     )
     for part in details.slices:
         seconds = f"{sum(part.seconds.values()):.1f}" if part.seconds else None
@@ -88,10 +88,10 @@ def _format_transaction(details: Whole) -> Iterator[str | Table]:
             f"{f', {explanation}' if explanation else ''}"
         )
     if details.replay:
-        given_up = f", and it is given up: {details.replay.given_up}" if details.replay.given_up else ""
+        given_up = f"; given up: {details.replay.given_up}" if details.replay.given_up else ""
         kind = "a revision" if details.replay.releases is None else "a release of dead letters"
-        yield f"{kind} is asked for by {details.replay.who}: {details.replay.reason}{given_up}"
-    table = plain_table("at (UTC)", "epoch", "move", "who", "why", title="history")
+        yield f"{kind} was requested by {details.replay.who}: {details.replay.reason}{given_up}"
+    table = plain_table("at (UTC)", "epoch", "event", "actor", "reason", title="history")
     for event in details.history:
         table.add_row(*format_cells(event.at, event.epoch, event.move, event.who, event.detail.get("why")))
     yield table

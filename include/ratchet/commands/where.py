@@ -43,19 +43,22 @@ def _format_location(location: Where) -> Iterator[str]:
     )
     if not location.places:
         if location.planned_until is None:
-            yield f"{prefix}: no plan has this partition"
+            yield f"{prefix}: this partition has never been planned"
         elif location.offset >= location.planned_until:
-            yield f"{prefix} is not planned yet; plans end at {location.planned_until}"
+            yield f"{prefix} is not planned yet; planned offsets end at {location.planned_until}"
         else:
-            yield f"{prefix} was never planned, or is pruned; the ledger has plans from {location.planned_from} on"
+            yield (
+                f"{prefix} was never planned or has been pruned; planned offsets in the ledger start at "
+                f"{location.planned_from}"
+            )
     for place in location.places:
         span = f"{place.topic}-{location.partition}[{place.from_offset},{place.until_offset})"
         yield (
-            f"{prefix} is of {name_of(place.txid, place.revision)}, which is {place.state}: "
-            f"{span}, source {place.source}"
+            f"{prefix} belongs to {name_of(place.txid, place.revision)}, which is {place.state}: "
+            f"{span}, source generation {place.source}"
         )
         if place.lost_why:
-            yield f"  a person took it out of the plan: {place.lost_why}"
+            yield f"  an operator removed it from the plan: {place.lost_why}"
         for sink_rows in place.sinks:
             yield from (f"  {line}" for line in _format_sink_rows(sink_rows))
 
@@ -64,10 +67,10 @@ def _format_sink_rows(result: Found) -> Iterator[str]:
     from ratchet.operate.snapshot.places import Unknown
 
     explanations = {
-        Unknown.NOT_COMMITTED: "nobody sees rows of this transaction",
-        Unknown.COMBINED: "not known; a row stands for many records",
-        Unknown.MERGED: "not known; old transactions are merged, and the last row of each key is kept",
-        Unknown.REPLACED: "no row; the transform gave none, or a later record of its key took its place",
+        Unknown.NOT_COMMITTED: "no visible rows; the transaction is not committed",
+        Unknown.COMBINED: "unknown; each row aggregates many records",
+        Unknown.MERGED: "unknown; compaction has kept only the latest row of each key",
+        Unknown.REPLACED: "no row; the transform produced none, or a later record with the same key replaced it",
         Unknown.EXPIRED: "its rows have expired",
         None: "no row",
     }

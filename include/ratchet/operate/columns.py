@@ -42,9 +42,9 @@ class Drift:
             case "new":
                 return f"new: {self.offered}"
             case "gone":
-                return f"gone: the schema has no field {self.field}, from which comes: {self.declared}"
+                return f"gone: the schema has no field {self.field}, but the spec declares {self.declared}"
             case "changed":
-                return f"changed: the schema has {self.field} as {self.offered}, and the spec: {self.declared}"
+                return f"changed: the schema has {self.field} as {self.offered}, but the spec declares {self.declared}"
 
 
 @dataclass(frozen=True)
@@ -63,11 +63,11 @@ class Compared:
 
 def lines_of(found: Compared) -> list[str]:
     """What a person reads of it."""
-    about = f"{found.pipeline}: columns of the {found.part}"
+    about = f"{found.pipeline}: the {found.part} columns"
     beside = f"version {found.version} of subject {found.subject} (schema {found.schema_id})"
     if not found.drifts and not found.remarks:
-        return [f"{about} are those of {beside}"]
-    said = "differ from" if found.drifts else "are those of"
+        return [f"{about} match {beside}"]
+    said = "differ from" if found.drifts else "match"
     return [f"{about} {said} {beside}", *(f"  {each}" for each in (*found.drifts, *found.remarks))]
 
 
@@ -94,16 +94,16 @@ def offer_of(version: Version, message: str | None = None) -> InferredSchema:
             case "JSON":
                 return json_schema_offer.infer(text, named)
             case kind:
-                raise UnsupportedType(f"it is of {kind}")
+                raise UnsupportedType(f"schema type {kind} is not supported")
     except (InvalidSchema, UnsupportedType) as why:
-        raise SpecError(f"{version} offers no columns: {why}") from why
+        raise SpecError(f"cannot infer columns from {version}: {why}") from why
 
 
 def format_of(version: Version) -> str:
     """The name of the format that reads values by such a schema; SpecError where there is none."""
     kind = version.schema.kind
     if kind not in _FORMATS:
-        raise SpecError(f"{version} is of {kind}, and columns come from schemas of {', '.join(_FORMATS)}")
+        raise SpecError(f"{version} has the unsupported schema type {kind}. Use one of {', '.join(_FORMATS)}.")
     return _FORMATS[kind]
 
 
@@ -118,7 +118,7 @@ def messages_of(version: Version) -> tuple[str, ...]:
     try:
         return from_registry(version.schema.text, {each.name: each.text for each in version.schema.dependencies()}).own
     except InvalidSchema as why:
-        raise SpecError(f"{version} offers no columns: {why}") from why
+        raise SpecError(f"cannot infer columns from {version}: {why}") from why
 
 
 def compared(
@@ -136,10 +136,13 @@ def compared(
     }
     if not parts:
         raise SettingsError(
-            f"{spec.name}: neither its values nor its keys are an Avro(…), Protobuf(…) or Json(…) with a registry"
+            f"{spec.name}: neither the value nor the key format is Avro(…), Protobuf(…) or Json(…) with a schema "
+            "registry"
         )
     for part in {*subjects, *since} - parts.keys():
-        raise SettingsError(f"{spec.name}: its {part} has no schema in a registry; leave out what is said of it")
+        raise SettingsError(
+            f"{spec.name}: the {part} format does not use a schema registry. Omit the options for the {part} schema."
+        )
     found: list[Compared] = []
     for part, declared in parts.items():
         connection = cast(str, declared.registry)
@@ -155,7 +158,9 @@ def compared(
 def _check_kind(spec: Pipeline, part: Part, declared: Registered, newest: Version) -> None:
     kind = _FORMATS.get(newest.schema.kind, newest.schema.kind)
     if kind != type(declared).__name__:
-        raise SpecError(f"{spec.name}: its {part} is {type(declared).__name__}(…), and {newest} is of {kind}")
+        raise SpecError(
+            f"{spec.name}: the {part} format is {type(declared).__name__}(…), but {newest} has schema type {kind}"
+        )
 
 
 def _message(declared: Registered) -> str | None:

@@ -29,7 +29,7 @@ def lock(conn: Connection, spec: Pipeline) -> Line:
     """The line, locked; IllegalMove where the ledger has none."""
     line = lock_pipeline(conn, spec.name)
     if line is None:
-        raise IllegalMove(f"the ledger has nothing of pipeline {spec.name} yet")
+        raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
     return line
 
 

@@ -69,14 +69,15 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
         _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=reason, refusal=None)
         _record(conn, line, of, who, "detach", reason)
         last = line.step if line else of.step
-        lacks = f"it lacks {counted(last - of.step, 'step')}" if last > of.step else "it lacks nothing"
+        lacks = f"{counted(last - of.step, 'undelivered commit')}" if last > of.step else "no undelivered commits"
         return Moved(
             pipeline,
             address,
             False,
             of.step,
             last,
-            f"is detached at step {of.step}; {lacks}; `{command_for('attach', pipeline, address)}` brings it back",
+            f"detached at sequence number {of.step}, with {lacks}. Run `{command_for('attach', pipeline, address)}` "
+            "to resume delivery.",
             dry_run,
         )
 
@@ -119,8 +120,8 @@ def attach(
                     to, since = _place_of(conn, of, at), of.since
                     if not steps.are_there(conn, spec.name, to.step, last):
                         raise MarkMoved(
-                            f"{spec.name}: {address} has step {to.step} of {last}, and some of the others are pruned; "
-                            f"{_restarts(of)}"
+                            f"{spec.name}: {address} is at sequence number {to.step} of {last}, and some of the "
+                            f"missing commits have been pruned. {_restarts(of)}"
                         )
                 else:
                     since = line.head if line else 0
@@ -131,17 +132,17 @@ def attach(
                         content = whole(conn, sink, since, () if with_skipped else of.skips)
                         omitted = _omitted(conn, spec.name, sink, since, content.skipped)
                     if not dry_run and not outside.restart(at, to, content):
-                        say(f"{address}: its mark has moved meanwhile; once more")
+                        say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
         with ledger.begin(dry_run=dry_run) as conn:
             now, of = _locked(conn, spec.name, address)
             if of.detached_at != known.detached_at:
                 raise IllegalMove(
-                    f"{spec.name}: {address} was {'attached' if of.is_attached else 'detached'} by somebody else "
-                    "meanwhile; see `ratchet status`, and say again what is to be"
+                    f"{spec.name}: {address} was {'attached' if of.is_attached else 'detached'} concurrently by "
+                    "another operator. Check `ratchet status`, and repeat the command if it is still needed."
                 )
             if how is not How.ON and (now.step if now else 0) != last:
-                say(f"{address}: something was committed meanwhile; once more")
+                say(f"{address}: the pipeline committed in the meantime; retrying")
                 continue
             back: dict[str, object] = {"detached_at": None, "detached_by": None, "detached_why": None, "refusal": None}
             cancels = with_skipped and how is How.ANEW
@@ -158,15 +159,17 @@ def attach(
                 has_all = of.step >= (now.step if now else 0)
                 if not has_all:
                     # Else the line would wait for what does not come.
-                    why = f"it could not be brought on: {error}"
+                    why = f"catch-up delivery failed: {error}"
                     _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=why)
                     _record(conn, now, of, who, "detach", why)
             if not has_all:
                 raise
             # After a restore each of several has to be attached, and the first of them is not what has failed.
-            sent = [f"another one fails: {error}"]
+            sent = [f"another destination failed: {error}"]
         lacks = last - to.step
-        said = [f"is attached at step {to.step}, {how}", *([f"lacks {counted(lacks, 'step')}"] if lacks else []), *sent]
+        mode = {How.ON: "resumed", How.ANEW: "rebuilt", How.FROM_HERE: "future commits only"}[how]
+        backlog = [f"{counted(lacks, 'commit')} to deliver"] if lacks else []
+        said = [f"attached at sequence number {to.step} ({mode})", *backlog, *sent]
         return Moved(spec.name, address, True, to.step, last, "; ".join([*said, *omitted]), dry_run)
 
 
@@ -185,7 +188,7 @@ def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tu
 
 def _restarts(of: DestinationRow) -> str:
     rebuild = command_for("attach", of.pipeline, of.destination, "--anew")
-    return f"`{rebuild}` makes it anew, `--from-here` leaves what it has"
+    return f"Rebuild it with `{rebuild}`, or use `--from-here` to keep its existing rows."
 
 
 def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
@@ -197,8 +200,8 @@ def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
         if at == Mark(of.step, of.token) or (step is not None and step.token == at.token):
             return at
     raise MarkMoved(
-        f"{of.pipeline}: {of.destination}: its mark is {at or 'gone'}, which is no step of this ledger, so nobody "
-        f"knows which rows it has; {_restarts(of)}"
+        f"{of.pipeline}: {of.destination}: the commit marker ({at or 'missing'}) matches no commit in this ledger, so "
+        f"the destination's contents are unknown. {_restarts(of)}"
     )
 
 

@@ -64,7 +64,7 @@ def differences(
         layout.probe(conn, spec)
         line = read_line(conn, spec.name)
         if line is None:
-            raise IllegalMove(f"the ledger has nothing of pipeline {spec.name} yet")
+            raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
         wanted, left_out = replay.revisable(conn, spec, line, first, last, voided=voided)
     yield from left_out
     for txid in wanted:
@@ -101,4 +101,4 @@ def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None
     assert line is not None, "a line that has begun stays"
     check(conn, spec, line, txid)
     if newest_applied(conn, spec.name, txid) != applied:
-        raise NotRevisable(f"{spec.name}: transaction {txid} was revised meanwhile; look again")
+        raise NotRevisable(f"{spec.name}: transaction {txid} was revised during the comparison. Repeat the dry run.")

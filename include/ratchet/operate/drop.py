@@ -46,12 +46,10 @@ class Dropped:
 def lines_of(done: Dropped) -> list[str]:
     """What a person reads of it."""
     said = [f"dropped {relation}" for relation in done.relations]
-    said += [
-        f"left {table}, a table of your own; before its name is used again, take the rows away" for table in done.left
-    ]
+    said += [f"kept {table}, which you created; delete its rows before reusing the name" for table in done.left]
     said.append(
-        f"dropped line {done.pipeline}: {counted(done.last_txid, 'transaction')}, the head was {done.head:,}; "
-        f"{counted(done.dead_letters, 'dead letter')}, {counted(done.stages, 'stage')}"
+        f"dropped pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, the head was {done.head:,}; "
+        f"{counted(done.dead_letters, 'dead letter')}, {counted(done.stages, 'staging table')}"
     )
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
@@ -77,10 +75,10 @@ def drop(
 def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bool) -> Dropped:
     lock_rows(conn, pipeline)
     line = lock_pipeline(conn, pipeline)
-    check_owner(conn, "drops a line, whose tables are its own")
+    check_owner(conn, "can drop a pipeline and its tables")
     of = targets.c.pipeline == pipeline
     if line is None and not conn.execute(select(exists().where(of))).scalar_one():
-        raise IllegalMove(f"the ledger has nothing of pipeline {pipeline}")
+        raise IllegalMove(f"pipeline {pipeline} is not in the ledger")
     # A job of a run that is gone may be about to commit what it has written: it comes first, or finds nothing any more.
     rows = select(transactions.c.txid).where(transactions.c.pipeline == pipeline).order_by(*transactions.primary_key)
     conn.execute(rows.with_for_update())
@@ -140,6 +138,6 @@ def _check_idle(conn: Connection, pipeline: str) -> None:
     row = Transaction.one_or_none(found)
     if row is not None:
         raise IllegalMove(
-            f"{pipeline}: run {row.run_id} works on {row}, and its lease runs out at {utc(row.lease_until)}; pause the "
-            "DAG and let its runs end, or mark them failed; nothing was changed"
+            f"{pipeline}: run {row.run_id} is working on {row} with a lease until {utc(row.lease_until)}, so nothing "
+            "was changed. Pause the DAG and wait for its runs to end, or mark them failed."
         )

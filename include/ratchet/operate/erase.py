@@ -57,7 +57,8 @@ def lines_of(done: Erased) -> list[str]:
         number = sum(done.rows.values())
         rows = counted(number, "row")
         said = [
-            f"{of}: {rows} of {of_which} {'is' if number == 1 else 'are'} erased; none of these is revised any more"
+            f"{of}: {rows} of {of_which} {'was' if number == 1 else 'were'} erased; affected transactions can no "
+            "longer be revised"
         ]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
@@ -67,7 +68,7 @@ def lines_of(done: Erased) -> list[str]:
     if done.beyond:
         said.append(
             f"{counted(done.beyond, 'transaction or revision is', 'transactions and revisions are')} not committed "
-            "yet, and not looked at; erase once more after them"
+            "yet and could not be searched. Repeat the erasure after the commit."
         )
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
@@ -79,7 +80,10 @@ def key_given(said: Sequence[str]) -> dict[str, str]:
         column, sign, value = part.partition("=")
         if not sign or not column or column in key:
             # The value may be a person's.
-            raise SettingsError(f"{column!r}: give each column once, with its value, as customer_id=17")
+            raise SettingsError(
+                f"{column!r}: invalid or repeated condition. Give each column once as COLUMN=VALUE, such as "
+                "customer_id=17."
+            )
         key[column] = value
     return key
 
@@ -109,14 +113,14 @@ def erase(
         # What is decided meanwhile must not lose rows before a destination has them.
         line = lock_pipeline(conn, spec.name) if of.destinations else read_line(conn, spec.name)
         if line is None:
-            raise IllegalMove(f"the ledger has nothing of pipeline {spec.name}")
+            raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
         misfit = layout.misfit(conn, spec)
         if misfit:
-            raise SettingsError(f"{spec.name}: {misfit}; nothing was erased")
+            raise SettingsError(f"{spec.name}: nothing was erased: {misfit}")
         if of.destinations and steps.is_behind(conn, spec.name):
             raise IllegalMove(
-                f"{spec.name}: a destination has still to get some of the rows, as `ratchet status {spec.name}` says; "
-                "erase once it has them; nothing was erased"
+                f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
+                f"`ratchet status {spec.name}` shows that it is up to date."
             )
         # A moment without a zone is the same one everywhere.
         conn.execute(text("set local timezone to 'UTC'"))
@@ -161,8 +165,8 @@ def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
     of = sinks[name]
     if not isinstance(of, Kept):
         raise SettingsError(
-            f"{spec.name}: {name} keeps no rows of their own, but a state for each key; a tombstone takes an Upsert's "
-            "key away, and its deltas are merged after keep_deltas"
+            f"{spec.name}: {name} stores one state per key, so it has no individual rows to erase. To delete an "
+            "Upsert's key, send a tombstone; its deltas are compacted after keep_deltas."
         )
     columns = [*(column.name for column in (*of.written, TXID)), TOPIC]
     for column in key:
@@ -174,5 +178,8 @@ def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
 def _without_values(error: DBAPIError) -> str:
     sqlstate, names = getattr(error.orig, "sqlstate", None) or "", getattr(error.orig, "diag", None)
     if isinstance(error, IntegrityError):
-        return f"constraint {getattr(names, 'constraint_name', None)} of a table that refers to such rows ({sqlstate})"
-    return f"a value is none of its column's type, or PostgreSQL does not compare that type ({sqlstate})"
+        return (
+            f"constraint {getattr(names, 'constraint_name', None)} of a referencing table prevents the deletion "
+            f"({sqlstate})"
+        )
+    return f"a value is invalid for its column's type, or PostgreSQL cannot compare that type ({sqlstate})"

@@ -30,8 +30,8 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
             course = Course(chosen(spec, offsets).starts)
         elif again := membership.made_again(line.topics, offsets):
             raise TopicChanged(
-                f"{spec.name}: {titled([line.topics.names[n] for n in sorted(again)])} was made again, and the "
-                "ledger's ranges are of the one before; name records by --partition and --offset to see them"
+                f"{spec.name}: {titled([line.topics.names[n] for n in sorted(again)])} was recreated, and the "
+                "ledger's offsets refer to the old topic. Select records with --partition and --offset."
             )
         else:
             course = course_of(conn, membership.as_joined(line, offsets))
@@ -54,11 +54,11 @@ def records_at(
     where, until = f"{spec.name}: {offsets.topics.said(place)}", offsets.stable.get(place)
     if until is None:
         held = ", ".join(map(str, offsets.topics.by_topic(offsets.stable)[offsets.topics.name(place)]))
-        raise SettingsError(f"{where} is not there; the topic has partitions {held}")
+        raise SettingsError(f"{where} does not exist; the topic has partitions {held}")
     if offset < offsets.beginning[place]:
-        raise RecordsLost(f"{where} begins at offset {offsets.beginning[place]} now; {offset} was deleted by Kafka")
+        raise RecordsLost(f"{where} now starts at offset {offsets.beginning[place]}; Kafka has deleted offset {offset}")
     if offset >= until:
-        raise SettingsError(f"{where} has decided records up to offset {until} only")
+        raise SettingsError(f"{where} is readable only before its last stable offset, {until}")
     return _work(spec, offsets, [offsets.range(place, offset, min(until, offset + most))], 1)
 
 

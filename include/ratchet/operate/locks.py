@@ -46,7 +46,9 @@ def patiently(
                 raise
         holders = _holders(ledger)
         say(f"a table is locked by {holders}; trying again")
-    raise Locked(f"a table stays locked by {holders}; nothing was changed; end that, and try again")
+    raise Locked(
+        f"a table is still locked by {holders}, so nothing was changed. End the blocking transaction and try again."
+    )
 
 
 def _holders(ledger: Ledger) -> str:
@@ -67,4 +69,4 @@ def _holders(ledger: Ledger) -> str:
         else f"session {row.pid} ({row.application_name or row.usename})"
         for row in found
     ]
-    return " and ".join(said) or "a session that has ended meanwhile"
+    return " and ".join(said) or "a session that has since ended"

@@ -21,11 +21,14 @@ def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[s
     if topic is None and partition is None:
         return given
     if partition is None or not (partition.isascii() and partition.isdecimal()):
-        raise SettingsError(f"{pipeline}: {TOPIC} and {PARTITION} name a partition of Kafka: a topic and a number")
+        raise SettingsError(
+            f"{pipeline}: {TOPIC} and {PARTITION} do not identify a Kafka partition. Set {PARTITION} to a partition "
+            "number."
+        )
     if topic is None and len(topics) > 1:
         raise SettingsError(
-            f"{pipeline}: it is of {topics.title}, each of which may have a partition {partition}; say of which one, "
-            f"as {TOPIC}={topics.names[0]}"
+            f"{pipeline}: partition {partition} is ambiguous, because the pipeline reads {topics.title}. Specify the "
+            f"topic, such as {TOPIC}={topics.names[0]}."
         )
     return {**given, PARTITION: str(partition_of(pipeline, topics, topic, int(partition)))}
 
@@ -33,10 +36,10 @@ def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[s
 def partition_of(pipeline: str, topics: Topics, topic: str | None, partition: int) -> int:
     """The partition of the line that a person means; SettingsError where that is not clear."""
     if topic is None and len(topics) > 1:
-        raise SettingsError(f"{pipeline}: it is of {topics.title}; say of which one by --topic")
+        raise SettingsError(f"{pipeline}: the pipeline reads {topics.title}. Choose one with --topic.")
     number = 0 if topic is None else topics.number(topic)
     if number is None:
-        raise SettingsError(f"{pipeline}: it is of {topics.title}, and {topic!r} is none of them")
+        raise SettingsError(f"{pipeline}: the pipeline reads {topics.title}, not {topic!r}")
     if partition >= PER_TOPIC:
-        raise SettingsError(f"{pipeline}: {partition} is no partition of Kafka")
+        raise SettingsError(f"{pipeline}: partition number {partition} is out of range")
     return of_line(number, partition)

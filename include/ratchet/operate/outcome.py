@@ -125,7 +125,9 @@ def losses_of(pipeline: str, change: Change) -> list[str]:
 
 def left_of(pipeline: str, change: Change) -> list[str]:
     """A line for each range that a slice leaves to the next source."""
-    return [f"{pipeline}: {change}, slice {change.slice}, leaves {r} to the next source" for r in change.ranges]
+    return [
+        f"{pipeline}: {change}, slice {change.slice}, defers {r} to the next source generation" for r in change.ranges
+    ]
 
 
 def left_lines(pipeline: str, left: Iterable[Left]) -> list[str]:
@@ -133,35 +135,37 @@ def left_lines(pipeline: str, left: Iterable[Left]) -> list[str]:
     lines: list[str] = []
     for of in left:
         ends = ", ".join(f"{of.topic}-{partition} at {at}" for partition, at in sorted(of.planned.items()))
-        said = f"topic {of.topic} is left: nothing more of it is planned, what was committed stays"
-        lines.append(f"{pipeline}: {said}; its plans end there: {ends}")
+        said = f"topic {of.topic} is no longer read, and its committed rows remain"
+        lines.append(f"{pipeline}: {said}; its planned offsets end at: {ends}")
     return lines
 
 
 def opened_lines(pipeline: str, opened: Opened) -> list[str]:
     """What has become of the source, and where partitions go on."""
     number = opened.source
-    stays = f"source {number} begins; what was committed of the one before stays"
+    stays = f"source generation {number} starts, and previously committed rows remain"
     again = [
-        f"topic {each.name} was made again, with id {each.topic_id}"
+        f"topic {each.name} was recreated with id {each.topic_id}"
         for each in opened.topics
         if each.name in opened.made_again
     ]
     said = {
         Cause.MADE_AGAIN: f"{'; '.join(again)}: {stays}",
-        Cause.CUT: f"a log was cut: {stays}",
-        Cause.REPARTITIONED: f"keys are in other partitions from the offsets below on: source {number} begins there, "
-        "when all that is before them is planned; of a key in both, its record in the later source is the last",
+        Cause.CUT: f"a log was truncated: {stays}",
+        Cause.REPARTITIONED: (
+            f"keys are repartitioned from the offsets below: source generation {number} starts there once all earlier "
+            "offsets are planned; if a key is in both generations, its record in the later one wins"
+        ),
     }
     lines = [f"{pipeline}: {said[opened.cause]}"]
     if opened.passed_over:
-        again = f"; `ratchet repartitioned {pipeline} --reason …` says anew where keys have moved"
+        again = f"; declare the repartitioning again with `ratchet repartitioned {pipeline} --reason …`"
         # In a topic that was made again keys are where they are.
         again = again if opened.cause == Cause.CUT else ""
-        lines.append(f"{pipeline}: source {opened.passed_over}, which waited, never begins{again}")
+        lines.append(f"{pipeline}: pending source generation {opened.passed_over} is cancelled{again}")
     for at in opened.starts:
         where = f"{at.topic}-{at.partition}"
-        lines.append(f"{pipeline}: {where} goes on at offset {at.offset}; it was planned up to {at.planned_until}")
+        lines.append(f"{pipeline}: {where} continues at offset {at.offset}; it was planned up to {at.planned_until}")
     return lines
 
 
@@ -172,10 +176,10 @@ def _pause(outcome: Outcome) -> list[str]:
     """What has become of the pause; a dry run's is nobody's, and since never."""
     name, pause, dry = outcome.pipeline, outcome.pause, outcome.dry_run
     if pause is None:
-        said = [f"{name} would go on" if dry else f"{name} goes on"]
+        said = [f"{name} would be resumed" if dry else f"{name} is resumed"]
     elif dry:
-        resumes = f"`ratchet resume {name} --reason …` would let it go on"
-        said = [f"{name} would be paused {behind_of(pause)}: nothing later is begun or committed; {resumes}"]
+        resumes = f"`ratchet resume {name} --reason …` would resume it"
+        said = [f"{name} would be paused {behind_of(pause)}: no later transaction would start or commit; {resumes}"]
     else:
         said = [why_paused(name, pause)]
     if outcome.lifted:
@@ -194,17 +198,17 @@ def _change(outcome: Outcome, change: Change) -> list[str]:
     )
     match outcome.move:
         case Move.RETRY:
-            return [f"{named} is {change.to_state} and may be tried again; {then} goes on with it"]
+            return [f"{named} is {change.to_state} and can be retried; {then} continues it"]
         case Move.ABORT if change.revision:
-            return [f"{named} is ABORTED; the old result stays"]
+            return [f"{named} is ABORTED; the previous result remains"]
         case Move.ABORT:
-            return [f"{named} is ABORTED; {then} tries it again in a new epoch"]
+            return [f"{named} is ABORTED; {then} retries it in a new epoch"]
         case Move.VOID if _is_done_before(change):
-            return [f"{change} is VOIDED already: {change.reason}"]
+            return [f"{change} is already VOIDED: {change.reason}"]
         case Move.VOID:
             # Not each offset is a record's: some are those of Kafka's own marks.
-            lost = f"{counted(sum(map(len, change.ranges)), 'record')} at most"
-            return [f"{change} is VOIDED, gives up {lost}, and commits nothing of {', '.join(map(str, change.ranges))}"]
+            lost = f"up to {counted(sum(map(len, change.ranges)), 'record')}"
+            return [f"{change} is VOIDED, skipping {lost} in {', '.join(map(str, change.ranges))}"]
         case Move.ACCEPT_LOSS:
             return losses_of(outcome.pipeline, change)
         case Move.REPARTITIONED:
@@ -218,7 +222,11 @@ def _is_done_before(change: Change) -> bool:
 
 
 def _head(outcome: Outcome) -> str:
-    done = f"; committed on the way: {', '.join(map(str, outcome.committed))}" if outcome.committed else ""
-    why = f"; {outcome.failed} fails and is left to its own commit: {outcome.failed_why}" if outcome.failed else ""
-    stops = ", where the line is paused" if outcome.pause and outcome.pause.txid == outcome.head else ""
+    done = f"; unblocked and committed: {', '.join(map(str, outcome.committed))}" if outcome.committed else ""
+    why = (
+        f"; {outcome.failed} could not be committed and is left to its own commit task: {outcome.failed_why}"
+        if outcome.failed
+        else ""
+    )
+    stops = ", where the pipeline is paused" if outcome.pause and outcome.pause.txid == outcome.head else ""
     return f"the head is {outcome.head}{stops}{done}{why}"

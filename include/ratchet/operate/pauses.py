@@ -35,8 +35,8 @@ def pause_at(
         behind = line.last_txid if txid is None else txid
         if behind < line.head:
             raise IllegalMove(
-                f"{spec.name}: the head is {line.head}, so the line cannot stop behind {name_of(behind)} any more; "
-                "nothing was changed; without a txid it stops behind the last transaction that is begun"
+                f"{spec.name}: cannot pause after {name_of(behind)} because the head is already {line.head}; nothing "
+                "was changed. Omit the txid to pause after the latest transaction started."
             )
         said = {"paused_behind": behind, "paused_by": who, "paused_why": reason}
         return _set(
@@ -52,7 +52,7 @@ def resume(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bo
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
         if line.pause is None:
-            raise IllegalMove(f"{spec.name} is not paused; nothing was changed; `ratchet status {spec.name}` says more")
+            raise IllegalMove(f"{spec.name} is not paused, so nothing was changed. See `ratchet status {spec.name}`.")
         nothing = {"paused_behind": None, "paused_by": None, "paused_why": None, "paused_at": None}
         return _set(conn, spec, line, Move.RESUME, nothing, reason, who, dry_run)
 

@@ -97,7 +97,7 @@ def prune(
     """
     with ledger.begin(dry_run=dry_run) as conn:
         # Step 1
-        check_owner(conn, "prunes a line, whose history nobody else can remove")
+        check_owner(conn, "can prune a pipeline's history")
         going = _decide(conn, spec, reason, who)
     if dry_run:
         # Without the commit lock, which the decision had.
@@ -126,7 +126,7 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
     lock_rows(conn, spec.name)
     line = lock_pipeline(conn, spec.name)
     if line is None:
-        raise IllegalMove(f"the ledger has nothing of pipeline {spec.name} yet")
+        raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
     before = newest(conn, spec.name)
     if before is not None and before.finished_at is None:
         return before
@@ -134,9 +134,9 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
     until = _until(conn, spec, line, merges=merges)
     if until <= line.pruned:
         raise IllegalMove(
-            f"{spec.name}: no transaction after {line.pruned} can be pruned: they are not older than keep_deltas, not "
-            f"compacted yet, among the newest {KEPT:,}, an Append still keeps their rows for a time, or something of "
-            "them is unfinished; nothing was changed"
+            f"{spec.name}: no transaction after {line.pruned} can be pruned, so nothing was changed. A transaction is "
+            f"kept while it is newer than keep_deltas, is not compacted, is among the newest {KEPT:,}, has Append "
+            "rows that are yet to expire, or has unfinished work."
         )
     values = {"pruned": until}
     if not merges:
@@ -191,7 +191,7 @@ def _take_away(conn: Connection, number: int) -> Prune:
     """Take the rows of the next transactions away; the last time, what is left of commits before the border."""
     of = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
     if of is None:
-        raise IllegalMove("the line was dropped meanwhile, and its prune with it")
+        raise IllegalMove("the pipeline was dropped while it was being pruned")
     if of.finished_at is not None:
         return of
     until = min(of.reached + BATCH, of.last_txid)

@@ -68,13 +68,14 @@ def lines_of(done: Released) -> list[str]:
     """What a person reads of it."""
     said = left_out_lines(done.pipeline, done.left_out)
     if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a revision or a release was asked for before, and waits")
+        said.append(f"{done.pipeline}: {spans(done.before)}: a revision or release is already queued")
     if done.letters:
         of = f"{counted(sum(done.letters.values()), 'dead letter')} of {spans(done.letters)}"
-        said.append(f"{done.pipeline}: a release of {of} is asked for, with code {done.code}")
-    how = "runs do them one at a time, live transactions first; what is committed stays as it is until then"
+        said.append(f"{done.pipeline}: queued a release of {of}, with code version {done.code}")
+    how = "runs process them one at a time, after live transactions; committed results are unchanged until then"
     said.append(
-        f"{done.pipeline}: {counted(done.waiting, 'revision or release waits', 'revisions and releases wait')}; {how}"
+        f"{done.pipeline}: {counted(done.waiting, 'revision or release is', 'revisions and releases are')} queued; "
+        f"{how}"
     )
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
@@ -84,13 +85,10 @@ def trial_lines(found: Trial) -> list[str]:
     where = f"transaction {found.txid}"
     if found.fails:
         return [f"{where}: a release would fail: {found.fails}"]
-    said = f"{where}: of {counted(found.letters, 'dead letter')} {found.good:,} would take effect"
+    said = f"{where}: {found.good:,} of {counted(found.letters, 'dead letter')} would succeed"
     return [
         said,
-        *(
-            f"    {counted(number, 'would be a dead letter', 'would be dead letters')} again: {error}"
-            for error, number in found.again.items()
-        ),
+        *(f"    {number:,} would fail again: {error}" for error, number in found.again.items()),
     ]
 
 
@@ -99,7 +97,7 @@ def left_out_lines(pipeline: str, left_out: Sequence[tuple[int, str]]) -> list[s
     reasons: dict[str, list[int]] = {}
     for txid, why in left_out:
         reasons.setdefault(why, []).append(txid)
-    return [f"{pipeline}: {spans(txids)}: left out: {why}" for why, txids in reasons.items()]
+    return [f"{pipeline}: {spans(txids)}: skipped: {why}" for why, txids in reasons.items()]
 
 
 def ask(
@@ -176,7 +174,7 @@ def _with_letters(ledger: Ledger, spec: Pipeline, first: int | None, last: int |
         layout.probe(conn, spec)
         line = read_line(conn, spec.name)
         if line is None:
-            raise IllegalMove(f"the ledger has nothing of pipeline {spec.name} yet")
+            raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
         until = line.head if last is None else min(last, line.head)
         found = letters.txids(conn, spec.name, first or 1, until, errors)
     if not found:

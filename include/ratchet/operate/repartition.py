@@ -48,19 +48,24 @@ def repartitioned(
     loss has to be accepted first.
     """
     if not needs_partitions(spec):
-        raise IllegalMove(f"{spec.name}: no sink needs to know: none is an Upsert without an order column")
+        raise IllegalMove(
+            f"{spec.name}: repartitioning affects no sink, because none is an Upsert without an order column"
+        )
     if spec.source.compacted:
         raise IllegalMove(
-            f"{spec.name}: topic {spec.source.title} is compacted, and compaction in one partition knows nothing of a "
-            "key's records in another one: nothing would tell lost deletions; write the keys to a new topic, and read "
-            "that by a new pipeline"
+            f"{spec.name}: topic {spec.source.title} is compacted, and Kafka compacts each partition separately, so "
+            "lost deletions could not be detected after repartitioning. Write the keys to a new topic, and read it "
+            "with a new pipeline."
         )
     with ledger.begin() as conn:
         line = lock(conn, spec)
         seen = known(conn, line)
         since = plan.since(conn, spec, at) if at else None
         if since is not None and since.at > since.latest - spec.max_future:
-            raise IllegalMove(f"{spec.name}: {utc(at)} has not come yet; say since when keys are in other partitions")
+            raise IllegalMove(
+                f"{spec.name}: {utc(at)} is in the future. Specify the time at which the keys moved to other "
+                "partitions."
+            )
         if since is not None:
             # What is committed stays where it is, so it need not be looked at.
             since = replace(since, starts=_taken(conn, line, _chain(conn, line)))
@@ -70,7 +75,9 @@ def repartitioned(
         line = lock(conn, spec)
         membership.check(spec, line.topics, offsets.topics)
         if known(conn, line) != seen:
-            raise IllegalMove(f"{spec.name}: a run has planned meanwhile; nothing was decided; look again")
+            raise IllegalMove(
+                f"{spec.name}: a run planned a transaction concurrently, so nothing was changed. Try again."
+            )
         course = plan.course_of(conn, line)
         plan.check_readable(spec.name, course, offsets)
         # Where the next source begins is an offset of the logs as they are now.
@@ -101,15 +108,15 @@ def _starts(conn: Connection, line: Line, course: Course, offsets: TopicOffsets,
         for p, wanted in sorted(offsets.wanted.items()):
             if wanted == offsets.stable[p] < ends_now[p]:
                 raise IllegalMove(
-                    f"{line.pipeline}: {offsets.held_back()}: which of these records are from before {utc(at)} is "
-                    "known when it is decided; nothing was decided here; try again then"
+                    f"{line.pipeline}: {offsets.held_back()}: the records from before {utc(at)} cannot be identified "
+                    "yet, so nothing was changed. Try again when that Kafka transaction has ended."
                 )
         return dict(offsets.wanted)
     before = newest(conn, line)[1]
     if len(offsets.stable) <= before:
         raise IllegalMove(
-            f"{line.pipeline}: {offsets.title} has {counted(len(offsets.stable), 'partition')}, "
-            "and had as many before; where keys have moved all the same, say since when with --at"
+            f"{line.pipeline}: {offsets.title} still has {counted(len(offsets.stable), 'partition')}. If keys have "
+            "moved anyway, specify the time with --at."
         )
     old = {p: end if p < before else 0 for p, end in ends_now.items()}
     return {p: max(end, course.taken.get(p, 0)) for p, end in old.items()}
@@ -166,8 +173,8 @@ def _leave_of(
         return []
     if row.state == State.VOIDED:
         raise IllegalMove(
-            f"{spec.name}: {row} is voided, and its turn has not come: the next source would take its records all the "
-            "same; nothing was decided; commit or void what stands before it first"
+            f"{spec.name}: {row} is voided, but the head has not reached it, so the next source generation would read "
+            "its records again; nothing was changed. Commit or void the earlier transactions first."
         )
     if row.state != State.ABORTED:
         row = move(conn, row, State.ABORTED, who=who, why=reason, reason=reason)

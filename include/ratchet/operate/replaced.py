@@ -56,13 +56,13 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
 def lines_of(found: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
     """What a person reads of it, and the command that says the rest."""
     rows = ", ".join(f"{count:,} in {sink}" for sink, count in sorted(found.rows.items()) if count)
-    said = [f"{spec.name}: what stands was made of {counted(found.records, 'record')}, and is rows: {rows or 'none'}"]
+    said = [f"{spec.name}: the current results come from {counted(found.records, 'record')}; rows: {rows or 'none'}"]
     for code, txids in found.codes.items():
-        now = "today's" if code == spec.code_hash else f"and today's is {spec.code_hash}"
-        said.append(f"{spec.name}: {spans(txids)}: made with code {code}, {now}")
+        now = "the current version" if code == spec.code_hash else f"but the current version is {spec.code_hash}"
+        said.append(f"{spec.name}: {spans(txids)}: processed with code version {code}, {now}")
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
     return [
         *said,
-        f"`ratchet replay {spec.name} {options}` processes them now, by Spark, and says which rows and keys would be "
-        "added, removed and changed",
+        f"`ratchet replay {spec.name} {options}` reprocesses them with Spark and reports the rows and keys that would "
+        "be added, removed or changed",
     ]

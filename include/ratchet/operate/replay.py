@@ -49,14 +49,14 @@ def lines_of(done: Asked) -> list[str]:
 def _lines_of(done: Asked) -> list[str]:
     named = f"{done.pipeline}: {spans(done.txids)}"
     if done.is_taken_back:
-        return [f"{named}: no revision is asked for any more; {done.waiting:,} wait"]
-    said = [f"{done.pipeline}: transaction {txid} is left out: {why}" for txid, why in done.left_out]
+        return [f"{named}: replay cancelled; {done.waiting:,} still queued"]
+    said = [f"{done.pipeline}: transaction {txid} is skipped: {why}" for txid, why in done.left_out]
     if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a revision was asked for before, and waits")
+        said.append(f"{done.pipeline}: {spans(done.before)}: a revision is already queued")
     if done.txids:
-        said.append(f"{named}: a revision is asked for, with code {done.code}")
-    how = "runs do them one at a time, live transactions first; the old results stay until then"
-    return [*said, f"{done.pipeline}: {counted(done.waiting, 'revision waits', 'revisions wait')}; {how}"]
+        said.append(f"{named}: queued a revision, with code version {done.code}")
+    how = "runs process them one at a time, after live transactions; the previous results remain until then"
+    return [*said, f"{done.pipeline}: {counted(done.waiting, 'revision is', 'revisions are')} queued; {how}"]
 
 
 def spans(txids: Iterable[int]) -> str:
@@ -103,8 +103,8 @@ def ask(
         before += sorted(set(wanted) - set(asked))
         left_out += refused
     if not txids and not before:
-        why = "; ".join(f"transaction {txid} is left out: {why}" for txid, why in left_out[:3])
-        raise NotRevisable(f"{spec.name}: nothing is asked for: {why}")
+        why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in left_out[:3])
+        raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
     return Asked(spec.name, tuple(txids), tuple(before), tuple(left_out), waiting, code=spec.code_hash, dry_run=dry_run)
 
 
@@ -120,7 +120,7 @@ def take_back(
             gone += replays.forget(conn, spec.name, part[0], part[-1], who, reason)
             waiting = replays.waiting(conn, spec.name)
     if not gone:
-        raise IllegalMove(f"{spec.name}: of transactions {first} to {last} no revision waits")
+        raise IllegalMove(f"{spec.name}: no revision of transactions {first} to {last} is queued")
     return Asked(spec.name, tuple(gone), (), (), waiting, is_taken_back=True, dry_run=dry_run)
 
 
@@ -157,7 +157,7 @@ def _revisable(
             left_out.append((txid, str(error).partition(": ")[2]))
             continue
         if state == State.VOIDED and not voided:
-            left_out.append((txid, f"it is voided: {reason}; with --voided it is replayed as well"))
+            left_out.append((txid, f"it is voided: {reason}; use --voided to replay it too"))
         else:
             wanted.append(txid)
     return wanted, left_out
@@ -171,5 +171,5 @@ def _parts(first: int, last: int) -> Iterator[range]:
 def _lock(conn: Connection, spec: Pipeline) -> Line:
     line = lock_pipeline(conn, spec.name)
     if line is None:
-        raise IllegalMove(f"the ledger has nothing of pipeline {spec.name} yet")
+        raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
     return line

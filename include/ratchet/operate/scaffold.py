@@ -106,7 +106,7 @@ def write(files: Mapping[Path, str]) -> None:
     """Write the files. Raises SettingsError before writing anything if one already exists."""
     existing = [str(path) for path in files if path.exists()]
     if existing:
-        raise SettingsError(f"{', '.join(existing)} is there already; nothing was written; choose another name")
+        raise SettingsError(f"{', '.join(existing)} already exists, so nothing was written. Choose another name.")
     for path, text in files.items():
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
@@ -137,7 +137,7 @@ def infer_columns(values: Iterable[bytes | None]) -> str:
         if name is not None:
             columns.setdefault(name, f"{name} {_infer_type([item for item in sample if item is not None])}{origin}")
     if not columns:
-        raise SpecError("none of the first values is a JSON object with fields; name them by --columns")
+        raise SpecError("none of the sampled values is a JSON object with fields. Specify the columns with --columns.")
     return ", ".join(columns.values())
 
 

@@ -180,7 +180,7 @@ def _compared(
         else:
             has = f"{counted(found[txid], 'row')} of transaction {txid}"
             audited = f", including {excused:,} skipped or erased" if excused else ""
-            faults.add(f"{address} has {has}, and {wanted[txid]:,} are committed{audited}")
+            faults.add(f"{address} has {has}, but the ledger has {wanted[txid]:,} committed{audited}")
     left_out = f"; 1 to {first - 1} are left out" if first > 1 else ""
     said = f"{address}: rows of transactions {first} to {line.head}{left_out}"
     if skipped:

@@ -137,11 +137,11 @@ def lines_of(found: Upcoming) -> Iterator[str]:
     name = found.pipeline
     if found.txid is None:
         said = f"error {found.code}: {found.why}" if found.how == "refused" else found.why
-        yield f"{name}: the next run begins nothing: {said.removeprefix(f'{name}: ')}"
+        yield f"{name}: the next run starts no transaction: {said.removeprefix(f'{name}: ')}"
     else:
         what = name_of(found.txid, found.revision or 0)
         size = f"{counted(found.offsets, 'offset')} in {counted(len(found.slices), 'slice')}"
-        yield f"{name}: the next run takes {what}, {found.how}: {size}"
+        yield f"{name}: the next run processes {what}, {found.how}: {size}"
     if found.begins and found.txid is not None:
         # A skip says it itself.
         yield f"  {found.begins}"
@@ -149,27 +149,30 @@ def lines_of(found: Upcoming) -> Iterator[str]:
     left = sum(found.waiting.values())
     if left:
         by = ", ".join(
-            f"{offsets:,} of {'partition ' if isinstance(p, int) else ''}{p}"
+            f"{offsets:,} in {'partition ' if isinstance(p, int) else ''}{p}"
             for p, offsets in found.waiting.items()
             if offsets
         )
-        yield f"  {counted(left, 'more offset waits', 'more offsets wait')}: {by}"
+        yield f"  {counted(left, 'more offset is', 'more offsets are')} waiting: {by}"
     if found.not_due:
-        yield f"  runs that start by themselves leave them: {found.not_due.removeprefix(f'{name}: ')}"
+        yield f"  automatically triggered runs would not read them: {found.not_due.removeprefix(f'{name}: ')}"
     for run in found.silent:
-        yield f"  run {run} is silent; if Airflow has it no more, the next run adopts its work instead"
-    yield f"  gates that will be asked: {'; '.join(found.gates) or 'none'}"
+        yield (
+            f"  the lease of run {run} has expired; if the run is no longer active in Airflow, the next run adopts "
+            "its work instead"
+        )
+    yield f"  gates to be checked: {'; '.join(found.gates) or 'none'}"
     yield from (f"  tables: {line}" for line in _lines_of_tables(found.tables))
 
 
 def _ranges(ranges: tuple[OffsetRange, ...]) -> str:
-    return ", ".join(map(str, ranges)) or "nothing is left of it"
+    return ", ".join(map(str, ranges)) or "no offsets remain"
 
 
 def _lines_of_tables(found: Tables) -> Iterator[str]:
     if found.fit:
-        yield "as the spec needs them"
-    yield from (f"`ratchet migrate` would have {line}" for line in found.changes)
+        yield "up to date with the spec"
+    yield from (f"pending for `ratchet migrate`: {line}" for line in found.changes)
     if found.refused:
         yield found.refused
     yield from found.unseen
@@ -178,7 +181,7 @@ def _lines_of_tables(found: Tables) -> Iterator[str]:
 def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
     with ledger.snapshot() as conn:
         hidden = tuple(
-            f"{'.'.join(table)} may not be seen by this role, which lacks a right: {'; '.join(grants)}"
+            f"{'.'.join(table)} is not readable by this role, which needs these privileges: {'; '.join(grants)}"
             for table, grants in unseen(conn, spec).items()
         )
         try:

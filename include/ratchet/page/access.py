@@ -61,7 +61,7 @@ def own_site(request: Request) -> None:
     if origin is not None and origin not in _own_origins(request):
         raise HTTPException(403, f"the request comes from {origin}, which is not this site")
     if HEADER not in request.headers:
-        raise HTTPException(403, f"a request that changes anything has a header {HEADER}")
+        raise HTTPException(403, f"a request that changes state must have the {HEADER} header")
     if request.headers.get("content-type", "").partition(";")[0].strip().lower() != "application/json":
         raise HTTPException(415, "the body is not application/json")
 

@@ -236,8 +236,8 @@ def _perform(
         return _respond(preview, confirm, *details(ledger, spec, preview))
     if body.confirm != confirm:
         raise IllegalMove(
-            f"{spec.name}: what this move would do is not what was confirmed; nothing was changed; look at what it "
-            "would do now, and confirm that"
+            f"{spec.name}: the action's effect differs from the confirmed preview, so nothing was changed. Preview "
+            "the action again and confirm it."
         )
     return _respond(act(ledger, spec, reason, who, False), None)
 

@@ -50,7 +50,9 @@ class Pipelines:
         """Return a pipeline's spec. Raises SpecError if it is missing or cannot be loaded."""
         pipeline = self.specs().get(name)
         if pipeline is None:
-            raise SpecError(f"there is no pipeline {name!r}, or its spec cannot be read; `ratchet validate` says why")
+            raise SpecError(
+                f"pipeline {name!r} does not exist, or its spec cannot be loaded. Run `ratchet validate` for details."
+            )
         return pipeline
 
     def ledger(self, spec: Pipeline, *, waits: bool = False) -> Ledger:

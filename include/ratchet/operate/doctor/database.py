@@ -34,7 +34,7 @@ def checks(ledger: Ledger) -> Iterator[Check]:
 def _server(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         database, user = conn.execute(text("select current_database(), current_user")).one()
-    yield ok("ledger", f"database {database} answers user {user}")
+    yield ok("ledger", f"connected to database {database} as user {user}")
 
 
 def _version(ledger: Ledger) -> Iterator[Finding]:
@@ -66,16 +66,16 @@ def judged_settings(found: Mapping[str, str]) -> Iterator[Finding]:
     for name in MUST_BE_ON:
         if found.get(name) in ("off", "local"):
             wrong = True
-            why = "a commit that was told may be lost in a crash"
+            why = "an acknowledged commit may be lost in a crash"
             yield fault("setting", f"{name} is {found[name]}: {why}", f"Set {name} = on, for the server and this role.")
     if found.get("autovacuum") == "off":
         wrong = True
-        why = "autovacuum is off: the index by which an Append finds a transaction's rows is never completed"
+        why = "autovacuum is off: the index that an Append uses to find a transaction's rows is never summarized"
         yield warning("setting", why, "Set autovacuum = on.")
     language = found.get("lc_messages", "")
     if language and not language.lower().startswith(("c", "posix", "en")):
         wrong = True
-        why = f"lc_messages is {language}: that all connections are in use is told by PostgreSQL's English words only"
+        why = f"lc_messages is {language}: ratchet recognizes PostgreSQL's connection limit errors only in English"
         yield warning("setting", why, "Set lc_messages = C, for the server or this role.")
     if not wrong:
         yield ok("setting", f"{', '.join(MUST_BE_ON)} and autovacuum are on")
@@ -115,7 +115,7 @@ def _rights(ledger: Ledger) -> Iterator[Finding]:
             f"As the ledger's owner, run `ratchet migrate --pipeline-role {user}`.",
         )
     else:
-        yield ok("rights", f"user {user} may do what runs do")
+        yield ok("rights", f"user {user} has the privileges that runs need")
 
 
 def _clock(ledger: Ledger) -> Iterator[Finding]:
@@ -131,7 +131,7 @@ def judged_clock(there: float, before: float, after: float) -> Finding:
     ahead = there - after if there > after else min(0.0, there - before)
     said = f"the ledger's clock is {abs(ahead):.1f} s {'ahead of' if ahead > 0 else 'behind'} this machine's"
     if abs(ahead) > SKEW_SECONDS:
-        remedy = "Let both machines keep time by NTP; leases and deadlines go by the ledger's clock."
+        remedy = "Synchronize both machines with NTP. Leases and deadlines use the ledger's clock."
         return warning("clock", said, remedy)
     return ok("clock", "the ledger's clock and this machine's agree")
 
@@ -140,12 +140,12 @@ def _pooler(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         direct = is_direct(driver_of(conn).info, conn.execute(text(BACKEND)).scalar_one())
     if direct:
-        yield ok("pooler", "the connection ends at PostgreSQL itself")
+        yield ok("pooler", "the connection goes directly to PostgreSQL")
         return
     yield warning(
         "pooler",
-        "a pooler is between: through it a waiting commit is not told of its turn, and looks every five seconds",
-        "Name a connection past it as `direct` in the extra of the ledger's Airflow connection.",
+        "the connection goes through a pooler: a waiting commit receives no notifications and polls every five seconds",
+        "Set `direct` in the extra of the ledger's Airflow connection to a connection that bypasses the pooler.",
     )
 
 

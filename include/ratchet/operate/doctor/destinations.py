@@ -43,24 +43,24 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
         return
     if state.detached_at is not None:
         # The pipeline does not depend on a detached destination's server.
-        yield warning(CODE, destination_of(spec.name, state), "Attach it when it may get rows again.")
+        yield warning(CODE, destination_of(spec.name, state), "Attach it when it is ready to receive rows again.")
         return
     late = _late(spec, state, snapshot.at)
     try:
         mark = _mark(ledger, spec, address, opens)
     except _NoConnection as error:
         yield from late
-        yield warning(CODE, f"{address}: not checked: {error}", "Set it, and examine again.")
+        yield warning(CODE, f"{address}: not checked: {error}", "Configure it and run `ratchet doctor` again.")
     except Undecided:
-        yield from late or [ok(CODE, f"{address}: somebody sends just now")]
+        yield from late or [ok(CODE, f"{address}: a delivery is in progress")]
     except RatchetError as error:
-        remedy = f"`ratchet explain {error.code}` says what to do."
+        remedy = f"Run `ratchet explain {error.code}` for the remedy."
         if isinstance(error, DestinationUnreachable | DestinationRefused | MarkMoved):
-            remedy += f" `ratchet detach {spec.name} {address} --reason …` lets the line go on without it."
+            remedy += f" To continue without the destination, run `ratchet detach {spec.name} {address} --reason …`."
         yield Finding(CODE, Severity.FAULT, str(error), remedy, error=error.code)
     else:
-        position = f"is at step {mark.step} of {state.last}" if mark else "has nothing yet"
-        yield from late or [ok(CODE, f"{address}, of {state.sink}, answers, and {position}")]
+        position = f"is at sequence number {mark.step} of {state.last}" if mark else "has received no commits yet"
+        yield from late or [ok(CODE, f"{address} (sink {state.sink}) is reachable and {position}")]
 
 
 def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | None:
@@ -90,8 +90,8 @@ def _late(spec: Pipeline, state: Reached, now: datetime) -> list[Finding]:
     if state.waits_since is None or now - state.waits_since < PATIENCE:
         return []
     remedy = (
-        "The log of the maintenance's last run says what it has met; see that its DAG is not paused, and that it has "
-        f"the connection. `ratchet detach {spec.name} {state.destination} --reason …` lets the line go on without it."
+        "Read the log of the last maintenance run, and check that its DAG is not paused and has the connection. To "
+        f"continue without the destination, run `ratchet detach {spec.name} {state.destination} --reason …`."
     )
     return [Finding(CODE, Severity.FAULT, destination_of(spec.name, state), remedy)]
 
@@ -99,9 +99,10 @@ def _late(spec: Pipeline, state: Reached, now: datetime) -> list[Finding]:
 def _undeclared(ledger: Ledger, spec: Pipeline, declared: list[str]) -> Iterator[Finding]:
     for state in status(ledger, spec.name).destinations:
         if state.destination not in declared and state.detached_at is None:
-            message = f"the ledger knows {state.destination} as a destination of {state.sink}, and the spec does not"
+            message = f"{state.destination} is a destination of {state.sink} in the ledger, but not in the spec"
             remedy = (
-                f"Deploy the spec that declares it, or `ratchet detach {spec.name} {state.destination} --reason …`: "
-                "else the next commit is the last one."
+                "Deploy the spec that declares it, or run "
+                f"`ratchet detach {spec.name} {state.destination} --reason …`. Otherwise the pipeline stops after its "
+                "next commit."
             )
             yield Finding(CODE, Severity.FAULT, message, remedy)

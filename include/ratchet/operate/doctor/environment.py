@@ -76,13 +76,13 @@ def unmet_requirements(requirements: Iterable[Requirement]) -> list[str]:
             if marker is None or marker.evaluate({"extra": ""}):
                 problems.append(f"{name} is not installed")
         elif not requirement.specifier.contains(installed, prereleases=True):
-            problems.append(f"{name} is {installed}, wanted is {requirement.specifier}")
+            problems.append(f"{name} is {installed}, but {requirement.specifier} is required")
     return problems
 
 
 def _specs(faults: list[str]) -> Iterator[Finding]:
     for message in faults:
-        yield fault("spec", message, "`ratchet validate` says what is wrong; other pipelines go on.")
+        yield fault("spec", message, "Run `ratchet validate` for details. Other pipelines are not affected.")
     if not faults:
         yield ok("spec", "every spec can be read")
 
@@ -119,13 +119,13 @@ def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
 
 def _health(api: Api) -> Iterator[Finding]:
     if not api.url.startswith(("http://", "https://")):
-        yield fault("airflow", f"RATCHET_AIRFLOW_URL={api.url} is no address", "Set it to http://HOST:PORT.")
+        yield fault("airflow", f"RATCHET_AIRFLOW_URL={api.url} is not an HTTP URL", "Set it to http://HOST:PORT.")
         return
     try:
         health = api.get("monitor/health")
     except (URLError, OSError, ValueError) as error:
-        message = f"Airflow at {api.url} does not answer: {error}"
-        yield fault("airflow", message, "See that the api-server runs, and that RATCHET_AIRFLOW_URL is right.")
+        message = f"Airflow at {api.url} is unreachable: {error}"
+        yield fault("airflow", message, "Check that the api-server is running and that RATCHET_AIRFLOW_URL is correct.")
         return
     yield from health_findings(api.url, health)
 
@@ -134,10 +134,10 @@ def health_findings(url: str, health: Mapping[str, Mapping[str, Any]]) -> Iterat
     """Evaluate Airflow's health response. A component that is not deployed has no status."""
     unhealthy = [name for name, component in sorted(health.items()) if component.get("status") not in ("healthy", None)]
     for name in unhealthy:
-        yield fault("airflow", f"Airflow says that its {name} is not healthy", f"Start the {name} anew.")
+        yield fault("airflow", f"Airflow reports that its {name} is unhealthy", f"Restart the {name}.")
     has_triggerer = health.get("triggerer", {}).get("status") is not None
     if not has_triggerer:
-        message = "Airflow has no triggerer: a commit that waits for its turn never wakes, and no record starts a run"
+        message = "Airflow has no triggerer: deferred commits never resume, and new records do not start runs"
         yield fault("airflow", message, "Start one: `airflow triggerer`.")
     if not unhealthy and has_triggerer:
         yield ok("airflow", f"Airflow at {url} is healthy")
@@ -172,7 +172,7 @@ def _dag(api: Api, name: str) -> Iterator[Finding]:
     elif dag.get("is_stale"):
         yield fault("dag", f"no DAG file defines the DAG {name} any more", _NO_DAG)
     elif dag["is_paused"]:
-        yield warning("dag", f"the DAG {name} is paused: no run of it begins", f"Unpause {name} in Airflow.")
+        yield warning("dag", f"the DAG {name} is paused, so no runs start", f"Unpause {name} in Airflow.")
     else:
         yield ok("dag", f"the DAG {name} is not paused")
 
@@ -183,15 +183,15 @@ def _pool(api: Api, spec: Pipeline) -> Iterator[Finding]:
     if isinstance(pool, Finding):
         yield pool
     elif pool["include_deferred"]:
-        message = f"pool {name} counts deferred tasks: commits that wait for their turn fill it"
-        remedy = "Take Include Deferred from it; else the commit whose turn it is may get no slot."
+        message = f"pool {name} counts deferred tasks, so waiting commits can fill it"
+        remedy = "Turn off Include Deferred for the pool. Otherwise the next commit in order may not get a slot."
         yield fault("pool", message, remedy)
     else:
         yield ok("pool", f"pool {name} has {_slots(pool['slots'])} slots, and does not count deferred tasks")
 
 
 def _slots(number: int) -> str:
-    return "endless" if number < 0 else f"{number:,}"
+    return "unlimited" if number < 0 else f"{number:,}"
 
 
 def _get_or_finding(api: Api, path: str, code: str) -> Any:
@@ -201,8 +201,8 @@ def _get_or_finding(api: Api, path: str, code: str) -> Any:
     except HTTPError as error:
         if error.code in (401, 403):
             remedy = "Set RATCHET_AIRFLOW_TOKEN to a token of a user who may read DAGs and pools."
-            return warning(code, f"not checked: Airflow refuses /{path} ({error.code})", remedy)
+            return warning(code, f"not checked: Airflow denied access to /{path} ({error.code})", remedy)
         if error.code == 404:
-            remedy = "Make the pool." if code == "pool" else _NO_DAG
-            return fault(code, f"Airflow has nothing at /{path}", remedy)
+            remedy = "Create the pool." if code == "pool" else _NO_DAG
+            return fault(code, f"/{path} was not found in Airflow", remedy)
         raise

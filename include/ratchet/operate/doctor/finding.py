@@ -97,7 +97,7 @@ def examine(checks: Iterable[Check], seconds: float = SECONDS) -> Iterator[Findi
     for check in checks:
         waits_for = sorted(check.needs & down)
         if waits_for:
-            found = [warning(check.code, f"not checked, since {waits_for[0]} has a fault", "Mend that first.")]
+            found = [warning(check.code, f"not checked, because the {waits_for[0]} check failed", "Fix that first.")]
         else:
             found = _made(check, seconds)
         if any(each.severity is Severity.FAULT for each in found):
@@ -113,17 +113,17 @@ def _made(check: Check, seconds: float) -> list[Finding]:
     try:
         return told.get(timeout=seconds)
     except Empty:
-        said = f"no answer within {seconds:g} s"
-        return [fault(check.code, said, "See whether the server is overloaded, or a firewall drops packets.")]
+        said = f"no response within {seconds:g} s"
+        return [fault(check.code, said, "Check whether the server is overloaded or a firewall is dropping packets.")]
 
 
 def _looked(check: Check) -> list[Finding]:
     try:
         return list(check.look())
     except RatchetError as error:
-        remedy = f"`ratchet explain {error.code}` says what to do."
+        remedy = f"Run `ratchet explain {error.code}` for the remedy."
         return [Finding(check.code, Severity.FAULT, str(error), remedy, error=error.code)]
     except Exception as error:
         # A check that cannot be made is no fault of what it looks at.
         said = f"could not be checked: {type(error).__name__}: {error}".splitlines()[0]
-        return [warning(check.code, said, "See that the address and the rights are right, and try again.")]
+        return [warning(check.code, said, "Check the address and the privileges, and try again.")]

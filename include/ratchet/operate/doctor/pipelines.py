@@ -30,39 +30,42 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
         mismatch = layout.misfit(conn, spec)
     if mismatch:
         remedy = (
-            f"`ratchet plan {spec.name}` says all that differs; `ratchet migrate {spec.name}` makes what is missing."
+            f"Run `ratchet plan {spec.name}` to list the differences, and `ratchet migrate {spec.name}` to create "
+            "missing objects."
         )
         yield Finding("tables", Severity.FAULT, mismatch, remedy, error="RAT-204")
     else:
-        yield ok("tables", f"the tables of {', '.join(sink.name for sink in spec.sinks)} fit")
+        yield ok("tables", f"the tables of {', '.join(sink.name for sink in spec.sinks)} match the spec")
 
 
 def _halt(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.snapshot() as conn:
         halt = halts.halt(conn, spec.name)
     if halt:
-        remedy = "Correct the cause, then clear the run or retry; or void the transaction."
+        remedy = "Fix the cause, then clear the run or retry the transaction. Alternatively, void it."
         yield Finding("halt", Severity.FAULT, why_halted(halt), remedy, error="RAT-405")
     else:
-        yield ok("halt", "the line is not halted")
+        yield ok("halt", "the pipeline is not halted")
 
 
 def _pause(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     pause = status(ledger, spec.name).pause
     if pause:
-        remedy = f"`ratchet resume {spec.name} --reason …` when it may go on; until then Kafka has to keep its records."
+        remedy = (
+            f"Run `ratchet resume {spec.name} --reason …` when ready. Kafka must retain the unread records until then."
+        )
         yield warning("pause", why_paused(spec.name, pause), remedy)
     else:
-        yield ok("pause", "the line is not paused")
+        yield ok("pause", "the pipeline is not paused")
 
 
 def _maintenance(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     state = status(ledger, spec.name)
-    last = f"maintenance was here last at {utc(state.maintained_at)}" if state.maintained_at else "it was never here"
+    last = f"maintenance last ran at {utc(state.maintained_at)}" if state.maintained_at else "maintenance has never run"
     if state.topic is None:
-        yield ok("maintenance", "the line has not begun")
+        yield ok("maintenance", "the pipeline has not run yet")
     elif state.unattended:
-        message = f"{last}: lost work waits for the next run, and nothing is cleaned"
-        yield warning("maintenance", message, "Unpause the maintenance DAG, and look into the log of its last run.")
+        message = f"{last}: abandoned transactions wait for the next run, and no cleanup is done"
+        yield warning("maintenance", message, "Unpause the maintenance DAG, and check the log of its last run.")
     else:
         yield ok("maintenance", last)

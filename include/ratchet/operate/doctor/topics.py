@@ -45,7 +45,7 @@ def checks(kafka: Mapping[str, str], ledger: Ledger | None, specs: Iterable[Pipe
 def _brokers(kafka: Mapping[str, str]) -> Iterator[Finding]:
     with Kafka(dict(kafka)) as client:
         _ = client.admin
-        yield ok("kafka", f"Kafka at {client.servers} answers")
+        yield ok("kafka", f"Kafka at {client.servers} is reachable")
 
 
 def _versions(kafka: Mapping[str, str]) -> Iterator[Finding]:
@@ -58,11 +58,14 @@ def judged_versions(found: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
     """Of {broker: the version of Kafka that its protocol shows, in which bug-fix releases are alike}."""
     old = {node: held for node, held in sorted(found.items()) if held < NEEDED}
     for node, held in old.items():
-        said = f"broker {node} speaks as Kafka {_dotted(held)}, which gives topics no ids"
+        said = f"broker {node} uses the protocol of Kafka {_dotted(held)}, which has no topic ids"
         yield fault("kafka-version", said, f"Upgrade the brokers to {_dotted(NEEDED)} or later.")
     if not old:
         spoken = " and ".join(_dotted(held) for held in sorted(set(found.values())))
-        yield ok("kafka-version", f"of {len(found)} brokers each speaks as Kafka {spoken}, or later")
+        yield ok(
+            "kafka-version",
+            f"{counted(len(found), 'broker uses', 'brokers use')} the protocol of Kafka {spoken} or later",
+        )
 
 
 def _dotted(of: tuple[int, ...]) -> str:
@@ -72,7 +75,7 @@ def _dotted(of: tuple[int, ...]) -> str:
 def _topic(kafka: Mapping[str, str], spec: Pipeline) -> Iterator[Finding]:
     with Kafka(dict(kafka)) as client:
         offsets = client.offsets(spec.source)
-    has, may = ("has", "may") if len(offsets.topics) == 1 else ("have", "may each")
+    has, may = ("has", "can") if len(offsets.topics) == 1 else ("have", "can each")
     yield ok("topic", f"{offsets.title} {has} {counted(len(offsets.stable), 'partition')} and {may} be read")
     hangs = offsets.held_back(only_hanging=True)
     if hangs:
@@ -84,26 +87,26 @@ def _topic_id(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Itera
     with Kafka(dict(kafka)) as client:
         told = client.topics(spec.source, line.topics if line else None)
     if line is None:
-        yield ok("topic-id", "the line has not begun")
+        yield ok("topic-id", "the pipeline has not run yet")
         return
     try:
         membership.check(spec, line.topics, told)
     except TopicChanged as error:
-        remedy = "Give the pipeline a new name, and its sinks new tables, to begin anew with this topic."
+        remedy = "To start over with this topic, give the pipeline a new name and its sinks new tables."
         if any(spec.source.wants(each.name) for each in line.topics):
-            remedy = f"`ratchet accept-loss {spec.name} --dry-run --reason …` says what going on would mean."
+            remedy = f"Run `ratchet accept-loss {spec.name} --dry-run --reason …` to see the effect of continuing."
         yield Finding("topic-id", Severity.FAULT, str(error), remedy, error=error.code)
         return
     new = sorted(membership.added(line.topics, told))
-    joins = f"; {titled([told.names[n] for n in new])} joins with the next run" if new else ""
-    are = "is the one" if len(line.topics) == 1 else "are the ones"
-    yield ok("topic-id", f"{line.topics.title} {are} that the ledger's ranges are of{joins}")
+    joins = f"; the next run adds {titled([told.names[n] for n in new])}" if new else ""
+    are = "has the id" if len(line.topics) == 1 else "have the ids"
+    yield ok("topic-id", f"{line.topics.title} {are} recorded in the ledger{joins}")
 
 
 def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     line = _line(ledger, spec)
     if line is None:
-        yield ok("records", "the line has not begun")
+        yield ok("records", "the pipeline has not run yet")
         return
     with ledger.snapshot() as conn:
         # Before Kafka is asked: what is planned meanwhile is beyond it, and not lost.
@@ -112,7 +115,7 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
     with Kafka(dict(kafka)) as client:
         offsets = client.offsets(spec.source, known=KnownLogs(line.topics, known))
     if membership.made_again(line.topics, offsets) or membership.gone(spec, line.topics, offsets):
-        yield warning("records", "not checked, since a topic is another one", "See topic-id.")
+        yield warning("records", "not checked, because a topic was recreated or is missing", "See the topic-id check.")
         return
     try:
         check_readable(spec.name, course, offsets)
@@ -122,10 +125,10 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
             if why:
                 raise TombstonesLost(f"{spec.name}: {why}")
     except (RecordsLost, TopicChanged) as error:
-        remedy = f"`ratchet explain {error.code}` says what to do."
+        remedy = f"Run `ratchet explain {error.code}` for the remedy."
         yield Finding("records", Severity.FAULT, str(error), remedy, error=error.code)
         return
-    yield ok("records", "Kafka has every record that the next plan starts with")
+    yield ok("records", "Kafka still has the records at which the next transaction starts")
 
 
 def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
@@ -136,32 +139,36 @@ def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iter
         ends = brokers.ends(names)
         found = lags(conn, [spec.name], ends, brokers.times).get(spec.name)
     if found is None:
-        yield ok("retention", "the line has not begun")
+        yield ok("retention", "the pipeline has not run yet")
         return
     if found.is_made_again or not found.is_told:
-        yield warning("retention", "not foretold, since a topic is another one or is not there", "See topic-id.")
+        yield warning(
+            "retention", "not estimated, because a topic was recreated or is missing", "See the topic-id check."
+        )
         return
     if all(each.retention_ms is None and each.retention_bytes is None for each in ends.values()):
-        yield ok("retention", "Kafka keeps records without a limit")
+        yield ok("retention", "Kafka's retention is unlimited")
         return
     if not found.partitions:
-        yield ok("retention", "no record is unread")
+        yield ok("retention", "there are no unread records")
         return
     told = [(part.deleted_at, part) for part in found.partitions if part.deleted_at]
     if not told:
-        yield warning("retention", "not foretold: Kafka has not said how old records are", "Examine it again.")
+        yield warning(
+            "retention", "not estimated: Kafka did not report the records' timestamps", "Run `ratchet doctor` again."
+        )
         return
     deleted_at, first = min(told, key=lambda each: each[0])
     left, kept = deleted_at - found.at, deleted_at - (first.oldest_at or found.at)
     place = f"{first.topic}-{first.partition}"
-    where = f"{counted(found.records, 'offset is', 'offsets are')} not committed; the oldest of {place}"
-    remedy = "Let more runs begin, or lengthen the topic's retention.ms."
+    where = f"{counted(found.records, 'offset is', 'offsets are')} not committed; the oldest record in {place}"
+    remedy = "Run the pipeline more often, or increase the topic's retention.ms."
     if left <= timedelta(0):
-        yield fault("retention", f"{where} is older than it is kept: Kafka may delete it at any moment", remedy)
+        yield fault("retention", f"{where} is past its retention, so Kafka may delete it at any time", remedy)
     elif left < kept * ENOUGH:
         yield warning("retention", f"{where} may be deleted in {_span(left)}", remedy)
     else:
-        yield ok("retention", f"{where} stays for {_span(left)} at least")
+        yield ok("retention", f"{where} is retained for at least {_span(left)}")
 
 
 def _line(ledger: Ledger, spec: Pipeline) -> Line | None:

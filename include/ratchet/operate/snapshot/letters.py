@@ -208,7 +208,7 @@ def _behind(after: str | None) -> list[ColumnElement[bool]]:
     try:
         txid, partition, offset = map(int, after.split("."))
     except ValueError:
-        raise SettingsError(f"{after!r} is no place among dead letters; give what a page says is next") from None
+        raise SettingsError(f"Invalid dead-letter cursor {after!r}. Use the cursor from the previous page.") from None
     further = or_(_AT > partition, and_(_AT == partition, _c.offset > offset))
     return [_c.txid <= txid, or_(_c.txid < txid, further)]
 

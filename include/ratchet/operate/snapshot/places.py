@@ -156,14 +156,14 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
             if getattr(error.orig, "sqlstate", None) != _CANCELED:
                 raise
             raise SettingsError(
-                f"{spec.name}: {sink}: the search took longer than {seconds:g} s; give the sink an index of these "
-                "columns, or look with `ratchet origin`, which waits"
+                f"{spec.name}: {sink}: the search took longer than {seconds:g} s. Create an index on these columns, "
+                "or use `ratchet origin`, which has no timeout."
             ) from None
         except (DataError, ProgrammingError) as error:
             state = getattr(error.orig, "sqlstate", None)
             raise SettingsError(
-                f"{spec.name}: {sink}: a value is none of its column's type, or PostgreSQL does not compare that type "
-                f"({state})"
+                f"{spec.name}: {sink}: a value is invalid for its column's type, or PostgreSQL cannot compare that "
+                f"type ({state})"
             ) from None
         names = ", ".join(line.topics.names)
         seen = {txid: _applied(conn, spec.name, txid) for txid in {row[0] for row in rows}}
@@ -267,7 +267,7 @@ def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Sink:
     columns = of.key_names or [*(column.name for column in (*of.written, TXID)), TOPIC]
     for column in key:
         if column not in columns:
-            raise SettingsError(f"{spec.name}: {name} has no column {column!r} to look by; it has {', '.join(columns)}")
+            raise SettingsError(f"{spec.name}: {name} has no searchable column {column!r}; it has {', '.join(columns)}")
     if of.key_names and set(key) != set(of.key_names) or not key:
-        raise SettingsError(f"{spec.name}: {name} is looked up by its whole key: {', '.join(columns)}")
+        raise SettingsError(f"{spec.name}: a search of {name} needs its whole key: {', '.join(columns)}")
     return of

@@ -19,7 +19,7 @@ def lines_of(of: Status) -> list[str]:
     """A pipeline in lines: where the head is, what a person should know, and each unfinished transaction."""
     said = [f"{of.pipeline}: the head is {of.head} of {of.last_txid}, the last commit was {utc(of.committed_at)}"]
     if not of.has_tables:
-        said.append(f"  its tables are missing: `ratchet migrate {of.pipeline}` makes them")
+        said.append(f"  its tables are missing; run `ratchet migrate {of.pipeline}` to create them")
     halt = halt_of(of)
     said += [f"  HALTED: {halt}"] if halt else []
     said += [f"  REFUSED: {refusal}" for refusal in refusals_of(of)]
@@ -62,13 +62,13 @@ def asked_of(of: Status) -> str | None:
     said = " and ".join(counted(number, kind) for number, kind in kinds if number)
     if not said:
         return None
-    return f"{said} {'is asked for and waits' if of.replays == 1 else 'are asked for and wait'} for a run"
+    return f"{said} {'is' if of.replays == 1 else 'are'} queued for the next runs"
 
 
 def what_of(of: Revision | Bar) -> str:
     """What a revision is of its transaction."""
     if not of.revision:
-        return "the first result"
+        return "the original result"
     if of.releases is None:
         return "replay"
     which = f" whose errors contain {of.releases!r}" if of.releases else ""
@@ -80,8 +80,8 @@ def unattended_of(of: Status) -> str | None:
     """Since when the maintenance was not here."""
     if of.unattended is None:
         return None
-    last = f"maintenance was here last at {utc(of.maintained_at)}" if of.maintained_at else "maintenance was never here"
-    return f"{last}; is its DAG paused? without it lost work waits for the next run"
+    last = f"maintenance last ran at {utc(of.maintained_at)}" if of.maintained_at else "maintenance has never run"
+    return f"{last}, so abandoned transactions wait for the next run. Check whether the maintenance DAG is paused."
 
 
 def next_source_of(of: Status) -> str | None:
@@ -90,39 +90,41 @@ def next_source_of(of: Status) -> str | None:
     if waits is None:
         return None
     left = [f"{part.topic}-{part.partition} from {part.from_offset} to {part.until_offset}" for part in waits.left]
-    begins = f"source {waits.source} begins when source {waits.present} is planned to its end"
-    return f"{begins}: {', '.join(left) or 'it is'}"
+    begins = f"source generation {waits.source} starts when generation {waits.present} is fully planned"
+    return f"{begins}; remaining: {', '.join(left) or 'nothing'}"
 
 
 def destination_of(pipeline: str, of: Reached) -> str:
     """How far a destination has come, and what a person can do about it."""
     if of.detached_at is not None:
-        lacks = f", and lacks {counted(of.last - of.step, 'step')}" if of.last > of.step else ""
+        lacks = f", with {counted(of.last - of.step, 'undelivered commit')}" if of.last > of.step else ""
         return (
-            f"{of.destination}, of {of.sink}: DETACHED since {utc(of.detached_at)} by {of.detached_by}: "
-            f"{of.detached_why}; it has step {of.step}{lacks}; `{command_for('attach', pipeline, of.destination)}` "
-            "brings it back"
+            f"{of.destination} (sink {of.sink}): DETACHED since {utc(of.detached_at)} by {of.detached_by}: "
+            f"{of.detached_why}; at sequence number {of.step}{lacks}; run "
+            f"`{command_for('attach', pipeline, of.destination)}` to resume delivery"
         )
     if of.last > of.step:
         return (
-            f"{of.destination}, of {of.sink}: BEHIND, at step {of.step} of {of.last}, since {utc(of.waits_since)}; "
-            "nothing more is committed until it has the rest"
+            f"{of.destination} (sink {of.sink}): BEHIND, at sequence number {of.step} of {of.last}, since "
+            f"{utc(of.waits_since)}; further commits wait until it catches up"
         )
     skipped = f"; {counted(of.skipped, 'row was', 'rows were')} skipped" if of.skipped else ""
-    return f"{of.destination}, of {of.sink}: has all, step {of.step}{skipped}"
+    return f"{of.destination} (sink {of.sink}): up to date at sequence number {of.step}{skipped}"
 
 
 def notices_of(of: Status) -> Iterator[str]:
     """Of revisions that were asked for: which were given up, and which were done with other code."""
     for asked in of.given_up:
-        what = f"the revision of transaction {asked.txid} that {asked.who} has asked for is given up: {asked.given_up}"
-        yield f"{what}; `ratchet replay {of.pipeline} --from {asked.txid} --cancel --reason …` forgets it"
+        what = f"the revision of transaction {asked.txid} requested by {asked.who} was given up: {asked.given_up}"
+        yield (
+            f"{what}; run `ratchet replay {of.pipeline} --from {asked.txid} --cancel --reason …` to remove the request"
+        )
     done: dict[tuple[str | None, str], list[int]] = {}
     for row in of.otherwise:
         done.setdefault((row.asked_code, row.code), []).append(row.txid)
     for (asked_code, code), txids in done.items():
-        what = f"the revision of {spans(txids)} was asked for with code {asked_code} and done with code {code}"
-        yield f"{what}; where that was the older one, ask for it again"
+        what = f"the revision of {spans(txids)} was requested with code version {asked_code} but processed with {code}"
+        yield f"{what}; if that is the older version, request it again"
 
 
 def why_of(of: Status, row: Standing) -> str:
@@ -131,21 +133,24 @@ def why_of(of: Status, row: Standing) -> str:
         when = f"after `ratchet resume {of.pipeline}` " if of.is_paused_before(row) else ""
         by = f"its run {row.run_id} has ended; {when}the next run of any kind adopts it"
     else:
-        by = f"run {row.run_id} works on it"
+        by = f"run {row.run_id} is working on it"
     match row.waits:
         case Waits.PERSON:
-            return "it has failed, and halts the line until a person decides"
+            return "it has failed, and the pipeline is halted until an operator intervenes"
         case Waits.CLEAR:
             retry = f"`ratchet retry {row.pipeline} {row.txid}`"
-            return f"given up: {row.reason}; the old result stays, and the line goes on; {retry} tries it once more"
+            return (
+                f"given up: {row.reason}; the previous result remains, and the pipeline continues; run {retry} to "
+                "retry it"
+            )
         case Waits.VOTES:
             return f"{counted(row.slices - row.voted, 'slice has not voted', 'slices have not voted')}; {by}"
         case Waits.RETRY:
             return f"aborted: {row.reason}; {by}"
         case Waits.COMMIT:
-            return f"prepared, and waits for no turn; {by}" if row.revision else f"prepared; it is its turn; {by}"
+            return f"prepared; ready to commit; {by}" if row.revision else f"prepared; next to commit; {by}"
         case Waits.PAUSE:
-            return f"prepared; the line is paused {behind_of(of.pause) if of.pause else 'before it'}; {by}"
+            return f"prepared; the pipeline is paused {behind_of(of.pause) if of.pause else 'before it'}; {by}"
         case Waits.TURN:
             first = next((t for t in of.unfinished if t.txid == row.before and not t.revision), None)
             # What is not among the unfinished ones, and has the head before it, is a void that the head passes next.
