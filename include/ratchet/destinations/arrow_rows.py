@@ -118,13 +118,13 @@ def _check(unfit: pa.Array, where: str) -> None:
     column_names = unfit.drop_null()
     if len(column_names):
         raise DestinationRefused(
-            f"{where}: column {column_names[0]} has a day outside of the years 1 to 9999, or NaN or an infinity in an "
-            "array; nothing was sent; have the transform keep such rows out"
+            f"{where}: column {column_names[0]} contains a date outside the years 1 to 9999, or NaN or infinity in an "
+            "array; nothing was sent. Filter out such rows in the transform."
         )
 
 
 def _decode_nested(decoder: JsonDecoder, values: pa.Array, where: str) -> dict[str, pa.Array]:
     decoded = decoder.decode(values)
     if decoded.errors.null_count < len(values):
-        raise StageMismatch(f"{where}: a row of the ledger cannot be read; nothing was sent")
+        raise StageMismatch(f"{where}: a row in the ledger's database cannot be decoded; nothing was sent")
     return dict(zip(decoded.columns.schema.names, decoded.columns.columns, strict=True))

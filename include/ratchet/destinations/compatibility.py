@@ -19,13 +19,17 @@ def unfit_for_json(kind: Type) -> str | None:
             return None
     for each in within:
         if isinstance(each, Timestamp) and each.unit is not None:
-            return f"within others a moment is text, and {each} would be read from a number; declare it a timestamp"
+            return f"nested timestamps are written as text, but {each} is read from a number; declare it as timestamp"
     return next(filter(None, map(unfit_for_json, within)), None)
 
 
 def unfit_for_key(column: Column) -> str | None:
     """Return a one-line reason why the column cannot be the record key, or None."""
-    return None if is_scalar(column.type) else f"a {column.type} has no one text; a key is a column of a single value"
+    return (
+        None
+        if is_scalar(column.type)
+        else f"type {column.type} has no canonical text form; use a scalar column as the key"
+    )
 
 
 def as_rendered(column: Column) -> Column:

@@ -180,7 +180,7 @@ class Content:
         try:
             yield
         except (psycopg.OperationalError, psycopg.InterfaceError) as error:
-            raise LedgerUnreachable(f"the ledger did not answer while rows were read: {error}") from error
+            raise LedgerUnreachable(f"the ledger did not respond while rows were being read: {error}") from error
         except psycopg.Error as error:
             # The original message may quote a value.
             message = postgres_said(error, private=True)
@@ -265,10 +265,11 @@ class Change(Content):
     def _check(self, row_count: int) -> None:
         if row_count != self.rows:
             raise StageMismatch(
-                f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(row_count, 'row')} of "
-                f"it, and its votes say {self.rows:,}: rows have expired, were erased, or are missing, which `ratchet "
-                "verify` tells; nothing was sent; `ratchet attach NAME DESTINATION --anew --reason …` sends what is "
-                "there, `ratchet detach NAME DESTINATION --reason …` lets the line go on"
+                f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(row_count, 'row')} for "
+                f"it, but its votes record {self.rows:,}; nothing was sent. Run `ratchet verify` to see whether rows "
+                "have expired, were erased or are missing. Then run `ratchet attach NAME DESTINATION --anew --reason "
+                "…` to send the remaining rows, or `ratchet detach NAME DESTINATION --reason …` to continue without "
+                "the destination."
             )
 
 

@@ -33,7 +33,7 @@ class Mark:
     token: int
 
     def __str__(self) -> str:
-        return f"step {self.step} ({self.token:016x})"
+        return f"sequence number {self.step} ({self.token:016x})"
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ class Outside(ABC):
     respond. After the latter, only the marker shows whether the change took effect.
     """
 
-    GONE: ClassVar = "its mark is gone"
+    GONE: ClassVar = "its commit marker is missing"
     """The message for a destination that was started but has no marker."""
     EXACT_TRIALS: ClassVar[bool] = False
     """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
@@ -128,15 +128,15 @@ class Outside(ABC):
 def no_answer(where: str, said: str) -> DestinationUnreachable:
     """Build the error for a destination that did not respond, which leaves the outcome unknown."""
     return DestinationUnreachable(
-        f"{where}: {said}; what is committed waits for it, and its mark tells what it has taken"
+        f"{where}: {said.rstrip('.')}. Committed rows will be delivered once the destination is reachable."
     )
 
 
 def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRefused:
     """Build the error for a rejected change. The marker shows whether it took effect."""
     return DestinationRefused(
-        f"{where}: {said}; its mark tells what it has taken; correct that there, or `ratchet detach {owner.pipeline} "
-        f"{address} --reason …`"
+        f"{where}: {said.rstrip('.')}. Delivery will resume from the commit marker. Correct the cause in the "
+        f"destination, or run `ratchet detach {owner.pipeline} {address} --reason …`."
     )
 
 

@@ -49,4 +49,4 @@ def _say(state: RetryCallState) -> None:
     if state.attempt_number == 1 and state.outcome is not None:
         why = " ".join(str(state.outcome.exception()).split())
         log = structlog.get_logger("ratchet")
-        log.warning(f"waits up to {WAIT_SECONDS:g} s for a connection to the ledger: {why}")
+        log.warning(f"Waiting up to {WAIT_SECONDS:g} s for a connection to the ledger: {why}")

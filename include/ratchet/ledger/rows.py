@@ -97,7 +97,9 @@ class Line(_Row):
         """Behind which transaction the line is paused, and by whom; None if it is not."""
         if self.paused_behind is None:
             return None
-        assert self.paused_by is not None and self.paused_why is not None and self.paused_at is not None, "it is whole"
+        assert self.paused_by is not None and self.paused_why is not None and self.paused_at is not None, (
+            "all pause columns must be set"
+        )
         return Pause(self.paused_behind, self.paused_by, self.paused_why, self.paused_at)
 
     def is_paused_before(self, txid: int) -> bool:

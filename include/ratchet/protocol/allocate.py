@@ -76,7 +76,9 @@ def lengthen(
             due.ask(conn, line, kafka.offsets)
         return _full(spec, line)
     if spec.plan == "interval" and wants.interval_end is None:
-        why = f"{spec.name}: nothing is abandoned, and a run without a data interval plans nothing"
+        why = (
+            f"{spec.name}: there is no abandoned transaction to adopt, and a run without a data interval plans nothing"
+        )
         return Skipped(Skip.NO_INTERVAL, why)
     return _allocate(conn, spec, run, line, kafka, wants) if kafka else ask(conn, line)
 
@@ -88,7 +90,7 @@ def _full(spec: Pipeline, line: Line) -> Skipped:
     return Skipped(
         Skip.MAX_IN_FLIGHT,
         f"{spec.name}: {counted(line.in_flight, 'transaction is', 'transactions are')} unfinished, {line.turn} to "
-        f"{line.last_txid}; max_in_flight is {spec.max_in_flight}; their runs will take the rest",
+        f"{line.last_txid}; max_in_flight is {spec.max_in_flight}; their runs will process the remaining records",
     )
 
 
@@ -139,7 +141,10 @@ def _allocate(
         begun = beginning.of_first(conn, line)
         why = "; ".join((_why_nothing(conn, line, offsets, wants), *([str(begun)] if begun else [])))
         if due.is_asked_for(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
-            why = "all that a schedule or a person has asked for is taken; what has come since waits for the next time"
+            why = (
+                "all records requested by a scheduled or manual run are already planned; newer records wait for the "
+                "next such run"
+            )
         return Skipped(Skip.NO_RECORDS, f"{spec.name}: {why}")
     term = tombstones.term(looks, {r.partition: r.from_offset for r in planned}) if looks else None
     row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=term)
@@ -163,7 +168,7 @@ def _why_nothing(conn: Connection, line: Line, offsets: TopicOffsets, wants: Wan
     held = offsets.held_back()
     behind = f"; {held}" if held else ""
     if wants.interval_end is None or offsets.wanted is None:
-        return f"no records wait in {offsets.title} below its last stable offset{behind}"
+        return f"no records are waiting in {offsets.title} below its last stable offset{behind}"
     by = taken_by(conn, line, offsets.wanted)
-    before = f"no records from before {utc(wants.interval_end)} wait in {offsets.title}"
+    before = f"no records from before {utc(wants.interval_end)} are waiting in {offsets.title}"
     return (f"{before}: transaction {by} took the last of them" if by else before) + behind

@@ -40,7 +40,7 @@ class WaitingRecords:
 
     @property
     def message(self) -> str:
-        return counted(self.records, "record waits", "records wait")
+        return counted(self.records, "record is waiting", "records are waiting")
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ class AskedRevision:
 
     @property
     def message(self) -> str:
-        return f"{self.who} has asked for a revision of transaction {self.txid}"
+        return f"{self.who} requested a revision of transaction {self.txid}"
 
 
 def wants_another_run(

@@ -72,7 +72,7 @@ class Arrived:
 
     def waiting(self, now: float, planned: Ends) -> int:
         """How many offsets wait beyond the plans; without any, the line is looked at again when the topic grows."""
-        assert self._ends is not None, "it was seen before"
+        assert self._ends is not None, "the end offsets must have been read first"
         while self._grown and all(planned.get(p, 0) >= at for p, at in self._grown[0][1].items()):
             self._grown.popleft()
         found = sum(max(0, at - planned.get(p, 0)) for p, at in self._ends.items())
@@ -82,10 +82,14 @@ class Arrived:
     def why(self, now: float, records: int) -> str | None:
         """Why so many records are a reason for a run, in a line; None if they are none yet."""
         if records >= self.of.min_records:
-            return counted(records, "record waits", "records wait")
+            return counted(records, "record is waiting", "records are waiting")
         since = self._grown[0][0] if self._grown else now
         if records and now - since >= self.of.max_wait:
-            waited = f"have waited for {now - since:.0f} s" if since > float("-inf") else "wait since before this watch"
+            waited = (
+                f"waiting for {now - since:.0f} s"
+                if since > float("-inf")
+                else "waiting since before the trigger started"
+            )
             return f"{counted(records, 'record')} {waited}"
         return None
 

@@ -38,8 +38,8 @@ class Beginning:
         places = [f"{self.topics.said(p)} at {at}" for p, at in sorted(self.starts.items())]
         more = f" and {len(places) - _NAMED} more" if len(places) > _NAMED else ""
         before = sum(at - self.logs[p] for p, at in self.starts.items())
-        left = f"; the {before:,} offsets that Kafka had before that are no part of it" if before else ""
-        return f"the line begins by begin={_short(self.rule)}: {', '.join(places[:_NAMED])}{more}{left}"
+        left = f"; {before:,} earlier offsets in Kafka are skipped" if before else ""
+        return f"the pipeline starts with begin={_short(self.rule)}: {', '.join(places[:_NAMED])}{more}{left}"
 
     @classmethod
     def read(cls, topics: Topics, said: Mapping[str, Any]) -> Beginning:
@@ -66,7 +66,10 @@ def chosen(spec: Pipeline, offsets: TopicOffsets) -> Beginning:
             starts = offsets.stable
         case datetime():
             if offsets.since is None:
-                raise Fenced(f"{spec.name}: the line was dropped while this run began; nothing was begun; run again")
+                raise Fenced(
+                    f"{spec.name}: the pipeline was dropped while this run was starting, so no transaction was "
+                    "started. Run it again."
+                )
             starts = offsets.since
         case _:
             starts = _checked(spec.name, _by_line(spec.name, topic.begin, offsets), offsets)
@@ -83,8 +86,8 @@ def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> Beginning
     begin = spec.source.begin
     if isinstance(begin, datetime) and conn.execute(select(func.clock_timestamp() < literal(begin))).scalar_one():
         raise SpecError(
-            f"{spec.name}: Topic.begin: {utc(begin)} has not come yet, and records from before it would be taken until "
-            "then; nothing was begun; give a time that has come, or let the first run begin after it"
+            f"{spec.name}: Topic.begin: {utc(begin)} is in the future, so earlier records would be loaded until then; "
+            "no transaction was started. Use a time in the past, or start the first run after that time."
         )
     return chosen(spec, offsets)
 
@@ -118,8 +121,8 @@ def tell_change(conn: Connection, spec: Pipeline, line: Line) -> str | None:
     if rule == begun_by:
         return None
     return (
-        f"Topic.begin is {_short(rule)} now, and the line has begun by {_short(begun_by)}: it goes on where its plans "
-        "have ended"
+        f"Topic.begin is now {_short(rule)}, but the pipeline started with {_short(begun_by)} and continues from its "
+        "last planned offsets"
     )
 
 
@@ -132,7 +135,9 @@ def _by_line(pipeline: str, begin: Offsets, offsets: TopicOffsets) -> dict[int, 
             continue
         number = topics.number(str(key))
         if number is None:
-            raise SpecError(f"{pipeline}: Topic.begin: {key!r} is none of {topics.title}; nothing was begun")
+            raise SpecError(
+                f"{pipeline}: Topic.begin: {key!r} does not match {topics.title}; no transaction was started"
+            )
         found |= {of_line(number, partition): offset for partition, offset in at.items()}
     return found
 
@@ -144,20 +149,20 @@ def _checked(pipeline: str, begin: Mapping[int, int], offsets: TopicOffsets) -> 
     if absent:
         topic, partition = topics.place(absent[0])
         has = ", ".join(map(str, topics.by_topic(offsets.stable)[topic]))
-        raise SpecError(f"{where}: topic {topic} has no partition {partition}; it has {has}; nothing was begun")
+        raise SpecError(f"{where}: topic {topic} has no partition {partition}, only {has}; no transaction was started")
     if unnamed:
         topic, partition = topics.place(unnamed[0])
         raise SpecError(
-            f"{where}: topic {topic} has partition {partition} as well, and nothing says where it begins; nothing was "
-            "begun; name all partitions"
+            f"{where}: no start offset is given for partition {partition} of topic {topic}; no transaction was "
+            "started. List all partitions."
         )
     for p, at in sorted(begin.items()):
         first, end = offsets.beginning[p], offsets.end.get(p, offsets.stable[p])
         topic, partition = topics.place(p)
         if not first <= at <= end:
             raise SpecError(
-                f"{where}: topic {topic}: the log of partition {partition} is from offset {first} to {end}, and {at} "
-                "is not within; nothing was begun; name an offset of it, its end among them"
+                f"{where}: topic {topic}: offset {at} is out of range for partition {partition}; no transaction was "
+                f"started. Use an offset from {first} to {end}, inclusive."
             )
     return begin
 

@@ -65,10 +65,10 @@ class Skipped:
 def given(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) -> Begun:
     """What a run is given that holds this claim; `how` it came to it, and `why`."""
     line = read_line(conn, spec.name)
-    assert line is not None, "a foreign key holds each transaction to its pipeline"
+    assert line is not None, "a foreign key guarantees that the pipeline exists"
     cut_ = _cut(conn, line, claim)
     waits = None if claim.revision else waits_for(conn, line, claim.txid)
-    place = "it waits for no turn" if claim.revision else "it is next in line"
+    place = "it does not wait for other transactions" if claim.revision else "it is next to commit"
     message = (
         f"{claim}: {why}; {counted(len(cut_), 'slice')}, {counted(sum(map(len, cut_)), 'offset')}; "
         f"epoch {claim.epoch}, claim {claim.number}; {waits or place}"

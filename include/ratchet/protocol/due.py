@@ -47,7 +47,7 @@ def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> 
             line = read_line(conn, spec.name)
         offsets = kafka_offsets(None, KnownLogs(line.topics) if line else None)
     except RatchetError as error:
-        return f"no more is due than before, since Kafka was not heard: {error}"
+        return f"no new records were marked as due because the Kafka request failed: {error}"
     with ledger.begin() as conn:
         line = lock_pipeline(conn, spec.name)
         if line is not None and not membership.made_again(line.topics, offsets):

@@ -36,8 +36,8 @@ def expire(ledger: Ledger, spec: Pipeline) -> Iterator[str]:
             until, gone = done[0], gone + done[1]
         if until is not None:
             yield (
-                f"{spec.name}: {sink.name}: rows of transactions up to {until} are older than {sink.expires_after} and "
-                f"deleted, {counted(gone, 'row')}"
+                f"{spec.name}: {sink.name}: deleted {counted(gone, 'row')} older than {sink.expires_after}, from "
+                f"transactions up to {until}"
             )
 
 

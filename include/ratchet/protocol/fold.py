@@ -41,11 +41,11 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
     own, awaited = meaning.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
     if any(set(voted) != names for _, _, voted in votes):
         raise Failed from StageMismatch(
-            f"{spec.name}: transaction {row.txid} was prepared for other sinks than today's"
+            f"{spec.name}: transaction {row.txid} was prepared for different sinks than the spec now declares"
         )
     if gone := sorted(names - relations.keys()):
         raise Failed from StageMismatch(
-            f"{spec.name}: transaction {row.txid}, epoch {row.epoch}: what was staged for {', '.join(gone)} is gone"
+            f"{spec.name}: transaction {row.txid}, epoch {row.epoch}: the staged rows for {', '.join(gone)} are missing"
         )
     for sink in sinks:
         rows = rows_of(votes, sink.name, relations[sink.name], row.txid)
@@ -74,7 +74,7 @@ def failing(spec: Pipeline, where: str) -> Generator[None]:
         if refers_to_nothing(error, spec):
             if spec.foreign_keys_within is not None:
                 raise
-            said += "; if another pipeline brings that row, state in the spec for how long to wait: foreign_keys_within"
+            said += "; if another pipeline loads the referenced row, set foreign_keys_within in the spec to wait for it"
         # A constraint of the target, a sum out of range.
         raise Failed from StageMismatch(said)
 

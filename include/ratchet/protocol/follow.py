@@ -38,8 +38,8 @@ Open = Callable[[Destination, Owner], Reach]
 def nowhere(destination: Destination, owner: Owner) -> Reach:
     """Where no connection is known: SettingsError."""
     raise SettingsError(
-        f"{owner}: {destination.address} lacks what was committed before, and no connection to it is known here; a "
-        "run, or the maintenance, brings it on; try again after that"
+        f"{owner}: {destination.address} has not received earlier commits, and no connection to it is available here. "
+        "Retry after a run or the maintenance DAG has delivered them."
     )
 
 
@@ -102,8 +102,8 @@ def declared(spec: Pipeline, of: DestinationRow) -> tuple[Sink, Destination]:
     sink_name, destination = by_address.get(of.destination, ("", None))
     if destination is None or sink_name != of.sink:
         raise SettingsError(
-            f"{spec.name}: the ledger knows {of.destination} as a destination of {of.sink}, and the spec does not; "
-            f"deploy the spec that declares it, or `{command_for('detach', spec.name, of.destination)}`"
+            f"{spec.name}: the ledger lists {of.destination} as a destination of {of.sink}, but the spec does not. "
+            f"Deploy the spec that declares it, or run `{command_for('detach', spec.name, of.destination)}`."
         )
     return sink_of(spec, of.sink), cast(Destination, destination)
 
@@ -186,7 +186,11 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
         with suppress(RatchetError):
             _record_refusal(ledger, spec, opens, attempted, error, deadline - monotonic())
         raise
-    return [f"{of.destination} is at step {at.step}, {at.step - of.step} further"] if at.step > of.step else []
+    return (
+        [f"{of.destination} advanced by {at.step - of.step} to commit sequence number {at.step}"]
+        if at.step > of.step
+        else []
+    )
 
 
 def _mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
@@ -209,12 +213,12 @@ def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | 
     if mark is None:
         found = outside.GONE
     elif _is_known(ledger, of, mark):
-        found = f"its mark is {mark}, and it was at {start} before: an older copy is in its place"
+        found = f"its commit marker went back from {start} to {mark}, so it was replaced by an older copy"
     else:
-        found = f"its mark is {mark}, which is no step of this ledger; the ledger has it at {start}"
+        found = f"its commit marker is at {mark}, which is unknown to this ledger; the ledger expects {start}"
     raise MarkMoved(
-        f"{where}: {found}; somebody else has written there, or one of the two was restored; nothing was sent; "
-        f"`{command_for('detach', of.pipeline, of.destination)}` lets the line go on without it"
+        f"{where}: {found}. Another writer has changed the destination, or it or the ledger was restored; nothing was "
+        f"sent. Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it."
     )
 
 

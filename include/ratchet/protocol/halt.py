@@ -105,9 +105,9 @@ def why_refused(pipeline: str, destination: str, refusal: Refusal) -> str:
 def ways_out(pipeline: str, txid: int, run_id: str) -> tuple[WayOut, ...]:
     """What a person can do about a halt at a transaction, which a run had last."""
     return (
-        WayOut(f"correct the cause and clear run {run_id}", "the transaction is processed anew"),
-        WayOut("correct the cause and retry", "the next run processes it anew", f"ratchet retry {pipeline} {txid}"),
-        WayOut("give its records up", "it commits nothing", f"ratchet void {pipeline} {txid} --reason …"),
+        WayOut(f"correct the cause and clear run {run_id}", "the transaction is reprocessed"),
+        WayOut("correct the cause and retry", "the next run reprocesses it", f"ratchet retry {pipeline} {txid}"),
+        WayOut("skip its records", "it commits nothing", f"ratchet void {pipeline} {txid} --reason …"),
     )
 
 
@@ -116,7 +116,7 @@ def why_halted(row: Stopped) -> str:
     clear, retry, void = ways_out(row.pipeline, row.txid, row.run_id)
     failures = "1 failure" if row.failures == 1 else f"{row.failures} failures"
     return (
-        f"{row.pipeline} is halted at transaction {row.txid} since {utc(row.halted_at)}, "
-        f"after {failures}: {row.reason}; "
-        f"{clear.what}, or `{retry.command}`, or {void.what} with `{void.command}`"
+        f"{row.pipeline} is halted at transaction {row.txid} since {utc(row.halted_at)}, after {failures}: "
+        f"{str(row.reason).rstrip('.')}. To recover, {clear.what}, or run `{retry.command}`, or {void.what} with "
+        f"`{void.command}`"
     )

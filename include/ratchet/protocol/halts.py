@@ -51,7 +51,7 @@ def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[i
 
 def halt_at(conn: Connection, row: Transaction) -> Halt:
     """The halt of a line at this transaction, as a value."""
-    assert row.halted_at is not None, "the line is halted at it"
+    assert row.halted_at is not None, "the transaction must be halted"
     code = last_code(conn, row) or Halted.code
     return Halt(row.pipeline, row.txid, row.halted_at, row.failures, row.reason or "", code, row.dag_id, row.run_id)
 
@@ -59,5 +59,5 @@ def halt_at(conn: Connection, row: Transaction) -> Halt:
 def why_stopped(row: Transaction) -> str:
     """Why a transaction is halted, or a revision given up, in a line."""
     if row.revision:
-        return f"{row} is given up: {row.reason}; the old result stays"
+        return f"{row} was given up: {row.reason}; the previous result remains"
     return why_halted(row)

@@ -32,28 +32,28 @@ def check(spec: Pipeline, line: Topics, told: Topics) -> None:
     now, name = told.ids, spec.name
     if not any(spec.source.wants(each.name) for each in line):
         raise TopicChanged(
-            f"{name}: the ledger's ranges are of {line.title}, the spec's topic is {spec.source.title}; nothing was "
-            "planned; give the pipeline a new name, and its sinks new tables, to begin anew with this topic"
+            f"{name}: the ledger has offsets for {line.title}, but the spec's topic is {spec.source.title}; nothing "
+            "was planned. To start over with this topic, give the pipeline a new name and its sinks new tables."
         )
     for each in line:
         if now.get(each.name, each.topic_id) != each.topic_id:
             raise TopicChanged(
-                f"{name}: the ledger's ranges are of topic {each.name} with id {each.topic_id}; Kafka's {each.name} "
-                f"has id {now[each.name]}: it was deleted and made again; nothing was planned; "
-                f"`ratchet accept-loss {name} --reason …` goes on with the records of the new one"
+                f"{name}: topic {each.name} was deleted and recreated: its id is {now[each.name]} in Kafka and "
+                f"{each.topic_id} in the ledger; nothing was planned. Run `ratchet accept-loss {name} --reason …` to "
+                "continue with the new topic's records."
             )
     for each in line:
         # Of one that has joined since Kafka was asked the answer knows nothing.
         if each.left or each.name in now or each.name not in told.names:
             continue
         if spec.source.wants(each.name):
-            what, back = "is not in Kafka any more", "bring it back"
+            what, back = "no longer exists in Kafka", "Restore the topic"
         else:
-            what, back = f"is none of the spec's topics, {spec.source.title}", "put it back"
+            what, back = f"is no longer among the spec's topics ({spec.source.title})", "Add it to the spec again"
         raise TopicChanged(
-            f"{name}: topic {each.name} of the line {what}; nothing was planned; {back}, or leave it with "
-            f"`ratchet accept-loss {name} --reason …`: what was committed of it stays, what was planned and cannot be "
-            "read is given up, and nothing more of it is taken"
+            f"{name}: topic {each.name} {what}; nothing was planned. {back}, or remove it from the pipeline with "
+            f"`ratchet accept-loss {name} --reason …`, which keeps its committed rows, skips planned records that "
+            "cannot be read, and stops reading it."
         )
 
 
@@ -109,7 +109,7 @@ def told(of: Beginning) -> str:
     """That a topic has joined, and where it begins, in a line."""
     names = titled([*of.topics.by_topic(of.starts)])
     places = ", ".join(f"{of.topics.said(p)} at {at}" for p, at in of.starts.items())
-    return f"{names} joins the line by join={of.rule}: {places}"
+    return f"added {names} to the pipeline with join={of.rule}: {places}"
 
 
 def gone(spec: Pipeline, line: Topics, offsets: TopicOffsets) -> set[int]:

@@ -33,7 +33,11 @@ class Notice:
     error: str | None
 
     def __str__(self) -> str:
-        return f"{self.name} was told of the halt" if self.error is None else f"{self.name} was not told: {self.error}"
+        return (
+            f"{self.name} was notified of the halt"
+            if self.error is None
+            else f"{self.name} could not be notified: {self.error}"
+        )
 
 
 def tell(ledger: Ledger, spec: Pipeline, who: str, call: Call) -> list[Notice]:

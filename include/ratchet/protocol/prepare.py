@@ -43,8 +43,8 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
     before = _read_before(conn, row) if spec.source.compacted else None
     if before is not None and records != before:
         why = (
-            f"compaction has removed some of its records: {records:,} were read, and {before:,} when its result was "
-            "made"
+            f"compaction has removed some of its records: {records:,} were read, but the previous result was computed "
+            f"from {before:,}"
         )
         now = func.clock_timestamp()
         row = move(conn, row, State.ABORTED, who=row.run_id, why=why, reason=why, halted_at=now, claim_ended=True)

@@ -60,7 +60,7 @@ def forget(conn: Connection, pipeline: str, first: int, last: int, who: str, why
     mine = (replays.c.pipeline == pipeline, replays.c.txid.between(first, last))
     gone = sorted(conn.execute(delete(replays).where(*mine).returning(replays.c.txid)).scalars())
     for txid in gone:
-        _record(conn, pipeline, txid, who, f"not any more: {why}")
+        _record(conn, pipeline, txid, who, f"cancelled: {why}")
     return gone
 
 
@@ -141,9 +141,7 @@ def begin_next(
             mine = (replays.c.pipeline == spec.name, replays.c.txid == wanted.txid)
             conn.execute(update(replays).where(*mine).values(given_up=str(error)))
             _record(conn, spec.name, wanted.txid, str(run), f"given up: {error}")
-            lost.append(
-                f"the revision of transaction {wanted.txid} that {wanted.who} has asked for is given up: {error}"
-            )
+            lost.append(f"the revision of transaction {wanted.txid} requested by {wanted.who} was given up: {error}")
             continue
         taken(conn, spec.name, wanted.txid)
         return (claim, wanted), lost

@@ -81,9 +81,9 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
     lost = min((one.txid for one in touching if one.txid <= line.compacted), default=None)
     if lost is not None:
         raise StageMismatch(
-            f"{of.pipeline}: {of.destination} has step {after} of {last.step}, and which keys transaction {lost} has "
-            f"touched nobody knows any more: the deltas up to {line.compacted} are merged into a base; nothing was "
-            f"sent; `{_rebuild(of)}` sends the whole state"
+            f"{of.pipeline}: {of.destination} is at commit sequence number {after} of {last.step}, but the keys "
+            f"changed by transaction {lost} are no longer known because the deltas up to {line.compacted} were "
+            f"compacted; nothing was sent. Run `{_rebuild(of)}` to send the full state."
         )
     newest = {one.txid: one.revision for one in touching if not one.is_release}
     # Of what a later revision has replaced the keys are noted beside the deltas.
@@ -144,9 +144,10 @@ def _check_deltas(
     found = delta.number_of(conn, sink, txids, writers)
     if found != rows:
         raise StageMismatch(
-            f"{of.pipeline}: {of.destination}: {'.'.join(sink.home)} has {counted(found, 'row')} of what it lacks, and "
-            f"votes say {rows:,}, as `ratchet verify` tells; nothing was sent; `{_rebuild(of)}` sends the state "
-            f"as it is, `{command_for('detach', of.pipeline, of.destination)}` lets the line go on"
+            f"{of.pipeline}: {of.destination}: {'.'.join(sink.home)} has {counted(found, 'row')} for the undelivered "
+            f"transactions, but their votes record {rows:,} (see `ratchet verify`); nothing was sent. Run "
+            f"`{_rebuild(of)}` to send the current state, or `{command_for('detach', of.pipeline, of.destination)}` to "
+            "continue without the destination."
         )
 
 
@@ -162,8 +163,8 @@ def _rebuild(of: DestinationRow) -> str:
 
 def _gone(of: DestinationRow, step: int, line: Line) -> StageMismatch:
     return StageMismatch(
-        f"{of.pipeline}: {of.destination} has step {step} of {line.step}, and a later one is gone from "
-        f"ratchet.steps; `{_rebuild(of)}` makes it anew"
+        f"{of.pipeline}: {of.destination} is at commit sequence number {step} of {line.step}, but a later entry is "
+        f"missing from ratchet.steps. Run `{_rebuild(of)}` to rebuild the destination."
     )
 
 

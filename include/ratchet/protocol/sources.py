@@ -198,29 +198,27 @@ def check_partitions(conn: Connection, spec: Pipeline, line: Line, offsets: Topi
         if forgotten is None:
             return
         raise Repartitioned(
-            f"{spec.name}: source {forgotten}, which would have begun where keys have gone to other partitions, was "
-            f"passed over when a loss was accepted, and {', '.join(sinks)} has no order column by which the last "
-            f"record of such a key is told; nothing was planned; `ratchet repartitioned {spec.name} --at TIME --reason "
-            "…` says anew since when, and goes on"
+            f"{spec.name}: source generation {forgotten}, which marked a repartitioning, was skipped when a loss was "
+            f"accepted, and {', '.join(sinks)} has no order column to identify the latest record of a moved key; "
+            f"nothing was planned. Run `ratchet repartitioned {spec.name} --at TIME --reason …` to set the time of the "
+            "repartitioning again and continue."
         )
     if not sinks:
         of = (sources.c.pipeline == line.pipeline, sources.c.source == number)
         conn.execute(update(sources).where(*of).values(partitions=len(offsets.stable)))
         return
     goes_on = (
-        f"`ratchet repartitioned {spec.name} --reason …` goes on, with the partitions of before up to their present"
+        f"Run `ratchet repartitioned {spec.name} --reason …` to continue; the old partitions are first read to their "
+        "current end offsets."
     )
-    goes_on += " ends first"
     if spec.source.compacted:
         goes_on = (
-            "and it is compacted, in each partition by itself: write the keys to a new topic, and read that by a new"
+            "The topic is compacted per partition, so write the keys to a new topic and read it with a new pipeline."
         )
-        goes_on += " pipeline"
     raise Repartitioned(
-        f"{spec.name}: {offsets.title} has {counted(len(offsets.stable), 'partition')}, "
-        f"{partitions} were there before: "
-        f"producers give keys to other partitions now, and {', '.join(sinks)} has no order column by which the last "
-        f"record of such a key is told; nothing was planned; {goes_on}"
+        f"{spec.name}: {offsets.title} has {counted(len(offsets.stable), 'partition')} instead of {partitions}, so "
+        f"keys now map to different partitions, and {', '.join(sinks)} has no order column to identify the latest "
+        f"record of a moved key; nothing was planned. {goes_on}"
     )
 
 
@@ -252,7 +250,7 @@ def begin_next(conn: Connection, line: Line) -> Line:
     Its logs are those of the present one, as they were found last.
     """
     number = waiting(conn, line)
-    assert number is not None, "the present source has an end"
+    assert number is not None, "the current source generation must have an end"
     remember(conn, replace(line, source=number), NOTHING_KNOWN, lineages(conn, line.pipeline, line.source))
     of = (sources.c.pipeline == line.pipeline, sources.c.source == number)
     conn.execute(update(sources).where(*of).values(first_txid=line.last_txid + 1))

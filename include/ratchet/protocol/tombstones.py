@@ -79,7 +79,7 @@ class Term:
 
 def look(at: datetime | None, offsets: TopicOffsets) -> Look:
     """The look at a compacted topic for which that time was taken."""
-    assert at is not None and offsets.kept_tombstones is not None, "it is compacted"
+    assert at is not None and offsets.kept_tombstones is not None, "the topic must be compacted"
     return Look(at, offsets.kept_tombstones, dict(offsets.stable))
 
 
@@ -140,7 +140,7 @@ def hear(conn: Connection, line: Line, new: Look, course: Course) -> list[Look] 
         longer = (c.pipeline == line.pipeline, is_unfinished(), c.tombstones_kept > new.kept)
         conn.execute(update(transactions).where(*longer).values(tombstones_kept=new.kept))
     return (
-        looks if why is None else TombstonesLost(f"{line.pipeline}: {why}; nothing was planned; {_on(line.pipeline)}")
+        looks if why is None else TombstonesLost(f"{line.pipeline}: {why}; nothing was planned. {_on(line.pipeline)}")
     )
 
 
@@ -183,8 +183,8 @@ def missing(conn: Connection, line: Line, new: Look, course: Course) -> str | No
         return None
     since = "while it was compacted" if is_unknown else f"since {utc(found.since)}"
     return (
-        f"{line.topics.title} was not read to its end {since}, and Kafka keeps a tombstone for {found.kept} only: "
-        "deletions may be gone, and rows of their keys would stay for ever"
+        f"{line.topics.title} was not read to its end {since}, and Kafka keeps tombstones for only {found.kept}, so "
+        "deletions may have been missed and their rows would never be removed"
     )
 
 
@@ -210,8 +210,8 @@ def overdue(conn: Connection, spec: Pipeline, row: Transaction, kept: timedelta 
     if _now(conn) <= mine.until:
         return None
     return TombstonesLost(
-        f"{row.pipeline}: {row}: its topic is compacted, and its records had to be read before {utc(mine.until)}: "
-        f"since then deletions may be gone, and rows of their keys would stay; nothing was voted; {_on(row.pipeline)}"
+        f"{row.pipeline}: {row}: its topic is compacted and its records had to be read before {utc(mine.until)}, so "
+        f"deletions may have been missed and their rows would never be removed; nothing was voted. {_on(row.pipeline)}"
     )
 
 
@@ -220,15 +220,15 @@ def unknown(spec: Pipeline, row: Transaction) -> TombstonesLost | None:
     if not spec.source.compacted or of(row) is not None:
         return None
     return TombstonesLost(
-        f"{row.pipeline}: {row}: its topic is compacted, and was not when it was planned: deletions may be gone, and "
-        f"rows of their keys would stay; nothing was voted; {_on(row.pipeline)}"
+        f"{row.pipeline}: {row}: its topic became compacted after it was planned, so deletions may have been missed "
+        f"and their rows would never be removed; nothing was voted. {_on(row.pipeline)}"
     )
 
 
 def _on(pipeline: str) -> str:
     return (
-        f"`ratchet accept-loss {pipeline} --reason …` goes on and accepts that, a new pipeline with new tables reads "
-        "from the beginning; run more often, or raise the topic's delete.retention.ms"
+        f"Run `ratchet accept-loss {pipeline} --reason …` to accept this and continue, or read from the beginning with "
+        "a new pipeline and new tables. To prevent this, run more often or raise the topic's delete.retention.ms"
     )
 
 

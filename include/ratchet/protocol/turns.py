@@ -39,7 +39,7 @@ def behind(first: First) -> str:
     doing = {
         State.OPEN: f"which run {first.run_id} is processing",
         State.PREPARED: f"which run {first.run_id} is about to commit",
-        State.ABORTED: f"which was aborted ({first.reason}) and will be tried again",
+        State.ABORTED: f"which was aborted ({first.reason}) and will be retried",
     }
-    gone = "; its run has ended, the next one adopts it" if first.claim_ended else ""
+    gone = "; its run has ended, and the next run will adopt it" if first.claim_ended else ""
     return f"waits for {first.txid}, {doing.get(first.state, f'which is {first.state}')}{gone}"

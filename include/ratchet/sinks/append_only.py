@@ -64,7 +64,7 @@ class Kept(Sink, frozen=True):
         if not before.rows or previous is None or _names_and_types(previous) == _names_and_types(self.declared):
             return None
         old, new = (", ".join(map(str, columns)) for columns in (previous, self.declared))
-        return f"{self.name} was written with columns {old}, and has {new} today; replay the transaction instead"
+        return f"{self.name} was written with columns {old}, but now has {new}; replay the transaction instead"
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         into, columns = self.rows_table, [c.name for c in self.stored]
@@ -164,13 +164,13 @@ class Kept(Sink, frozen=True):
                 continue
             if txid <= expired:
                 if rows:
-                    faults.add(f"{prefix} has {rows:,} rows, and they have expired")
+                    faults.add(f"{prefix} has {rows:,} rows that should have been deleted on expiry")
             elif rows != expected.rows[index]:
-                faults.add(f"{prefix} has {rows:,} rows, its votes say {expected.rows[index]:,}")
+                faults.add(f"{prefix} has {rows:,} rows, but its votes record {expected.rows[index]:,}")
             elif rows and missing[schema]:
-                faults.add(f"{prefix} was written with column {missing[schema]}, which is gone")
+                faults.add(f"{prefix} was written with column {missing[schema]}, which no longer exists")
             elif actual.checksums[index] != expected.checksums[index]:
-                faults.add(f"{prefix} has other contents than its votes say")
+                faults.add(f"{prefix} does not match the checksum in its votes")
         return Check(f"{self.name}: rows and checksums", sum(actual.rows), tuple(faults.lines))
 
     def _written_with(self, vote: Voted) -> tuple[Column, ...]:

@@ -161,5 +161,5 @@ def place(table: Table) -> Relation:
 def driver(conn: Connection) -> Any:
     """The driver's own connection, for statements about names."""
     opened = conn.connection.driver_connection
-    assert opened is not None, "the connection is open"
+    assert opened is not None, "the connection must be open"
     return opened

@@ -70,7 +70,7 @@ class SinkDifference:
 
     def __str__(self) -> str:
         if self.is_same:
-            return f"{self.sink}: the same {self.before:,} {self.counts}"
+            return f"{self.sink}: {self.before:,} {self.counts}, unchanged"
         said = f"{self.added:,} added, {self.removed:,} removed, {self.changed:,} changed"
         return f"{self.sink}: {said}; {self.before:,} {self.counts} before, {self.after:,} after"
 
@@ -108,7 +108,7 @@ def _lost_told() -> Iterator[None]:
     except (psycopg.OperationalError, psycopg.InterfaceError) as error:
         if error.sqlstate is not None and not isinstance(error, psycopg.errors.AdminShutdown):
             raise
-        raise LedgerUnreachable(f"dry run: the ledger did not answer: {str(error).strip()}") from error
+        raise LedgerUnreachable(f"dry run: the ledger did not respond: {str(error).strip()}") from error
 
 
 def compare(conn: Connection, pipeline: str, sink: Sink, tried: Table, txid: int) -> SinkDifference:
@@ -153,8 +153,8 @@ def _check_repeated(conn: Connection, sink: Sink, tried: Table) -> None:
     repeated = conn.execute(select(rows - distinct)).scalar_one()
     if repeated:
         raise Refused(
-            f"{sink.name}: {repeated:,} rows repeat a ({', '.join(sink.identity)}); a transform that makes several "
-            "rows of one record numbers them in _n, and must not multiply records in a join"
+            f"{sink.name}: {repeated:,} rows have a duplicate ({', '.join(sink.identity)}); a transform that returns "
+            "several rows per record must number them in _n, and a join must not duplicate records"
         )
 
 

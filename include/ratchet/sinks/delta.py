@@ -80,7 +80,7 @@ def counted(of: Delta, sink: Sink, found: int) -> int:
     """The number of rows; StageMismatch where there are more or fewer than the votes say."""
     if found != of.rows.count:
         raise StageMismatch(
-            f"{of.pipeline}: transaction {of.txid}, {sink.name}: {found:,} rows are there, the votes say "
+            f"{of.pipeline}: transaction {of.txid}, {sink.name}: found {found:,} rows, but the votes record "
             f"{of.rows.count:,}"
         )
     return found
@@ -120,15 +120,16 @@ def position_fault(
         ).group_by(unique.c._partition)
     ).all()
     if sum(row[3] for row in found) != rows.count:
-        return f"{sum(row[3] for row in found):,} rows are there, the vote says {rows.count:,}"
+        return f"found {sum(row[3] for row in found):,} rows, but the vote records {rows.count:,}"
     for partition, lowest, highest, times, distinct in found:
         foreign = foreign_span(ranges, partition, lowest, highest)
         if foreign:
             return foreign
         if times != distinct:
             return (
-                f"{times - distinct:,} rows of partition {partition} repeat a (_partition, _offset, _n); a transform "
-                "that makes several rows of one record numbers them in _n, and must not multiply records in a join"
+                f"{times - distinct:,} rows of partition {partition} have a duplicate (_partition, _offset, _n); a "
+                "transform that returns several rows per record must number them in _n, and a join must not duplicate "
+                "records"
             )
     return None
 
@@ -137,7 +138,7 @@ def foreign_span(ranges: Iterable[OffsetRange], partition: int, first: int, last
     """Why records from `first` to `last` are not all of these ranges, in a line; None where they are."""
     allowed = sorted(r for r in ranges if r.partition == partition)
     if not allowed or first < allowed[0].from_offset or last >= allowed[-1].until_offset:
-        return f"rows of partition {partition}, offsets {first} to {last}, are not of this slice"
+        return f"rows of partition {partition}, offsets {first} to {last}, are outside this slice"
     return None
 
 
@@ -152,7 +153,10 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
     both = conn.execute(select(given_up).select_from(given_up.join(mine, same)).limit(1)).first()
     if both is None:
         return None
-    return f"partition {both[0]}, offset {both[1]} is a row and a dead letter; the transform must make it one of them"
+    return (
+        f"partition {both[0]}, offset {both[1]} is both a row and a dead letter; the transform must return only one of "
+        "them"
+    )
 
 
 def beside_letters(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
@@ -164,7 +168,7 @@ def beside_letters(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[Col
     if found is None:
         return None
     partition, offset = tuple(found)
-    return f"partition {partition}, offset {offset} is none of the dead letters that are released"
+    return f"partition {partition}, offset {offset} is not among the dead letters being released"
 
 
 def _are(of: Table, rows: Rows) -> tuple[sa.ColumnElement[bool], ...]:

@@ -24,8 +24,8 @@ def probe(conn: Connection, spec: Pipeline) -> None:
     said = misfit(conn, spec)
     if said:
         raise NotMigrated(
-            f"{said}; nothing was begun; `ratchet migrate` makes what is missing and says what else to do; where it "
-            "was run for a newer spec than this one, deploy that"
+            f"{said}; no transaction was started. Run `ratchet migrate`, which creates missing objects and reports any "
+            "other required changes. If it was already run for a newer spec, deploy that spec."
         )
     for sink in sinks_of(spec):
         for table in (*sink.tables, *([sink.target] if sink.is_view else [])):
@@ -34,7 +34,8 @@ def probe(conn: Connection, spec: Pipeline) -> None:
             except ProgrammingError as error:
                 said = str(error.orig).splitlines()[0]
                 raise NotMigrated(
-                    f"sink {sink.name!r}: {said}; nothing was begun; `ratchet migrate` gives roles their rights"
+                    f"sink {sink.name!r}: {said}; no transaction was started. Run `ratchet migrate` to grant the roles "
+                    "their privileges."
                 ) from error
 
 
@@ -52,7 +53,7 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
     for sink in [sink for sink in sinks if sink.destinations]:
         unknown = unknown_destinations(conn, spec.name, sink)
         if unknown:
-            return f"sink {sink.name!r}: the ledger does not know its destination {unknown[0]}"
+            return f"sink {sink.name!r}: destination {unknown[0]} is not registered in the ledger"
     for sink in sinks:
         due = renames.due(sink, own.get(sink.table))
         if due:
@@ -75,7 +76,7 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
             if said:
                 return said
         if sink.tables and sink.table not in own:
-            return f"sink {sink.name!r}: the ledger does not know its table as one of pipeline {spec.name!r}"
+            return f"sink {sink.name!r}: its table is not registered in the ledger for pipeline {spec.name!r}"
     return None
 
 
@@ -86,7 +87,7 @@ def unknown_destinations(conn: Connection, pipeline: str, sink: Sink) -> tuple[s
     for address in addresses:
         if known.get(address, sink.name) != sink.name:
             raise NotMigrated(
-                f"sink {sink.name!r}: destination {address} has the rows of sink {known[address]!r}; give this one "
-                "another destination"
+                f"sink {sink.name!r}: destination {address} already belongs to sink {known[address]!r}. Use a "
+                "different destination."
             )
     return tuple(address for address in addresses if address not in known)

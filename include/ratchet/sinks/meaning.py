@@ -40,14 +40,14 @@ def _differs(stored: dict[str, Any], wanted: dict[str, Any]) -> str | None:
     """In which way deltas that were written with one meaning do not fold to what the other says, in a line."""
     for name in ("kind", "prefix", "key", "order"):
         if stored.get(name) != wanted.get(name) and not _may_be_null_now(stored.get(name), wanted.get(name)):
-            return f"its {name} was {_said(stored.get(name))} and is {_said(wanted.get(name))} in the spec"
+            return f"its {name} changed from {_said(stored.get(name))} to {_said(wanted.get(name))} in the spec"
     lost = _lost(stored, wanted)
     if lost:
         return _is_lost(lost[0])
     before, now = stored.get("measures", {}), wanted.get("measures", {})
     for name in before.keys() & now.keys():
         if before[name] != now[name]:
-            return f"{name} was a {before[name]} and is a {now[name]} in the spec"
+            return f"{name} changed from a {before[name]} to a {now[name]} in the spec"
     return None
 
 
@@ -85,18 +85,18 @@ def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -
         has_line = conn.execute(sa.select(sa.exists().where(pipelines.c.pipeline == owner))).scalar_one()
         if existing and has_line:
             raise NotMigrated(
-                f"{where} is the table of pipeline {owner!r}, and a pipeline of another name is another line, with "
-                "transactions of the same numbers; give the sink another table, and read both by a view, or drop that "
-                f"line with all of its tables by `ratchet drop {owner}`, if nobody needs it"
+                f"{where} belongs to pipeline {owner!r}, and two pipelines cannot share a table because their txids "
+                "overlap. Give the sink another table and read both through a view. If that pipeline is no longer "
+                f"needed, drop it and all of its tables with `ratchet drop {owner}`."
             )
         for table in existing:
             if catalog.has_rows(conn, catalog.place(table)):
                 raise NotMigrated(
-                    f"{where}: {table.schema}.{table.name} holds rows of transactions that this ledger does not know; "
-                    "give the sink another table, and read both by a view"
+                    f"{where}: {table.schema}.{table.name} contains rows from transactions unknown to this ledger. "
+                    "Give the sink another table and read both through a view."
                 )
         return None
-    assert known is not None, "it has an owner"
+    assert known is not None, "the table must have an owner"
     return known.fold
 
 
@@ -155,15 +155,14 @@ def _check_same(
     other = _differs({**stored, "columns": []}, sink.meaning)
     if other:
         raise NotMigrated(
-            f"{where}: {other}, and what is there was written with the old one, by which rows were left out that "
-            "the new one would keep; put the old one back, or give the sink another table, which begins empty and "
-            "`ratchet replay` fills"
+            f"{where}: {other}, and the old definition has already discarded rows that the new one would keep. Restore "
+            "the old definition, or give the sink a new table and fill it with `ratchet replay`."
         )
     for name in _lost(stored, sink.meaning):
         if catalog.has(conn, there, name):
             raise NotMigrated(
-                f"{where}: {_is_lost(name)}; put it back, where a transform may give null for it, say in renamed "
-                "what it has become, or give the sink another table, which begins empty and `ratchet replay` fills"
+                f"{where}: {_is_lost(name)}. Restore the column (the transform may return null for it), declare its "
+                "new name in renamed, or give the sink a new table and fill it with `ratchet replay`."
             )
 
 
@@ -183,4 +182,4 @@ def _without_nulls(
 
 
 def _is_lost(name: str) -> str:
-    return f"its column {name} is not in the spec, and a key's row would keep it from another transaction"
+    return f"its column {name} is not in the spec, so updated rows would keep a stale value in it"

@@ -88,4 +88,6 @@ def _drop(conn: Connection, what: Literal["table", "view"], relation: Relation) 
         catalog.driver(conn).execute(sql.SQL(f"drop {what} {{}}").format(sql.Identifier(*relation)))
     except DependentObjectsStillExist as error:
         depends = "; ".join((error.diag.message_detail or str(error)).splitlines())
-        raise IllegalMove(f"{'.'.join(relation)}: {depends}; drop that first; nothing was changed") from error
+        raise IllegalMove(
+            f"{'.'.join(relation)}: {depends}; nothing was changed. Drop the dependent objects first."
+        ) from error

@@ -71,7 +71,7 @@ def due(sink: Sink, fold: Mapping[str, Any] | None) -> str | None:
     if fold is None:
         return None
     names = (pair for new, old in sink.renamed for pair in sink.stored_as(new, old).items())
-    return next((f"{o} is not renamed to {n} yet" for n, o in names if not _is_noted(o, n, among(fold))), None)
+    return next((f"{o} has not been renamed to {n} yet" for n, o in names if not _is_noted(o, n, among(fold))), None)
 
 
 def find(
@@ -127,20 +127,21 @@ def _found(
         for now, was in names.items():
             if was in columns and now in columns:
                 raise NotMigrated(
-                    f"sink {sink.name!r}: {was} cannot become {now}: {table} has both; leave it out of renamed if that "
-                    "is done, else give the new column a name that is free"
+                    f"sink {sink.name!r}: cannot rename {was} to {now} because {table} has both columns. Remove the "
+                    "entry from renamed if the rename is complete, or give the new column an unused name."
                 )
             if was in columns and sink.brings_table:
                 raise NotMigrated(
-                    f"sink {sink.name!r}: {table} still has {was}; an existing table is never altered: ALTER TABLE … "
-                    f"RENAME COLUMN {was} TO {now}, and migrate again"
+                    f"sink {sink.name!r}: {table} still has column {was}, and ratchet never alters an existing table. "
+                    f"Run ALTER TABLE … RENAME COLUMN {was} TO {now}, and migrate again."
                 )
             is_there = is_there or was in columns or now in columns
             if was in columns:
                 found.append((table, was, now))
     if not is_there:
         raise NotMigrated(
-            f"sink {sink.name!r}: there is no column {old} to become {new}; say in renamed what it is called now"
+            f"sink {sink.name!r}: cannot rename {old} to {new} because column {old} does not exist. Use the column's "
+            "current name in renamed."
         )
     return found
 
@@ -160,8 +161,8 @@ def _check_taken_back(sink: Sink, held: Mapping[Relation, Mapping[str, Any]], be
             now = today(name, before)
             if now in columns and now not in known:
                 raise NotMigrated(
-                    f"sink {sink.name!r}: {name} of {'.'.join(relation)} was renamed to {now}; deploy a spec that has "
-                    f"{now}, or take it back by renamed={{'{name}': '{now}'}}"
+                    f"sink {sink.name!r}: column {name} of {'.'.join(relation)} was renamed to {now}. Deploy a spec "
+                    f"that declares {now}, or undo the rename with renamed={{'{name}': '{now}'}}."
                 )
 
 
@@ -174,9 +175,9 @@ def _check_idle(conn: Connection, pipeline: str, sink: Sink) -> None:
         return
     what = ", ".join(f"{old} to {new}" for new, old in sink.renamed)
     raise NotMigrated(
-        f"sink {sink.name!r}: {what} is not renamed while {row} is {row.state}, which was begun with the old name; "
-        f"pause the DAG, let the spec of before commit it, or `ratchet abort {pipeline} {row.txid} --reason …`, and "
-        "migrate again"
+        f"sink {sink.name!r}: cannot rename {what} while {row}, which started with the old name, is {row.state}. Pause "
+        f"the DAG, commit the transaction with the previous spec or run `ratchet abort {pipeline} {row.txid} --reason "
+        "…`, and migrate again."
     )
 
 

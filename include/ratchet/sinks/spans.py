@@ -46,7 +46,7 @@ class Span:
 
     def _follow(self, partition: int, first: tuple[int, int], last: tuple[int, int]) -> bool:
         """Whether a run of ascending rows follows those of its partition that were before."""
-        assert self._of is not None, "nobody follows what is unknown"
+        assert self._of is not None, "the spans must be known"
         if partition in self._last and first <= self._last[partition]:
             return False
         begun = self._of.get(partition, (first[0], 0))[0]

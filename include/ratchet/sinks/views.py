@@ -32,7 +32,7 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
         pipeline=sql.Literal(pipeline),
     )
     driver = conn.connection.driver_connection
-    assert driver is not None, "the connection is open"
+    assert driver is not None, "the connection must be open"
     driver.execute(statement)
 
 

@@ -52,8 +52,8 @@ class DeltaLakeClient(Outside):
     """A Delta Lake table in a directory or an object store."""
 
     GONE = (
-        "there is no such table here, or it has no mark any more (a disk that is not mounted on this machine looks "
-        "like that, or a connection to another store, and who makes the table anew would write into its place)"
+        "the table does not exist here or has lost its commit marker (check for an unmounted disk or a connection to "
+        "the wrong store first, because a rebuild would write to the wrong location)"
     )
 
     def __init__(self, config: DeltaLakeConfig, owner: Owner, store: ObjectStore | None = None):
@@ -146,8 +146,9 @@ class DeltaLakeClient(Outside):
         ownership = properties.get(PIPELINE), properties.get(SINK)
         if ownership not in ((None, None), (self._owner.pipeline, self._owner.sink)):
             raise DestinationRefused(
-                f"{self._where} is a destination of {ownership[0]}: {ownership[1]} already; name another directory, or "
-                f"unset the table's properties {PIPELINE} and {SINK} where that is over, and delete its rows"
+                f"{self._where} is already a destination of {ownership[0]}: {ownership[1]}. Use another directory or, "
+                f"if that sink no longer uses the table, unset its properties {PIPELINE} and {SINK} and delete its "
+                "rows."
             )
         return table
 
@@ -155,8 +156,8 @@ class DeltaLakeClient(Outside):
         """Create the table if it is missing. An existing one must be empty or belong to this sink."""
         if self._store is not None and not self._store.supports_conditional_put():
             raise DestinationRefused(
-                f"{self._where}: the store does not honour If-None-Match: it has put an object over one that was "
-                "there, and of two commits at once one would be lost; nothing was sent; use a store that does"
+                f"{self._where}: the store ignores If-None-Match and overwrote an existing object, so one of two "
+                "concurrent commits would be lost; nothing was sent. Use a store that supports conditional writes."
             )
         table = self._table()
         if table is None:
@@ -179,8 +180,8 @@ class DeltaLakeClient(Outside):
             self._check_columns(table, self._owner.columns)
             if table.file_uris():
                 raise DestinationRefused(
-                    f"{self._where} has rows already, and none is this pipeline's; name another directory, or delete "
-                    "them"
+                    f"{self._where} already contains rows that this pipeline did not write. Use another directory, or "
+                    "delete the rows."
                 )
             properties = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
             table.alter.set_table_properties(properties, raise_if_not_exists=False)
@@ -268,8 +269,8 @@ class DeltaLakeClient(Outside):
         features = sorted({*(table.protocol().reader_features or ())} & _UNTESTED_FEATURES)
         if features:
             raise DestinationRefused(
-                f"{self._where} has {', '.join(features)}, with which it is not tried whether rows of keys give way; "
-                "nothing was sent; name another directory"
+                f"{self._where} has {', '.join(features)}, with which replacing rows by key is untested; nothing was "
+                "sent. Use another directory."
             )
 
     def _handle_failed_commit(self, version: int, at: Mark | None, error: CommitFailedError) -> Literal[False]:
@@ -281,7 +282,7 @@ class DeltaLakeClient(Outside):
             # There was no conflict, so the table itself rejects this write.
             raise self._refused(error) from error
         raise _ConcurrentChange(
-            f"{self._where}: somebody else has changed the table meanwhile; the step is tried again"
+            f"{self._where}: another writer changed the table concurrently; the delivery will be retried"
         ) from error
 
     def _commit_properties(self, to: Mark, txid: int | None = None) -> CommitProperties:
@@ -295,20 +296,22 @@ class DeltaLakeClient(Outside):
         """Check that existing columns have exactly the written types, and return whether the column sets are equal."""
         table_schema, renamed = pa.schema(table.schema().to_arrow()), dict(self._owner.renamed)
         by_folded_name = {name.casefold(): name for name in table_schema.names}
-        remedy = "`ratchet detach` it and name another directory, or move the table away and `ratchet attach --anew`"
+        remedy = (
+            "Run `ratchet detach` and use another directory, or move the table away and run `ratchet attach --anew`."
+        )
         for field in arrow_schema(columns):
             name = field.name
             existing_name = by_folded_name.get(name.casefold())
             if existing_name is None and renamed.get(name) in table_schema.names:
-                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {remedy}")
+                raise DestinationRefused(f"{self._where} has no column {name} (renamed from {renamed[name]}). {remedy}")
             if existing_name is not None and existing_name != name:
                 raise DestinationRefused(
-                    f"{self._where} has a column {existing_name}, and {name} differs from it only in case; {remedy}"
+                    f"{self._where} has a column {existing_name}, which differs from {name} only in case. {remedy}"
                 )
             if existing_name is not None and table_schema.field(name).type != field.type:
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {table_schema.field(name).type}, and is written as {field.type}; "
-                    f"{remedy}"
+                    f"{self._where}: column {name} is {table_schema.field(name).type}, but the sink writes "
+                    f"{field.type}. {remedy}"
                 )
         return set(table_schema.names) == {column.name for column in columns}
 
@@ -319,8 +322,8 @@ class DeltaLakeClient(Outside):
         for name, kind in kinds.items():
             if not (pa.types.is_integer(kind) or kind in (pa.bool_(), pa.date32(), pa.string())):
                 raise DestinationRefused(
-                    f"{self._where} is divided by {name}, a {kind}, of which the name of a directory does not hold "
-                    "every value; name another directory"
+                    f"{self._where} is partitioned by {name} of type {kind}, whose values cannot all be stored in "
+                    "directory names. Use another directory."
                 )
         return [name for name, kind in kinds.items() if kind == pa.string()]
 
@@ -359,7 +362,7 @@ class _Rows(Iterator[pa.RecordBatch]):
         with self._lock:
             if self._is_closed:
                 # StopIteration would look like a complete read.
-                raise RuntimeError("it was closed")
+                raise RuntimeError("the reader is closed")
             try:
                 batch = next(self._batches)
                 self._check(batch)
@@ -380,8 +383,8 @@ class _Rows(Iterator[pa.RecordBatch]):
         for name in self._string_partitions:
             if name in batch.schema.names and pc.any(pc.equal(batch.column(name), "")).as_py():
                 raise DestinationRefused(
-                    f"{self._where}: column {name}, by which the table is divided, has an empty text, which Delta Lake "
-                    "does not tell from null; nothing was sent; have the transform write null, or another text"
+                    f"{self._where}: partition column {name} contains an empty string, which Delta Lake cannot "
+                    "distinguish from null; nothing was sent. Replace it with null or another string in the transform."
                 )
             if name in batch.schema.names and pc.any(pc.equal(batch.column(name), NULL_PARTITION)).as_py():
                 raise DestinationRefused(

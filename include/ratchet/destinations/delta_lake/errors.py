@@ -28,12 +28,12 @@ def summarize(error: Exception, private: bool) -> str:
     text = _plain(error)
     status = _STATUS.search(text)
     if any(sign in text for sign in _ROLE_LOOKUP_SIGNS):
-        return "no keys and no role were found, neither in the connection nor on this machine"
+        return "no access keys or role were found in the connection or on this machine"
     if status is None:
         return type(error).__name__ if private else text
     code, message = _CODE.search(text), _MESSAGE.search(text)
     parts = [f"{status[1]} {status[2]}", *([code[1]] if code else []), *([message[1]] if message else [])]
-    return f"the object store answers {': '.join(parts[:2] if private else parts)}"
+    return f"the object store returned {': '.join(parts[:2] if private else parts)}"
 
 
 def _plain(error: Exception) -> str:

@@ -38,15 +38,15 @@ from ratchet.destinations.files.writers import Writers
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
 from ratchet.errors import DestinationRefused, RatchetError
 
-_REMEDY = "`ratchet detach` it and name another directory, or `ratchet attach --anew`, which writes all files again"
+_REMEDY = "Run `ratchet detach` and use another directory, or run `ratchet attach --anew` to rewrite all files."
 
 
 class FilesClient(Outside):
     """A directory of data files and its log."""
 
     GONE = (
-        "there is no such directory here, or it has no log any more (a disk that is not mounted on this machine looks "
-        "like that, and who makes the directory anew would write into its place)"
+        "the directory does not exist here or has lost its log (check for an unmounted disk first, because a rebuild "
+        "would write to the wrong location)"
     )
 
     def __init__(self, config: FilesConfig, owner: Owner):
@@ -79,7 +79,7 @@ class FilesClient(Outside):
                 self._log.add(self._version(0, mark))
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
-        assert isinstance(change, Change), "a spec has no files for rows of keys"
+        assert isinstance(change, Change), "Files does not support keyed sinks"
         with self._translating_errors():
             newest = self._newest()
             if newest is None or newest.mark != at:
@@ -116,8 +116,8 @@ class FilesClient(Outside):
         visible = [name for name in names if not name.startswith(("_", "."))]
         if visible:
             raise DestinationRefused(
-                f"{self._where} has {visible[0]} already, and is no directory of this pipeline; name another one, or "
-                "move away what is in it"
+                f"{self._where} already contains {visible[0]} and does not belong to this pipeline. Use another "
+                "directory, or move its contents away."
             )
 
     def _newest(self) -> Version | None:
@@ -126,13 +126,13 @@ class FilesClient(Outside):
             newest = self._log.newest()
         except CorruptRecord as error:
             raise DestinationRefused(
-                f"{self._where}: {error}; put it back from a copy, or move the directory away and `ratchet attach "
-                "--anew`"
+                f"{self._where}: {error}. Restore it from a backup, or move the directory away and run `ratchet attach "
+                "--anew`."
             ) from error
         if newest is not None and (newest.pipeline, newest.sink) != (self._owner.pipeline, self._owner.sink):
             raise DestinationRefused(
-                f"{self._where} is a destination of {newest.pipeline}: {newest.sink} already; name another directory, "
-                "or move this one away where that is over"
+                f"{self._where} is already a destination of {newest.pipeline}: {newest.sink}. Use another directory, "
+                "or move this one away if that sink no longer uses it."
             )
         return newest
 
@@ -202,24 +202,26 @@ class FilesClient(Outside):
         if before is None:
             return
         if before.format != now.format:
-            raise DestinationRefused(f"{self._where} has files in {before.format}, not in {now.format}; {_REMEDY}")
+            raise DestinationRefused(f"{self._where} contains {before.format} files, not {now.format}. {_REMEDY}")
         if before.partition_by != now.partition_by:
             partitionings = [", ".join(layout.partition_by) or "nothing" for layout in (before, now)]
             raise DestinationRefused(
-                f"{self._where} is divided by {partitionings[0]}, not by {partitionings[1]}; {_REMEDY}"
+                f"{self._where} is partitioned by {partitionings[0]}, not by {partitionings[1]}. {_REMEDY}"
             )
         renamed, by_folded_name = dict(self._owner.renamed), {name.casefold(): name for name in before.columns}
         for name, kind in now.columns.items():
             existing_name = by_folded_name.get(name.casefold())
             if existing_name is None and renamed.get(name) in before.columns:
-                raise DestinationRefused(f"{self._where} has no column {name}, which was {renamed[name]}; {_REMEDY}")
+                raise DestinationRefused(
+                    f"{self._where} has no column {name} (renamed from {renamed[name]}). {_REMEDY}"
+                )
             if existing_name is not None and existing_name != name:
                 raise DestinationRefused(
-                    f"{self._where} has a column {existing_name}, and {name} differs from it only in case; {_REMEDY}"
+                    f"{self._where} has a column {existing_name}, which differs from {name} only in case. {_REMEDY}"
                 )
             if existing_name is not None and before.columns[name] != kind:
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {before.columns[name]}, and is written as {kind}; {_REMEDY}"
+                    f"{self._where}: column {name} is {before.columns[name]}, but the sink writes {kind}. {_REMEDY}"
                 )
 
     def _versions(self) -> list[str]:
@@ -273,8 +275,8 @@ class FilesClient(Outside):
             raise
         except HardLinksUnsupported as error:
             raise DestinationRefused(
-                f"{self._where}: the file system makes no hard links ({error}), by which one of two writers is told; "
-                "name a directory on another one"
+                f"{self._where}: the file system does not support hard links ({error}), which are needed to detect "
+                "concurrent writers. Use a directory on another file system."
             ) from error
         except OSError as error:
             raise no_answer(self._where, str(error.strerror or error)) from error

@@ -44,8 +44,8 @@ class FilesConfig(Destination, ABC, frozen=True):
     def _is_directory(cls, name: str) -> str:
         if "://" in name:
             raise ValueError(
-                f"{name!r}: an object store shows files one by one, so that readers would see half a commit; use "
-                "DeltaLake there, or give a directory, such as /lake/orders"
+                f"{name!r}: an object store publishes files one at a time, so readers would see partial commits. Use "
+                "DeltaLake there, or a directory such as /lake/orders"
             )
         return normalize_directory(name)
 
@@ -69,15 +69,17 @@ class FilesConfig(Destination, ABC, frozen=True):
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         if key:
             return (
-                f"{self.address}: a row of a key cannot give way in files that readers list; use DeltaLake or Iceberg, "
-                "or send the rows of an Append"
+                f"{self.address}: rows in plain files cannot be replaced by key. Use DeltaLake or Iceberg, or an "
+                "Append sink"
             )
         unfit = partition_problem(self.partition_by, fields)
         if unfit:
             return f"{self.address}: {unfit}"
         for column in fields:
             if column.name.casefold() in LEVELS:
-                return f"{self.address}: column {column.name!r}: directories are called so; name the column otherwise"
+                return (
+                    f"{self.address}: column {column.name!r}: the name is reserved for directories. Rename the column"
+                )
             unfit = None if self.format == "parquet" else unfit_for_json(column.type)
             if unfit:
                 return f"{self.address}: column {column.name!r}: {unfit}"

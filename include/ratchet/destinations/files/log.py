@@ -129,9 +129,9 @@ class FileLog:
         try:
             version = Version.model_validate_json(path.read_bytes())
         except ValidationError as error:
-            raise CorruptRecord(f"{path} is no record of a version") from error
+            raise CorruptRecord(f"{path} is not a valid version record") from error
         if version.number != number:
-            raise CorruptRecord(f"{path} is the record of version {version.number}")
+            raise CorruptRecord(f"{path} contains the record of version {version.number}")
         return version
 
     def _path(self, number: int) -> Path:

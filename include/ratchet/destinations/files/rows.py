@@ -78,10 +78,9 @@ def _lines(content: Content, config: FilesConfig, where: str) -> Generator[pa.Re
             unfit = arrays[_UNFIT].drop_null()
             if len(unfit):
                 raise DestinationRefused(
-                    f"{where}: column {unfit[0]} has a value that {file_format.upper()} does not hold (NaN, an "
-                    "infinity, "
-                    "JSON's null, a day outside of the years 1 to 9999); nothing was sent; have the transform keep "
-                    "such rows out, or take Parquet"
+                    f"{where}: column {unfit[0]} contains a value that {file_format.upper()} cannot represent (NaN, "
+                    "infinity, JSON null, or a date outside the years 1 to 9999); nothing was sent. Filter out such "
+                    "rows in the transform, or use Parquet."
                 )
             yield pa.RecordBatch.from_pydict(arrays)
 
@@ -112,15 +111,15 @@ def _directory_names(level: str, values: pa.Array, where: str) -> pa.Array:
 
 def _directory_name(level: str, value: str | None, where: str) -> str:
     if value == "" or value == NULL_PARTITION:
-        description = value or "an empty text"
+        description = value or "an empty string"
         raise DestinationRefused(
-            f"{where}: column {level}, by which the files are divided, has {description}, which readers do not tell "
-            "from null; nothing was sent; have the transform write null, or another text"
+            f"{where}: partition column {level} contains {description}, which readers cannot distinguish from null; "
+            "nothing was sent. Replace it with null or another string in the transform."
         )
     name = f"{level}={NULL_PARTITION if value is None else quote(value, safe='')}"
     if len(name.encode()) > NAME_BYTES:
         raise DestinationRefused(
-            f"{where}: column {level}, by which the files are divided, has a text of {len(value or ''):,} characters, "
-            f"and the name of a directory has {NAME_BYTES} at most; nothing was sent; divide by another column"
+            f"{where}: partition column {level} contains a string of {len(value or ''):,} characters, but a directory "
+            f"name is limited to {NAME_BYTES} bytes; nothing was sent. Partition by another column."
         )
     return name

@@ -60,24 +60,28 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
         if name in properties:
             continue
         if not isinstance(value, str | int | float):
-            raise SettingsError(f"{where}: {name!r} in its extra is no text; write it as pyiceberg would have it")
+            raise SettingsError(
+                f"{where}: {name!r} in its extra must be a string. Use the format that pyiceberg expects."
+            )
         properties[name] = str(value).lower() if isinstance(value, bool) else str(value)
     kind = properties.setdefault("type", "rest").lower()
     if kind not in TYPES or "py-catalog-impl" in properties:
         raise SettingsError(
-            f"{where}: of Iceberg's catalogs those of the types {' and '.join(TYPES)} are supported; say which one it "
-            'is as "type" in its extra'
+            f'{where}: only Iceberg catalogs of type {" and ".join(TYPES)} are supported. Set "type" in its extra to '
+            "one of them."
         )
     if uri:
         properties["uri"] = uri.rstrip("/")
     if not properties.get("uri"):
         raise SettingsError(
-            f'{where}: it names no catalog; its host is the address of a REST catalog, and "uri" in its extra that '
-            "of one in a database"
+            f'{where}: no catalog address is set. Set the host for a REST catalog, or "uri" in its extra for a SQL '
+            "catalog."
         )
     if kind == "rest" and (login or password):
         if not (login and password):
-            raise SettingsError(f"{where}: it has one of login and password; a REST catalog wants both, or none")
+            raise SettingsError(
+                f"{where}: only one of login and password is set. A REST catalog needs both or neither."
+            )
         properties["credential"] = f"{login}:{password}"
     return json.dumps(properties)
 
@@ -91,7 +95,7 @@ def opened(name: str, by: str, where: str) -> Generator[Catalog]:
     except (ArgumentError, NoSuchPropertyException):
         # The message omits the URL, which may contain a password.
         raise SettingsError(
-            f"{where}: the catalog's uri cannot be read; write it as SQLAlchemy does, as "
+            f"{where}: the catalog's uri is invalid. Use a SQLAlchemy URL such as "
             "postgresql+psycopg://USER@HOST/DATABASE"
         ) from None
     try:

@@ -64,8 +64,8 @@ class IcebergClient(Outside):
     """A table in an Iceberg catalog."""
 
     GONE = (
-        "there is no such table in the catalog, or it has no mark any more, since somebody has replaced its rows "
-        f"or rolled it back (if you only deleted its newest rows, unset the table property {NEWEST_TXID} to resume)"
+        "the table does not exist in the catalog, or lost its commit marker when it was overwritten or rolled back (if "
+        f"you only deleted its newest rows, unset the table property {NEWEST_TXID} to resume)"
     )
 
     def __init__(self, config: IcebergConfig, owner: Owner, catalog: Catalog):
@@ -124,13 +124,13 @@ class IcebergClient(Outside):
         ownership = table.properties.get(PIPELINE), table.properties.get(SINK)
         if ownership not in ((None, None), (self._owner.pipeline, self._owner.sink)):
             raise DestinationRefused(
-                f"{self._where} is a destination of {ownership[0]}: {ownership[1]} already; name another table, or "
-                f"unset its properties {PIPELINE} and {SINK} where that is over, and delete its rows"
+                f"{self._where} is already a destination of {ownership[0]}: {ownership[1]}. Use another table or, if "
+                f"that sink no longer uses this one, unset its properties {PIPELINE} and {SINK} and delete its rows."
             )
         if table.format_version != 2:
             raise DestinationRefused(
-                f"{self._where} has version {table.format_version} of Iceberg's format, and 2 is supported; name "
-                "another table"
+                f"{self._where} uses Iceberg format version {table.format_version}, but only version 2 is supported. "
+                "Use another table."
             )
         return table
 
@@ -142,7 +142,8 @@ class IcebergClient(Outside):
         self._check_columns(_SingleAttempt(table), self._owner.columns)
         if any(table.scan().plan_files()):
             raise DestinationRefused(
-                f"{self._where} has rows already, and none is this pipeline's; name another table, or delete them"
+                f"{self._where} already contains rows that this pipeline did not write. Use another table, or delete "
+                "the rows."
             )
 
     def _create_table(self) -> Table | None:
@@ -191,7 +192,7 @@ class IcebergClient(Outside):
                 continue
             return True
         raise DestinationUnreachable(
-            f"{self._where}: somebody else has changed the table meanwhile; the step is tried again"
+            f"{self._where}: another writer changed the table concurrently; the delivery will be retried"
         )
 
     def _write_files(self, files: DataFiles, content: Content, schema: Schema, deletion: Deletion | None) -> None:
@@ -241,23 +242,25 @@ class IcebergClient(Outside):
             if existing is None:
                 if renamed.get(name) in table_schema.column_names:
                     raise DestinationRefused(
-                        f"{self._where} has no column {name}, which was {renamed[name]}; rename it there too"
+                        f"{self._where} has no column {name} (renamed from {renamed[name]}). Rename it in the "
+                        "destination too."
                     )
                 new.append(field)
             elif existing.name != name:
                 raise DestinationRefused(
-                    f"{self._where} has a column {existing.name}, and {name} differs from it only in case; rename it "
-                    "there"
+                    f"{self._where} has a column {existing.name}, which differs from {name} only in case. Rename it in "
+                    "the destination."
                 )
             elif not is_same_type(existing.field_type, field.field_type):
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {existing.field_type}, and is written as {field.field_type}; "
-                    "alter it there, or rename it there, and a new one is added"
+                    f"{self._where}: column {name} is {existing.field_type}, but the sink writes {field.field_type}. "
+                    "Change its type in the destination, or rename it there so that a new column is added."
                 )
         for field in table_schema.fields:
             if field.required and written.get(field.name, True):
                 raise DestinationRefused(
-                    f"{self._where}: column {field.name} is required there, and rows may lack it; make it optional"
+                    f"{self._where}: column {field.name} is required in the destination, but rows may have no value "
+                    "for it. Make it optional."
                 )
         if new:
             with transaction.update_schema() as update:

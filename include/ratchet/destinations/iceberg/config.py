@@ -64,8 +64,8 @@ def parse_partition(expression: str) -> Part:
         if transform in _KINDS and transform != "identity" and is_sized == bool(size) and size != "0":
             return Part(transform, column, int(size) if size else None)
     raise ValueError(
-        f"{expression!r} divides no table; give a column, or year, month, day or hour of one as 'day(at)', or "
-        "'bucket(16, customer_id)', or 'truncate(10, name)'"
+        f"{expression!r} is not a valid partition expression. Use a column name, a year, month, day or hour transform "
+        "such as 'day(at)', 'bucket(16, customer_id)' or 'truncate(10, name)'"
     )
 
 
@@ -85,14 +85,14 @@ class IcebergConfig(Destination, ABC, frozen=True):
     @classmethod
     def _is_table(cls, name: str) -> str:
         if not re.fullmatch(r"[\w-]+(\.[\w-]+)+", name):
-            raise ValueError(f"{name!r} is no table in a namespace; give both, as sales.orders")
+            raise ValueError(f"{name!r} is not a qualified table name. Include the namespace, as in sales.orders")
         return name
 
     @field_validator("catalog")
     @classmethod
     def _check_connection_id(cls, catalog: str) -> str:
         if not catalog:
-            raise ValueError("name the Airflow connection to the catalog")
+            raise ValueError("the catalog's Airflow connection ID is required")
         return catalog
 
     @field_validator("partition_by", mode="before")
@@ -128,22 +128,25 @@ class IcebergConfig(Destination, ABC, frozen=True):
         by_folded_name: dict[str, str] = {}
         for name in known:
             if name.casefold() in RESERVED:
-                return f"{self.address}: readers of Iceberg have a column {name} of their own; call it otherwise"
+                return f"{self.address}: column name {name} is reserved by Iceberg readers. Rename the column"
             if by_folded_name.setdefault(name.casefold(), name) != name:
                 return (
-                    f"{self.address}: {by_folded_name[name.casefold()]} and {name} differ only in case, which "
-                    "readers do not"
+                    f"{self.address}: {by_folded_name[name.casefold()]} and {name} differ only in case, so readers "
+                    "cannot distinguish them"
                 )
         for part in self.parts:
             if part.column not in known:
                 return f"{self.address}: partition_by {part.column!r} is not one of columns: {', '.join(known)}"
             kind = known[part.column].type
             if not part.fits(kind):
-                return f"{self.address}: partition_by {part.column!r}: Iceberg has no {part.transform} of a {kind}"
+                return (
+                    f"{self.address}: partition_by {part.column!r}: Iceberg does not support the {part.transform} "
+                    f"transform for type {kind}"
+                )
             if part.transform != "identity" and part.name.casefold() in by_folded_name:
                 return (
-                    f"{self.address}: partition_by {part.column!r}: Iceberg calls its {part.transform} {part.name}, "
-                    "and a column has that name; call the column otherwise"
+                    f"{self.address}: partition_by {part.column!r}: Iceberg names the {part.transform} partition field "
+                    f"{part.name}, which conflicts with a column. Rename that column"
                 )
         columns = [part.column for part in self.parts]
         return f"{self.address}: partition_by names a column twice" if len(set(columns)) != len(columns) else None

@@ -96,8 +96,8 @@ class DataFiles:
         data_file = task.file
         if task.delete_files or data_file.file_format != FileFormat.PARQUET:
             raise DestinationRefused(
-                f"{self.where}: rows that give way share the file {data_file.file_path} with others, and it has "
-                "row-level deletes, or is no Parquet; rewrite it by rewrite_data_files; nothing was sent"
+                f"{self.where}: cannot replace some of the rows in {data_file.file_path} because the file has "
+                "row-level deletes or is not Parquet; nothing was sent. Rewrite it with rewrite_data_files."
             )
         with self.io.new_input(data_file.file_path).open() as opened, pq.ParquetFile(opened) as file:
             schema = pyarrow_to_schema(file.schema_arrow)
@@ -167,8 +167,8 @@ class DataFiles:
             return pa.nulls(len(batch), pa.int32())
         if isinstance(kind, FloatType | DoubleType):
             raise DestinationRefused(
-                f"{self.where} is divided by {part.name}, a {kind}, of which not every value is like itself; name "
-                "another table"
+                f"{self.where} is partitioned by {part.name} of type {kind}, whose values cannot be compared reliably. "
+                "Use another table."
             )
         values = batch.column(schema.fields.index(schema.find_field(part.source_id)))
         match part.transform:

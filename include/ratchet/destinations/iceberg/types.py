@@ -126,8 +126,8 @@ def _check(cell: pa.Array, column: Column, where: str) -> None:
     out = pc.or_(pc.less(micros, _YEAR_1), pc.greater_equal(micros, _YEAR_10000))
     if pc.any(out).as_py():
         raise DestinationRefused(
-            f"{where}: column {column.name} has a moment outside of the years 1 to 9999; nothing was sent; have the "
-            "transform keep such rows out"
+            f"{where}: column {column.name} contains a timestamp outside the years 1 to 9999; nothing was sent. Filter "
+            "out such rows in the transform."
         )
 
 

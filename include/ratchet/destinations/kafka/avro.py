@@ -24,7 +24,7 @@ from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Stru
 
 _BATCH_ROWS = 1_000
 _UNSUPPORTED_VALUE = (
-    "a value that no record holds (a day outside of the years 1 to 9999, or within an array NaN or an infinity)"
+    "a value that an Avro record cannot represent (a date outside the years 1 to 9999, or NaN or infinity in an array)"
 )
 
 
@@ -73,7 +73,7 @@ class AvroSerializer(Serializer):
             schemaless_writer(buffer, self._schema, row)
         except Exception as error:
             # The original message may quote a value.
-            reason = f"it cannot be written by the schema of its columns ({type(error).__name__})"
+            reason = f"it cannot be encoded with the Avro schema of its columns ({type(error).__name__})"
             raise refused(header, reason) from None
         return buffer.getvalue()
 
@@ -84,7 +84,7 @@ class AvroSerializer(Serializer):
         decoded = self._decoder.decode(pa.array([row[2].encode() for row in rows], pa.binary()))
         for row, error in zip(rows, decoded.errors.to_pylist(), strict=True):
             if error is not None:
-                raise refused(row[-1], "an array, a map or a struct of it is not what its columns are now")
+                raise refused(row[-1], "an array, map or struct in it does not match the current column types")
         columns = [
             [_to_avro(column.type, cell) for cell in cells.to_pylist()]
             for column, cells in zip(self._decoder.columns, decoded.columns.columns, strict=True)

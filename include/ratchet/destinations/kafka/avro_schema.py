@@ -60,11 +60,16 @@ def unfit_for_avro(fields: Sequence[Column]) -> str | None:
     for column in fields:
         for name in _members(column.type):
             if not _NAME.fullmatch(name):
-                return f"column {column.name!r}: Avro has no field {name!r}; its names have letters, digits and _ alone"
+                return (
+                    f"column {column.name!r}: {name!r} is not a valid Avro field name. Use only letters, digits and _"
+                )
         for record in _records(column.type, column.name):
             other = records.setdefault(record, column.name)
             if other != column.name:
-                return f"columns {other!r} and {column.name!r}: both have a record {record!r}; rename one"
+                return (
+                    f"columns {other!r} and {column.name!r} both map to the Avro record name {record!r}. Rename one of "
+                    "them"
+                )
     return None
 
 

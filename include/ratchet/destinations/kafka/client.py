@@ -104,7 +104,9 @@ class KafkaTopicClient(Outside):
                 producer.put(MARKS, first.to_json(), self._key)
                 producer.commit()
             except ProducerFenced as error:
-                raise DestinationUnreachable(f"{self._where}: another process starts it just now; try again") from error
+                raise DestinationUnreachable(
+                    f"{self._where}: another process is initializing the destination. Try again."
+                ) from error
             self._stored = first
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
@@ -154,8 +156,8 @@ class KafkaTopicClient(Outside):
         """Adopt the topic as it is now. A full reload requires a keyed sink and an empty topic."""
         if content is not None and not content.key:
             raise DestinationRefused(
-                f"{self._where}: what a topic has cannot be taken back, so it is not made anew; attach it --from-here, "
-                "or name another topic"
+                f"{self._where}: the topic cannot be rebuilt because sent records cannot be retracted. Attach it with "
+                "--from-here, or use another topic."
             )
         if content is not None:
             self._acquire_send_lock(content)
@@ -178,8 +180,8 @@ class KafkaTopicClient(Outside):
                     return True
                 if content is not None and self._marks.has_records(self._config.name):
                     raise DestinationRefused(
-                        f"{self._where}: the topic has records, among which keys may be that have no row any more; "
-                        "nothing was sent; make the topic anew, or name another one, or attach it --from-here"
+                        f"{self._where}: the topic is not empty and may contain keys that have since been deleted; "
+                        "nothing was sent. Recreate the topic, use another one, or attach it with --from-here."
                     )
                 producer.begin(None if content is None else _heartbeat(content))
                 if content is not None:
@@ -190,7 +192,9 @@ class KafkaTopicClient(Outside):
                 producer.commit()
             except (ProducerFenced, Undecided) as error:
                 self.close_producer()
-                raise DestinationUnreachable(f"{self._where}: another process sends just now; try again") from error
+                raise DestinationUnreachable(
+                    f"{self._where}: another process is sending to the topic. Try again."
+                ) from error
             except DestinationUnreachable:
                 self.close_producer()
                 raise
@@ -216,7 +220,7 @@ class KafkaTopicClient(Outside):
 
         unfit = unfit_for_avro(fields)
         if unfit:
-            raise DestinationRefused(f"{self._where}: {unfit}; nothing was sent; {self._detach_advice}")
+            raise DestinationRefused(f"{self._where}: {unfit}; nothing was sent. To continue, {self._detach_advice}.")
         schema = schema_of(self._config.record or record_of(self._config.name), fields)
         try:
             schema_id = self._registry.register(f"{self._config.name}-value", schema)
@@ -224,8 +228,8 @@ class KafkaTopicClient(Outside):
             raise no_answer(self._where, str(error)) from error
         except (SettingsError, NotGranted) as error:
             raise DestinationRefused(
-                f"{self._where}: {error}; nothing was sent; the schema of these rows is {schema}; register it there, "
-                f"or change what the subject takes; {self._detach_advice}"
+                f"{self._where}: {str(error).rstrip('.')}; nothing was sent. The schema of these rows is {schema}. "
+                f"Register it, change the subject's compatibility setting, or {self._detach_advice}."
             ) from error
         return AvroSerializer(fields, schema, schema_id)
 
@@ -256,21 +260,21 @@ class KafkaTopicClient(Outside):
 
     def _refused(self, header: str, reason: str) -> DestinationRefused:
         return DestinationRefused(
-            f"{self._where}: the record of {header}: {reason}; nothing was sent; {self._detach_advice}, and have the "
-            "transform keep such rows out"
+            f"{self._where}: the record of {header}: {reason}; nothing was sent. To continue, {self._detach_advice}. "
+            "Filter out such rows in the transform."
         )
 
     @property
     def _detach_advice(self) -> str:
         command = f"ratchet detach {self._owner.pipeline} {self._config.address} --reason …"
-        return f"`{command}` lets the line go on without it"
+        return f"detach the destination with `{command}`"
 
     def _keyed(self, change: Change) -> Column | None:
         keyed = self._config.keyed(change.fields)
         if keyed is None and self._config.key is not None:
             raise DestinationRefused(
-                f"{self._where}: the rows of transaction {change.txid} have no column {self._config.key}, which is "
-                "to be their key; nothing was sent; deploy the spec with which they were written"
+                f"{self._where}: the rows of transaction {change.txid} lack the key column {self._config.key}; nothing "
+                "was sent. Deploy the spec with which they were written."
             )
         return keyed
 
@@ -292,7 +296,9 @@ class KafkaTopicClient(Outside):
             content.conn.execute("select pg_advisory_xact_lock(hashtextextended(%s, 0))", lock_name)
             return True
         except psycopg.Error as error:
-            raise LedgerUnreachable(f"the ledger did not answer while a turn was waited for: {error}") from error
+            raise LedgerUnreachable(
+                f"the ledger did not respond while waiting for the destination's lock: {error}"
+            ) from error
 
     def _may_be_at(self, at: Mark) -> bool:
         try:
@@ -309,8 +315,8 @@ class KafkaTopicClient(Outside):
             self._stored = self._read()
         except Undecided as error:
             raise DestinationUnreachable(
-                f"{self._where}: a transaction of another pipeline holds the end of {MARKS}; it is decided by that "
-                "pipeline, or after 15 minutes by Kafka; what is committed waits for it"
+                f"{self._where}: another pipeline has an open Kafka transaction on {MARKS}. Committed rows will be "
+                "delivered once that pipeline ends it, or Kafka aborts it after 15 minutes."
             ) from error
         return producer
 
@@ -321,7 +327,9 @@ class KafkaTopicClient(Outside):
         try:
             self._producer = TransactionalProducer(self._properties, transactional_id, self._where, topic, longest)
         except ProducerFenced as error:
-            raise DestinationUnreachable(f"{self._where}: another process begins to send; try again") from error
+            raise DestinationUnreachable(
+                f"{self._where}: another process has started sending to the topic. Try again."
+            ) from error
         return self._producer
 
     def _has_mark(self) -> bool:
@@ -340,8 +348,8 @@ class KafkaTopicClient(Outside):
         """Return the marker. Raises DestinationRefused if it belongs to another destination."""
         if stored is not None and (stored.sink, stored.destination) != (self._owner.sink, self._config.address):
             raise DestinationRefused(
-                f"{self._where}: the topic gets rows of {stored.sink} already, by {stored.destination}; a pipeline "
-                "sends the rows of one sink to a topic; name another topic"
+                f"{self._where}: the topic already receives rows of {stored.sink} through {stored.destination}, and a "
+                "pipeline can send only one sink to a topic. Use another topic."
             )
         return stored
 
@@ -350,26 +358,27 @@ class KafkaTopicClient(Outside):
         topic_id, partitions = self._topic()
         if stored.format != self._config.format:
             raise DestinationRefused(
-                f"{self._where}: the topic gets {stored.format}, and is to get {self._config.format}: readers would "
-                "find both; nothing was sent since; declare another topic; to go on with this one all the same, "
-                f"{self._attach_advice}"
+                f"{self._where}: the format changed from {stored.format} to {self._config.format}, so consumers would "
+                "see both; nothing was sent since the change. Declare another topic or, to keep this one, "
+                f"{self._attach_advice}."
             )
         if topic_id != stored.topic_id:
             raise DestinationRefused(
-                f"{self._where}: the topic was deleted and made anew: its id is {topic_id}, and was {stored.topic_id}; "
-                f"what was sent is gone, and nothing was sent since; to go on with the new one, {self._attach_advice}"
+                f"{self._where}: the topic was deleted and recreated (its id changed from {stored.topic_id} to "
+                f"{topic_id}); earlier records are lost, and nothing was sent since. To continue with the new topic, "
+                f"{self._attach_advice}."
             )
         if partitions != stored.partitions:
             raise DestinationRefused(
-                f"{self._where}: the topic has {partitions} partitions, and had {stored.partitions}: rows of one key "
-                f"would come to lie in two, without an order; nothing was sent since; to go on all the same, "
-                f"{self._attach_advice}; or declare a new topic"
+                f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so the rows of "
+                "a key could be split across partitions and lose their order; nothing was sent since the change. "
+                f"Declare a new topic or, to keep this one, {self._attach_advice}."
             )
 
     @property
     def _attach_advice(self) -> str:
         arguments = f"{self._owner.pipeline} {self._config.address}"
-        return f"`ratchet attach {arguments} --from-here --reason …`, which leaves out what it lacks"
+        return f"run `ratchet attach {arguments} --from-here --reason …`, which skips undelivered commits"
 
     def _topic(self) -> tuple[str, int]:
         """(id, number of partitions)."""
@@ -377,8 +386,8 @@ class KafkaTopicClient(Outside):
             topic_id, partitions = self._marks.topic_id(self._config.name)
         except UnknownTopic:
             raise DestinationRefused(
-                f"{self._where}: there is no such topic at {self._marks.servers}; create it, with as many partitions "
-                "as it shall have for good: with others, rows of one key would lie in two"
+                f"{self._where}: the topic does not exist at {self._marks.servers}. Create it with its final number of "
+                "partitions, because a later change would split the rows of a key across partitions."
             ) from None
         return topic_id, len(partitions)
 
@@ -390,9 +399,9 @@ class KafkaTopicClient(Outside):
         row = change.conn.execute(sent).fetchone()
         if row is None or row[0]:
             raise DestinationRefused(
-                f"{self._where}: transaction {change.txid} is revised, and what a topic has cannot be taken back; "
-                f"nothing was sent; `ratchet detach {self._owner.pipeline} {self._config.address} --reason …` lets "
-                "the line go on without it"
+                f"{self._where}: transaction {change.txid} was revised, but sent records cannot be retracted; nothing "
+                f"was sent. Run `ratchet detach {self._owner.pipeline} {self._config.address} --reason …` to continue "
+                "without the destination."
             )
 
     @contextmanager
@@ -403,7 +412,8 @@ class KafkaTopicClient(Outside):
             raise no_answer(self._where, str(error)) from error
         except NotGranted as error:
             raise DestinationRefused(
-                f"{self._where}: {error}; nothing was sent; it needs {self._required_acls}"
+                f"{self._where}: {str(error).rstrip('.')}; nothing was sent. The destination needs "
+                f"{self._required_acls}."
             ) from error
 
     @property
@@ -411,7 +421,7 @@ class KafkaTopicClient(Outside):
         topic = self._config.name
         return (
             f"WRITE and DESCRIBE_CONFIGS on topic {topic!r}, READ, WRITE and DESCRIBE_CONFIGS on topic {MARKS!r} (and "
-            f"CREATE, while it is not there), and WRITE on transactional id 'ratchet-{self._owner.pipeline}-{topic}'"
+            f"CREATE, until it exists), and WRITE on transactional id 'ratchet-{self._owner.pipeline}-{topic}'"
         )
 
 

@@ -54,31 +54,31 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
     def _is_legal(cls, name: str) -> str:
         if not _LEGAL.fullmatch(name) or name in (".", ".."):
             raise ValueError(
-                f"{name!r} is no name of a topic; use up to 249 of a to z, A to Z, 0 to 9, '.', '_' and '-'"
+                f"{name!r} is not a valid topic name. Use up to 249 characters from a to z, A to Z, 0 to 9, '.', '_' "
+                "and '-'"
             )
         if name == MARKS:
-            raise ValueError(f"{name!r} is the topic in which ratchet notes what it has sent; name another one")
+            raise ValueError(f"{name!r} is reserved for ratchet's commit markers. Use another topic")
         return name
 
     @field_validator("kafka")
     @classmethod
     def _check_connection_id(cls, kafka: str | None) -> str | None:
         if kafka == "":
-            raise ValueError("name the Airflow connection to Kafka, or leave it out")
+            raise ValueError("the Kafka connection ID is empty. Set an Airflow connection ID, or omit it")
         return kafka
 
     @model_validator(mode="after")
     def _has_a_registry_for_avro(self) -> KafkaTopicConfig:
         if self.format == "avro" and not self.registry:
             raise ValueError(
-                "registry: Avro is read by its schema; name the connection of the registry that gets it, as "
-                'registry="orders_registry"'
+                'registry: Avro requires a schema registry. Set its connection ID, as in registry="orders_registry"'
             )
         for name in ("registry", "record") if self.format == "json" else ():
             if getattr(self, name) is not None:
-                raise ValueError(f'{name}: that is of Avro; give format="avro", or leave it out')
+                raise ValueError(f'{name}: this option applies only to Avro. Set format="avro", or remove the option')
         if self.record is not None and not is_record(self.record):
-            raise ValueError(f"record: {self.record!r} is no full name of a record, such as shop.Order")
+            raise ValueError(f"record: {self.record!r} is not a fully qualified record name, such as shop.Order")
         return self
 
     @property
@@ -109,7 +109,7 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
             return None
         if key:
             names = ", ".join(column.name for column in key)
-            return f"{self.address}: the records' key is that of the sink: {names}; leave key out"
+            return f"{self.address}: records use the sink's key ({names}). Remove the key option"
         keyed = self.keyed(fields)
         if keyed is None:
             known = ", ".join(column.name for column in fields)

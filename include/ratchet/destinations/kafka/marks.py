@@ -96,7 +96,8 @@ class Marks(Kafka):
             return StoredMark(**json.loads(value))
         except (ValueError, TypeError):
             raise DestinationRefused(
-                f"{self.where}: {MARKS}: what stands under {key.decode()} is no mark; somebody else writes there"
+                f"{self.where}: {MARKS}: the value of key {key.decode()} is not a valid commit marker; another "
+                "application is writing to this topic"
             ) from None
 
     def make(self) -> None:
@@ -123,13 +124,16 @@ class Marks(Kafka):
             raise error(message)
         reason = f"{error.__name__}: {message}" if message else error.__name__
         if issubclass(error, client_errors.AuthorizationError):
-            problem = f"this connection's user may not make it ({reason}); grant CREATE on it, or make it"
+            problem = (
+                f"this connection's user is not authorized to create it ({reason}). Grant CREATE on it, or create it "
+                "yourself"
+            )
         else:
             problem = f"the broker refuses to create it ({reason}). Create it with the settings the broker requires"
         raise DestinationRefused(
-            f"{self.where}: there is no topic {MARKS} at {self.servers}, in which pipelines note what they have sent, "
-            f"and {problem}: kafka-topics.sh --create --topic {MARKS} --partitions 1 --config cleanup.policy=compact "
-            f"(add --config segment.ms={CONFIGS['segment.ms']} if the broker allows it)"
+            f"{self.where}: the commit marker topic {MARKS} does not exist at {self.servers}, and {problem}: "
+            f"kafka-topics.sh --create --topic {MARKS} --partitions 1 --config cleanup.policy=compact (add --config "
+            f"segment.ms={CONFIGS['segment.ms']} if the broker allows it)"
         )
 
     def has_records(self, topic: str) -> bool:
@@ -164,8 +168,8 @@ class Marks(Kafka):
         policy = self._config(MARKS, "cleanup.policy")
         if policy != "compact":
             raise DestinationRefused(
-                f"{self.where}: topic {MARKS} at {self.servers} has cleanup.policy={policy}, by which marks would be "
-                "lost; alter it to compact"
+                f"{self.where}: topic {MARKS} at {self.servers} has cleanup.policy={policy}, which would delete commit "
+                "markers. Set cleanup.policy=compact."
             )
 
     def _config(self, topic: str, name: str) -> str:

@@ -190,7 +190,7 @@ class TransactionalProducer:
         if self._failed is None:
             self._failed = KafkaException(error)
             # Reports carry no headers, and a per-record callback would slow down every record.
-            self._failed_at = f"a row of {len(message.value() or b''):,} bytes, or one that was sent together with it,"
+            self._failed_at = f"a row of {len(message.value() or b''):,} bytes, or another in the same batch,"
 
     def _on_error(self, error: KafkaError) -> None:
         self._last_error = error.str()
@@ -235,21 +235,21 @@ class TransactionalProducer:
         took = monotonic() - self._began
         if code in (*_FENCED, KafkaError.INVALID_TXN_STATE, KafkaError._MSG_TIMED_OUT) and took >= TRANSACTION_SECONDS:
             return DestinationRefused(
-                f"{self._where}: a step took {took:.0f} s to send, and Kafka aborts a transaction after "
-                f"{TRANSACTION_SECONDS} s; nothing was sent; let transactions be smaller (max_records), and raise "
-                "the producer_byte_rate quota if there is one"
+                f"{self._where}: the delivery took {took:.0f} s, but Kafka aborts a transaction after "
+                f"{TRANSACTION_SECONDS} s; nothing was sent. Lower max_records, and raise the producer_byte_rate quota "
+                "if there is one."
             )
         if code in _FENCED:
             return ProducerFenced(message)
         if code == KafkaError.INVALID_TRANSACTION_TIMEOUT:
             return DestinationRefused(
-                f"{self._where}: the brokers' transaction.max.timeout.ms is below {TRANSACTION_SECONDS} s, which a "
-                "step may take; raise it to 900000, its default"
+                f"{self._where}: the brokers' transaction.max.timeout.ms is below the {TRANSACTION_SECONDS} s that a "
+                "delivery may take. Raise it to its default, 900000."
             )
         if code in _TOO_LARGE:
             return DestinationRefused(
-                f"{self._where}: {self._failed_at} is larger than the topic takes (max.message.bytes); "
-                "nothing was sent; raise that"
+                f"{self._where}: {self._failed_at} exceeds the topic's max.message.bytes; nothing was sent. Raise that "
+                "limit."
             )
         if code in _REJECTED:
             return DestinationRefused(
@@ -257,7 +257,9 @@ class TransactionalProducer:
                 "cleanup.policy (compaction needs keys), its timestamp limits and any validation on the broker."
             )
         if code in _GONE:
-            return DestinationRefused(f"{self._where}: the topic is gone, or a partition of it; nothing was sent")
+            return DestinationRefused(
+                f"{self._where}: the topic or one of its partitions no longer exists; nothing was sent"
+            )
         acl = {
             KafkaError.TRANSACTIONAL_ID_AUTHORIZATION_FAILED: f"WRITE and DESCRIBE on transactional id {self._id!r}",
             KafkaError.TOPIC_AUTHORIZATION_FAILED: "WRITE on the topic and on ratchet_marks",
@@ -265,8 +267,8 @@ class TransactionalProducer:
         }.get(code)
         if acl is not None:
             return DestinationRefused(
-                f"{self._where}: Kafka does not grant this connection's user {acl} ({error.name()}); nothing was "
-                "sent; grant it, or correct the connection"
+                f"{self._where}: Kafka does not grant this connection's user {acl} ({error.name()}); nothing was sent. "
+                "Grant it, or correct the connection."
             )
         reason = f"{message}: {self._last_error}" if self._last_error else message
         return no_answer(self._where, reason)

@@ -18,7 +18,7 @@ Record = tuple[str | bytes | None, str | bytes | None, str]
 Refused = Callable[[str, str], Exception]
 """Builds the error for a row that cannot be serialized, from its header and the reason."""
 _UNSUPPORTED_VALUE = (
-    "a value that JSON does not hold (NaN, an infinity, JSON's null, a day outside of the years 1 to 9999)"
+    "a value that JSON cannot represent (NaN, infinity, JSON null, or a date outside the years 1 to 9999)"
 )
 
 

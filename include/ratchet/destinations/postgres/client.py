@@ -89,7 +89,7 @@ class PostgresClient(Outside):
             )
         except (ArgumentError, ValueError):
             # The message omits the URL, which may contain a password.
-            raise SettingsError(f"{owner}: the URL of {address} cannot be read") from None
+            raise SettingsError(f"{owner}: the URL of {address} is invalid") from None
         try:
             yield cls(address, relation, owner, engine)
         finally:
@@ -172,8 +172,8 @@ class PostgresClient(Outside):
         if ownership != [self._owner.pipeline, self._owner.sink, self._address]:
             pipeline, sink, destination = ownership
             raise DestinationRefused(
-                f"{self._where} is the destination {destination} of {pipeline}: {sink} already; name another table, or "
-                f"delete its row from {SCHEMA}.{marks.name} where that is over, and its rows"
+                f"{self._where} is already the destination {destination} of {pipeline}: {sink}. Use another table or, "
+                f"if that sink no longer uses this one, empty it and delete its row from {SCHEMA}.{marks.name}."
             )
         return Mark(step, token)
 
@@ -204,8 +204,8 @@ class PostgresClient(Outside):
         stored = self._copy(conn, change, self._identifier)
         if stored != (change.rows if change.trial is None else len(change.trial)):
             raise DestinationRefused(
-                f"{self._where}: PostgreSQL has kept {stored:,} of {counted(change.rows, 'row')}; a trigger on the "
-                "table must leave them alone; nothing was sent"
+                f"{self._where}: PostgreSQL stored {stored:,} of {counted(change.rows, 'row')}; nothing was sent. "
+                "Check that no trigger on the table changes or skips them."
             )
 
     def _put(self, conn: Connection, puts: Puts) -> None:
@@ -233,9 +233,9 @@ class PostgresClient(Outside):
         (rows,) = driver.execute(number).fetchone() or (0,)
         if stored != rows:
             raise DestinationRefused(
-                f"{self._where}: PostgreSQL has kept {stored:,} of {counted(rows, 'row')}; a trigger on the table must "
-                "leave them alone, and a row of your own, without a _txid, must not have a key of theirs; nothing was "
-                "sent"
+                f"{self._where}: PostgreSQL stored {stored:,} of {counted(rows, 'row')}; nothing was sent. Check that "
+                "no trigger on the table changes or skips them, and that none of your own rows (without a _txid) has "
+                "one of their keys."
             )
 
     def _check_unique(self, conn: Connection) -> None:
@@ -243,14 +243,14 @@ class PostgresClient(Outside):
         names = [column.name for column in self._owner.key]
         if not catalog.are_unique(conn, self._relation, names):
             raise DestinationRefused(
-                f"{self._where} has no unique index of {', '.join(names)} alone; nothing was sent; `create unique "
-                "index` there, without a condition, and not deferrable"
+                f"{self._where} has no unique index on exactly ({', '.join(names)}); nothing was sent. Add one with "
+                "`create unique index`; it must not be partial or deferrable."
             )
         nondeterministic = catalog.with_other_likeness(conn, self._relation, names)
         if nondeterministic:
             raise DestinationRefused(
-                f"{self._where}: column {nondeterministic[0]} has a collation by which unlike texts are the same key; "
-                "nothing was sent; give it another one there"
+                f"{self._where}: key column {nondeterministic[0]} has a nondeterministic collation, so different "
+                "strings can compare as equal; nothing was sent. Give it a deterministic collation in the destination."
             )
 
     def _copy(self, conn: Connection, content: Content, into: sql.Composable) -> int:
@@ -274,23 +274,25 @@ class PostgresClient(Outside):
             columns = map(sql_column, self._owner.columns)
             Table(name, MetaData(), *columns, key, schema=schema).create(conn)
         elif kind not in catalog.TABLES:
-            raise DestinationRefused(f"{self._where} is there already, and is no table; name another one")
+            raise DestinationRefused(f"{self._where} already exists and is not a table. Use another name.")
         elif catalog.has_rows(conn, self._relation):
             raise DestinationRefused(
-                f"{self._where} has rows already, and none is this pipeline's; name another table, or empty it"
+                f"{self._where} already contains rows that this pipeline did not write. Use another table, or empty "
+                "this one."
             )
 
     def _check_columns(self, conn: Connection, columns: Sequence[Column]) -> None:
         """Check that existing columns have exactly the written types, and add missing ones."""
         existing = catalog.columns(conn, self._relation)
         if not existing:
-            raise DestinationRefused(f"{self._where} does not exist; its mark does, so somebody has dropped it")
+            raise DestinationRefused(f"{self._where} has a commit marker but does not exist; the table was dropped")
         renamed = dict(self._owner.renamed)
         for column in columns:
             name, kind = column.name, sql_type(column.type)
             if name not in existing and renamed.get(name) in existing:
                 raise DestinationRefused(
-                    f"{self._where} has no column {name}, which was {renamed[name]}; rename it there too"
+                    f"{self._where} has no column {name} (renamed from {renamed[name]}). Rename it in the destination "
+                    "too."
                 )
             if name not in existing:
                 added = sql.SQL("alter table {} add column {} {}")
@@ -299,8 +301,8 @@ class PostgresClient(Outside):
                 driver_of(conn).execute(added.format(self._identifier, sql.Identifier(name), type_name))
             elif not catalog.is_type(conn, existing[name], kind):
                 raise DestinationRefused(
-                    f"{self._where}: column {name} is {existing[name].type.lower()}, and is written as "
-                    f"{catalog.type_of(conn, kind).lower()}; alter it there"
+                    f"{self._where}: column {name} is {existing[name].type.lower()}, but the sink writes "
+                    f"{catalog.type_of(conn, kind).lower()}. Change its type in the destination."
                 )
 
     @property
@@ -328,8 +330,8 @@ class PostgresClient(Outside):
         if is_transient:
             return no_answer(self._where, message)
         return DestinationRefused(
-            f"{self._where}: {message}; nothing was sent; correct that there, or `ratchet detach "
-            f"{self._owner.pipeline} {self._address} --reason …`"
+            f"{self._where}: {message}; nothing was sent. Correct the cause in the destination, or run `ratchet detach "
+            f"{self._owner.pipeline} {self._address} --reason …`."
         )
 
 

@@ -27,7 +27,7 @@ class TableConfig(Destination, ABC, frozen=True):
     @classmethod
     def _check_connection_id(cls, database: str) -> str:
         if not database:
-            raise ValueError("name the Airflow connection to the database")
+            raise ValueError("the database's Airflow connection ID is required")
         return database
 
     @property

@@ -13,10 +13,10 @@ from ratchet.spec.types import Boolean, Date, Integer, String, Type
 def normalize_directory(name: str) -> str:
     """Normalize an absolute path. Raises ValueError if it is invalid."""
     if re.search(r"[%\\\x00-\x1f]", name):
-        raise ValueError(f"{name!r}: a directory of a lake has no '%', no backslash and no control character")
+        raise ValueError(f"{name!r}: the path must not contain '%', backslashes or control characters")
     path = PurePosixPath("/" + name.lstrip("/") if name.startswith("/") else name)
     if not path.is_absolute() or ".." in path.parts or len(path.parts) == 1:
-        raise ValueError(f"{name!r} is no absolute path of a directory, such as /lake/orders")
+        raise ValueError(f"{name!r} is not an absolute directory path, such as /lake/orders")
     # Normalized, so that each table has exactly one address.
     return str(path)
 
@@ -37,11 +37,11 @@ def partition_problem(by: Sequence[str], fields: Sequence[Column]) -> str | None
             return f"partition_by {name!r} is not one of columns: {', '.join(known)}"
         if not is_partition_type(known[name].type):
             return (
-                f"partition_by {name!r}: the name of a directory does not hold values of type {known[name].type}; use "
-                "a date, a boolean, a number without fraction, or a string"
+                f"partition_by {name!r}: values of type {known[name].type} cannot be stored in directory names. Use a "
+                "date, boolean, integer or string column"
             )
     if len(set(by)) != len(by):
         return "partition_by names a column twice"
     if known and set(by) == set(known):
-        return "partition_by names every column; leave one to the files"
+        return "partition_by names every column. Leave at least one for the data files"
     return None

@@ -32,7 +32,7 @@ _CONNECTION = ConnectionType(
     '\'{"region_name": "…", "endpoint_url": "https://HOST:9000"}\' (login, password and endpoint_url where needed)',
     json_example='{"url": "https://HOST:9000", "login": "ACCESS_KEY_ID", "password": "…", '
     '"extra": {"region_name": "…"}}',
-    instead_of_host='put the address of the store into its extra, as "endpoint_url": "https://HOST:9000"',
+    instead_of_host='put the address of the store in its extra, as "endpoint_url": "https://HOST:9000"',
 )
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 _BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outposts|accesspoint)\.")
@@ -74,8 +74,8 @@ class ObjectStore:
             for variable in os.environ:
                 if variable.lower() in _TOKENS:
                     raise SettingsError(
-                        f"{name}: its connection has a login without a session's token, and the one in the environment "
-                        f"variable {variable} would be added to it; unset that where it runs, or leave the login out"
+                        f"{name}: its connection has a login but no session token, so the token in the environment "
+                        f"variable {variable} would be used with it. Unset the variable, or remove the login."
                     )
         if options.pop("bucket_endpoint", None):
             return cls(bucket, prefix, options | {"aws_virtual_hosted_style_request": "true"})
@@ -128,9 +128,9 @@ def is_in_store(name: str) -> bool:
 def check_connection(name: str, store: str | None) -> None:
     """Raise ValueError if an object store location lacks a connection ID, or a directory has one."""
     if is_in_store(name) and not store:
-        raise ValueError(f"store: name the Airflow connection, of type aws, by which {name} is reached")
+        raise ValueError(f"store: {name} requires the ID of an Airflow connection of type aws")
     if not is_in_store(name) and store is not None:
-        raise ValueError(f"store: {name} is a directory, which has none; leave store out, or name s3://…")
+        raise ValueError(f"store: {name} is a directory and needs no connection. Remove store, or use s3://…")
 
 
 def normalize_url(name: str) -> str:
@@ -142,26 +142,28 @@ def place_of(name: str) -> tuple[str, str]:
     """Split `s3://bucket/prefix` into bucket and prefix, without trailing slashes. Raises ValueError if invalid."""
     scheme, _, rest = name.partition("://")
     if scheme != "s3":
-        remedy = f"write s3://{rest}" if scheme.lower() in ("s3", "s3a", "s3n") else "other stores are not tried yet"
-        raise ValueError(f"{name!r}: an object store is named as s3://bucket/orders; {remedy}")
+        remedy = (
+            f"write s3://{rest}" if scheme.lower() in ("s3", "s3a", "s3n") else "other stores are not supported yet"
+        )
+        raise ValueError(f"{name!r}: an object store location must have the form s3://bucket/orders; {remedy}")
     if "@" in name:
         # The message omits the URL, which may contain a password.
-        raise ValueError("the name of a place in an object store has no login in it; the connection has that")
+        raise ValueError("an object store location must not contain credentials. Put them in the connection")
     bucket, _, prefix = rest.partition("/")
     prefix = prefix.rstrip("/")
     if not _BUCKET.fullmatch(bucket) or ".." in bucket:
         raise ValueError(
-            f"{name!r}: {bucket!r} is no name of a bucket, which has 3 to 63 lower-case letters, digits, '.' and '-'"
+            f"{name!r}: {bucket!r} is not a valid bucket name. Use 3 to 63 lower-case letters, digits, '.' and '-'"
         )
     if not prefix:
-        raise ValueError(f"{name!r} is a whole bucket; name a place in it, such as s3://{bucket}/orders")
+        raise ValueError(f"{name!r} is a whole bucket. Add a prefix, such as s3://{bucket}/orders")
     if not _KEY.fullmatch(prefix) or {".", ".."} & set(prefix.split("/")):
         raise ValueError(
-            f"{name!r}: a place in a bucket has letters without accents, digits, '_', '.', '=' and '-' between single "
-            "slashes, and neither '.' nor '..' alone"
+            f"{name!r}: the prefix may contain only ASCII letters, digits, '_', '.', '=' and '-' between single "
+            "slashes, and no '.' or '..' segment"
         )
     if len(prefix) > _KEY_BYTES:
-        raise ValueError(f"a place in a bucket has at most {_KEY_BYTES} characters, and this one has {len(prefix)}")
+        raise ValueError(f"the prefix has {len(prefix)} characters, but the limit is {_KEY_BYTES}")
     return bucket, prefix
 
 
@@ -183,15 +185,16 @@ def options_of(
     unknown = sorted(extra.keys() - set(_SUPPORTED_EXTRAS.split(", ")))
     if unknown:
         raise SettingsError(
-            f"{where}: {unknown[0]!r} in its extra is not supported for object stores, which take {_SUPPORTED_EXTRAS}; "
-            "a role or a profile is given by the environment of Airflow's processes, with login and password left empty"
+            f"{where}: {unknown[0]!r} in its extra is not supported for object stores, which accept "
+            f"{_SUPPORTED_EXTRAS}. To use a role or a profile, set it in the environment of Airflow's processes and "
+            "leave login and password empty."
         )
     if extra.get("verify", True) is not True:
         raise SettingsError(f"{where}: 'verify' in its extra must be true: certificates are always checked")
     if bool(login) != bool(password):
         raise SettingsError(
-            f"{where} has only one of login and password; they are the access key id and the secret access key, or "
-            "both are empty, and the environment of Airflow's processes has a role or keys"
+            f"{where} has only one of login and password. Set them to the access key ID and the secret access key, or "
+            "leave both empty to use a role or keys from the environment of Airflow's processes."
         )
     token = _text(where, extra, "aws_session_token")
     if token and not login:
@@ -240,14 +243,14 @@ def _virtual_addressing(bucket: str, options: Mapping[str, str]) -> dict[str, st
 def _text(where: str, extra: Mapping[str, Any], name: str) -> str | None:
     value = extra.get(name)
     if value is not None and not isinstance(value, str):
-        raise SettingsError(f"{where}: {name!r} in its extra is no text")
+        raise SettingsError(f"{where}: {name!r} in its extra must be a string")
     return value or None
 
 
 def _object(where: str, extra: Mapping[str, Any], name: str) -> dict[str, Any]:
     value = extra.get(name) or {}
     if not isinstance(value, dict):
-        raise SettingsError(f"{where}: {name!r} in its extra is no JSON object")
+        raise SettingsError(f"{where}: {name!r} in its extra must be a JSON object")
     return cast("dict[str, Any]", value)
 
 
@@ -263,8 +266,8 @@ def _is_virtual(where: str, extra: Mapping[str, Any]) -> str | None:
     style = s3_config.get("addressing_style") if isinstance(s3_config, dict) else None
     if config or s3_config not in ({}, {"addressing_style": style}) or style not in (None, "path", "virtual"):
         raise SettingsError(
-            f"{where}: of 'config_kwargs' in its extra nothing but "
-            '{"s3": {"addressing_style": "path"}}, or "virtual", is supported'
+            f"{where}: 'config_kwargs' in its extra supports only "
+            '{"s3": {"addressing_style": "path"}} or "virtual"'
         )
     return {"path": "false", "virtual": "true"}.get(style or "")
 
@@ -275,13 +278,15 @@ def _endpoint(where: str, endpoint: str | None) -> str | None:
     url = urlsplit(endpoint)
     if "@" in url.netloc:
         # The message omits the URL, which may contain a password.
-        raise SettingsError(f"{where}: its endpoint has a login in it; put that into the connection's own fields")
+        raise SettingsError(
+            f"{where}: its endpoint contains credentials. Put them in the connection's login and password."
+        )
     try:
         is_valid = url.scheme in ("http", "https") and bool(url.hostname) and (url.port or 1) > 0
     except ValueError:
         is_valid = False
     if not is_valid or url.query or url.fragment or re.search(r"\s", endpoint):
         raise SettingsError(
-            f"{where}: its endpoint {endpoint!r} is no address; write it as https://HOST or http://HOST:9000"
+            f"{where}: its endpoint {endpoint!r} is not a valid URL. Use https://HOST or http://HOST:9000"
         )
     return endpoint.rstrip("/")
