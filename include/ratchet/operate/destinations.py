@@ -159,7 +159,7 @@ def attach(
                 has_all = of.step >= (now.step if now else 0)
                 if not has_all:
                     # Else the line would wait for what does not come.
-                    why = f"catch-up delivery failed: {error}"
+                    why = f"catch-up delivery failed: {str(error).rstrip('.')}"
                     _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=why)
                     _record(conn, now, of, who, "detach", why)
             if not has_all:
