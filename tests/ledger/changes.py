@@ -74,14 +74,18 @@ def _renamed(spec: Pipeline) -> Pipeline:
 
 
 LOST = (
-    "its column {} is not in the spec, and a key's row would keep it .*; put it back, .*, say in renamed what it has be"
+    "its column {} is not in the spec, so updated rows would keep a stale value .* Restore the column .*, declare "
+    "its new name in renamed"
 )
 OTHER = (
-    "its {} in the spec, and what is there was written with the old one, .*; put the old one back, or give the sink "
-    "another table, which begins empty and `ratchet replay` fills"
+    "its {} in the spec, and the old definition has already discarded rows .* Restore the old definition, or give "
+    "the sink a new table and fill it with `ratchet replay`"
 )
 NULLS = "has rows, which have no {}; declare it without not null"
-TYPE = "{} is BIGINT, the spec declares {}; what is there is never retyped: put the old type back and let the transform"
+TYPE = (
+    "{} is BIGINT, but the spec declares {}; ratchet never changes a column's type, so restore the old type and cast "
+    "in the transform"
+)
 
 CHANGES = [
     Change("append: column added", _sink("every", columns="a bigint, b string not null, c int")),
@@ -106,19 +110,21 @@ CHANGES = [
     Change(
         "own: column added to the spec alone",
         _sink("mine", columns="a bigint, b string, c int"),
-        "mine.c is missing; an existing table is never altered: ALTER TABLE … ADD COLUMN c INTEGER",
+        "mine.c is missing, and ratchet never alters an existing table; run ALTER TABLE … ADD COLUMN c INTEGER",
     ),
     Change("own: column dropped", _sink("mine", columns="a bigint"), begins=True),
     Change(
         "own: column retyped in the spec alone",
         _sink("mine", columns="a int, b string"),
-        "mine.a is BIGINT, the spec declares INTEGER; declare it so, or ALTER TABLE … ALTER COLUMN a TYPE INTEGER",
+        "mine.a is BIGINT, but the spec declares INTEGER; declare that type, or run ALTER TABLE … ALTER COLUMN a "
+        "TYPE INTEGER",
     ),
     Change("own: column retyped", _sink("mine", columns="a decimal(20,0), b string"), begins=True, alters=RETYPED),
     Change(
         "own: column that may be null in the spec alone",
         _sink("mine", columns="a bigint, b string, c int"),
-        "mine.c is NOT NULL, and the spec allows null; declare it not null, or ALTER TABLE … ALTER COLUMN c DROP NOT",
+        "mine.c is NOT NULL, but the spec allows null; declare it not null, or run ALTER TABLE … ALTER COLUMN c DROP "
+        "NOT",
         alters=f"{ADDED} not null default 0",
     ),
     Change("own: a view", _sink("mine", existing=False), "mine is a table, and readers are given a view of that name"),
@@ -132,20 +138,22 @@ CHANGES = [
     Change(
         "accumulate: least of a wider type",
         _sink("least", min="c bigint"),
-        "c_min is INTEGER, the spec declares BIGINT",
+        "c_min is INTEGER, but the spec declares BIGINT",
     ),
     Change(
-        "accumulate: key changed", _sink("totals", key="j string"), OTHER.format("key was k string and is j string")
+        "accumulate: key changed",
+        _sink("totals", key="j string"),
+        OTHER.format("key changed from k string to j string"),
     ),
     Change(
         "accumulate: key column added",
         _sink("totals", key="k string, j string"),
-        OTHER.format("key was k string and is k string, j string"),
+        OTHER.format("key changed from k string to k string, j string"),
     ),
     Change(
         "accumulate: key may not be null",
         _sink("totals", key="k string not null"),
-        OTHER.format("key was k string and is k string not null"),
+        OTHER.format("key changed from k string to k string not null"),
     ),
     Change("accumulate: key may be null", _sink("least", key="k string, j string")),
     Change("upsert: column added", _sink("latest", columns="a bigint, b string not null, c int")),
@@ -161,8 +169,10 @@ CHANGES = [
     ),
     Change("upsert: column may be null", _sink("latest", columns="a bigint, b string")),
     Change("upsert: column may not be null", _sink("latest", columns="a bigint not null, b string")),
-    Change("upsert: order added", _sink("latest", order="a"), OTHER.format("order was none and is a")),
-    Change("upsert: key changed", _sink("latest", key="j string"), OTHER.format("key was k string and is j string")),
+    Change("upsert: order added", _sink("latest", order="a"), OTHER.format("order changed from none to a")),
+    Change(
+        "upsert: key changed", _sink("latest", key="j string"), OTHER.format("key changed from k string to j string")
+    ),
     Change("upsert: tombstones delete no more", _spec(source=GROWN.source), begins=True, spec=TOMBSTONES),
     Change("upsert by order: column added", _sink("newest", columns="at bigint, a bigint, b string not null, c int")),
     Change(
@@ -171,8 +181,10 @@ CHANGES = [
         begins=True,
     ),
     Change("upsert by order: column dropped", _sink("newest", columns="at bigint, a bigint"), LOST.format("b")),
-    Change("upsert by order: order changed", _sink("newest", order="a"), OTHER.format("order was at and is a")),
-    Change("upsert by order: order dropped", _sink("newest", order=None), OTHER.format("order was at and is none")),
+    Change("upsert by order: order changed", _sink("newest", order="a"), OTHER.format("order changed from at to a")),
+    Change(
+        "upsert by order: order dropped", _sink("newest", order=None), OTHER.format("order changed from at to none")
+    ),
     Change("sink added: append", _put(Append("more", columns="c int"))),
     Change("sink added: accumulate", _put(Accumulate("sums", key="j string", sum="c int", count="n"))),
     Change("sink added: upsert", _put(Upsert("last", key="k string", columns="at bigint, c int", order="at"))),
@@ -185,13 +197,13 @@ CHANGES = [
     Change(
         "kind changed",
         _put(Upsert("totals", key="k string", columns="a bigint")),
-        OTHER.format("kind was accumulate and is upsert"),
+        OTHER.format("kind changed from accumulate to upsert"),
     ),
     Change(
         "gate added", _spec(gates=[Condition("no nine", "not exists (select from every where a = 9)")]), begins=True
     ),
     Change("limits changed", _spec(max_records=20, keep_deltas=GROWN.keep_deltas * 2), begins=True),
     Change(
-        "pipeline renamed", _spec(name="other"), "is the table of pipeline 'grown', and a pipeline of another name is"
+        "pipeline renamed", _spec(name="other"), "belongs to pipeline 'grown', and two pipelines cannot share a table"
     ),
 ]

@@ -57,7 +57,9 @@ def test_keys_with_and_without_nulls_are_committed_and_revised_in_time(ledger, l
 def test_a_key_column_that_somebody_has_made_wider_is_told_before_anything_is_begun(ledger, ledger_url, log):
     with psycopg.connect(ledger_url) as conn:
         conn.execute("alter table last_of_two alter column z type numeric")
-    with pytest.raises(NotMigrated, match="last_of_two.z is NUMERIC, the spec declares INTEGER.*put the old type back"):
+    with pytest.raises(
+        NotMigrated, match="last_of_two.z is NUMERIC, but the spec declares INTEGER.*restore the old type"
+    ):
         start(ledger, SPEC, log, "a")
 
 

@@ -143,7 +143,7 @@ def test_a_pipeline_that_does_not_fit_holds_up_no_other_and_keeps_what_it_has(le
             ("ratchet_delta.public.others",),
             ("ratchet_delta.public.thirds",),
         ]
-        assert said.startswith("line: sink 'latest': public.latest.a is INTEGER, the spec declares BIGINT")
+        assert said.startswith("line: sink 'latest': public.latest.a is INTEGER, but the spec declares BIGINT")
         assert said.endswith(f"nothing of it was changed, all else {rest} done")
     with ledger.begin() as conn:
         there = conn.execute(text("select attname from pg_attribute where attrelid = 'rows'::regclass and attnum > 0"))

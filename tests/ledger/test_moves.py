@@ -71,7 +71,7 @@ def test_why_a_try_came_to_nothing_is_kept_until_the_next_claim(ledger, log):
 @pytest.mark.invariant("I10")
 def test_after_max_failures_the_line_halts_and_every_run_says_why_and_what_to_do(ledger, log):
     _, second = halted(ledger, log)
-    said = "line is halted at transaction 1 since .* UTC, after 3 failures: failed in c; .*ratchet retry line 1.*void"
+    said = "line is halted at transaction 1 since .* UTC, after 3 failures: failed in c. .*ratchet retry line 1.*void"
     for run in "de":
         with pytest.raises(Halted, match=said):
             begin(ledger, SPEC, Run("dag", run), log.offsets, always_active)
@@ -164,7 +164,7 @@ def test_who_was_settled_takes_no_more_tries(ledger, log):
 @pytest.mark.invariant("I10")
 def test_retry_lifts_the_halt_and_the_next_run_of_any_kind_goes_on(ledger, log):
     first, second = halted(ledger, log)
-    assert "may be tried again" in lines_of(retry(ledger, SPEC, None, "somebody"))[0]
+    assert "can be retried" in lines_of(retry(ledger, SPEC, None, "somebody"))[0]
     assert "abandoned" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
     again = start(ledger, SPEC, log, "d")
     assert (again.how, again.claim.txid) == ("adopted", 1)
@@ -211,8 +211,8 @@ def test_void_in_its_turn_commits_what_is_prepared_behind_and_passes_over_other_
     assert [str(r) for change in voided.changes for r in change.ranges] == ["t-0[0,10)", "t-1[0,10)"]
     assert [(c.txid, c.from_state, c.to_state) for c in voided.changes] == [(1, State.OPEN, State.VOIDED)]
     said = lines_of(voided)
-    assert "1 is VOIDED, gives up 20 records at most, and commits nothing of t-0[0,10), t-1[0,10)" in said[0]
-    assert said[1] == "the head is 4; committed on the way: 2, 4"
+    assert "1 is VOIDED, skipping up to 20 records in t-0[0,10), t-1[0,10)" in said[0]
+    assert said[1] == "the head is 4; unblocked and committed: 2, 4"
     assert appended(ledger) == planned(second, fourth)
     assert commit(ledger, SPEC, third.claim).message == "transaction 3: is voided, nothing to commit: broken"
     assert "nothing to do, the transaction is VOIDED" in take_try(ledger, SPEC, first.claim, 0).message
@@ -225,7 +225,7 @@ def test_void_in_its_turn_commits_what_is_prepared_behind_and_passes_over_other_
 
 def test_void_lifts_the_halt_in_the_same_database_transaction(ledger, log):
     _, second = halted(ledger, log)
-    assert lines_of(void(ledger, SPEC, 1, "given up", "somebody"))[1] == "the head is 2; committed on the way: 2"
+    assert lines_of(void(ledger, SPEC, 1, "given up", "somebody"))[1] == "the head is 2; unblocked and committed: 2"
     assert appended(ledger) == planned(second)
     assert start(ledger, SPEC, log, "d").how == "allocated"
 
@@ -271,7 +271,7 @@ def test_a_void_and_a_commit_that_race_have_one_winner(ledger, log):
 def test_an_aborted_epoch_counts_for_nothing_and_is_begun_anew(ledger, log):
     first = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, first)
-    assert "tries it again in a new epoch" in lines_of(abort(ledger, SPEC, 1, "wrong data", "somebody"))[0]
+    assert "retries it in a new epoch" in lines_of(abort(ledger, SPEC, 1, "wrong data", "somebody"))[0]
     with pytest.raises(Refused, match="aborted: wrong data"):
         commit(ledger, SPEC, first.claim)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="refused")

@@ -119,7 +119,9 @@ def test_everybody_is_told_once_what_has_happened_and_what_to_do(ledger, log):
     commands = [way.command for way in seen.ways_out]
     assert commands == [None, "ratchet retry line 1", "ratchet void line 1 --reason …"]
     assert str(seen).startswith("line is halted at transaction 1 since 20") and commands[1] in str(seen)
-    assert str(seen).count("RAT-501") == 2 and f"after 1 failure: why {CODED}; correct the cause" in str(seen)
+    assert str(seen).count("RAT-501") == 2 and f"after 1 failure: why {CODED}. To recover, correct the cause" in str(
+        seen
+    )
     with ledger.begin() as conn:
         ((halted, event),) = [(e.move, e.detail["why"]) for e in history.read(conn, SPEC.name) if e.move == "halt"]
     assert (halted, event) == ("halt", f"why {CODED}")
@@ -221,7 +223,7 @@ def test_what_is_not_there_or_does_not_return_is_noted_and_holds_up_nobody(ledge
     GO_ON.set()
     assert names() == ["paged"]
     hanging, missing, fine = [error for _, _, error in told(ledger)]
-    assert hanging == "it has not returned within 0.2 s" and fine is None
+    assert hanging == "timed out after 0.2 s" and fine is None
     assert missing.startswith(f"SpecError: Pipeline.on_halt: '{HERE}:nowhere' cannot be imported")
 
 

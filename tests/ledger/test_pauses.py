@@ -46,12 +46,12 @@ def test_a_paused_line_finishes_what_is_begun_begins_nothing_and_goes_on_by_itse
     log.stable = {0: 200, 1: 50}
     begun = [start(ledger, spec, log, run) for run in "ab"]
     said = lines_of(pause(ledger, spec=spec))
-    assert said[0].startswith("line is paused behind transaction 2 by me since 20") and said[1] == "the head is 0"
+    assert said[0].startswith("line is paused after transaction 2 by me since 20") and said[1] == "the head is 0"
     # A person's run, and one that follows others; neither takes anything, and none is started to no purpose.
     for drains in (False, True):
         found = skipped(ledger, log, "c", spec, drains=drains)
         assert found.reason is Skip.PAUSED and found.message == pause_of(status(ledger, "line"))
-        assert ": the warehouse moves; `ratchet resume line --reason …` lets it go on" in found.message
+        assert ": the warehouse moves; run `ratchet resume line --reason …` to continue" in found.message
     assert wanted(ledger, log, spec) is None
     for each, run in zip(begun, "ab", strict=True):
         prepare(ledger, spec, each)
@@ -61,8 +61,8 @@ def test_a_paused_line_finishes_what_is_begun_begins_nothing_and_goes_on_by_itse
     with ledger.begin() as conn:
         assert not may_want_records(spec, standings(conn, ["line"])["line"])
     assert upcoming(ledger, spec, log.offsets).code == "paused"
-    assert lines_of(go_on(ledger, spec))[0] == "line goes on"
-    assert "210 records wait" in wanted(ledger, log, spec).message
+    assert lines_of(go_on(ledger, spec))[0] == "line is resumed"
+    assert "210 records are waiting" in wanted(ledger, log, spec).message
     third = start(ledger, spec, log, "d", drains=True)
     prepare(ledger, spec, third)
     commit(ledger, spec, third.claim)
@@ -85,7 +85,7 @@ def test_a_line_is_lengthened_up_to_its_pause(ledger, log):
     log.stable = {0: 500, 1: 500}
     committed(ledger, log, "a")
     pause(ledger, 3)
-    assert "records wait" in wanted(ledger, log).message
+    assert "records are waiting" in wanted(ledger, log).message
     assert [start(ledger, SPEC, log, run).claim.txid for run in "bc"] == [2, 3]
     assert skipped(ledger, log, "d").reason is Skip.PAUSED and wanted(ledger, log) is None
 
@@ -107,16 +107,15 @@ def test_a_commit_beyond_the_pause_waits_with_its_lease_over_a_restart_and_has_i
     pause(ledger, 1)
     first, second = two
     outcome = commit(ledger, SPEC, second.claim)
-    assert (
-        isinstance(outcome, WaitsForTurn) and "prepared; line is paused behind transaction 1 by me" in outcome.message
-    )
+    assert isinstance(outcome, WaitsForTurn) and "prepared; line is paused after transaction 1 by me" in outcome.message
     # The commit of what the pause is behind takes nothing along.
     assert commit(ledger, SPEC, first.claim).txids == (1,)
     assert isinstance(commit(ledger, SPEC, second.claim), WaitsForTurn)
     (waits,) = status(ledger, "line").unfinished
     assert (waits.txid, waits.waits) == (2, Waits.PAUSE)
-    assert "transaction 2: PREPARED, 2 of 2 slices voted; prepared; the line is paused behind transaction 1; run b" in (
-        "\n".join(said_of(status(ledger, "line")))
+    assert (
+        "transaction 2: PREPARED, 2 of 2 slices voted; prepared; the pipeline is paused after transaction 1; run b"
+        in ("\n".join(said_of(status(ledger, "line"))))
     )
     expire(ledger)
 
@@ -144,7 +143,7 @@ def test_a_commit_beyond_the_pause_waits_with_its_lease_over_a_restart_and_has_i
         await asyncio.to_thread(go_on, ledger)
         return await asyncio.wait_for(task, 20)
 
-    assert asyncio.run(waits_twice()) == {"why": "transaction 2 has its turn", "held": True}
+    assert asyncio.run(waits_twice()) == {"why": "transaction 2 is next to commit", "held": True}
     assert commit(ledger, SPEC, second.claim).txids == (2,)
     assert appended(ledger) == planned(*two)
 
@@ -159,7 +158,7 @@ def _lease(ledger, txid: int) -> float:
 def test_a_pause_behind_what_is_committed_is_refused_but_for_the_head_itself(ledger, log, two):
     for each in two:
         commit(ledger, SPEC, each.claim)
-    with pytest.raises(IllegalMove, match="the head is 2, so the line cannot stop behind transaction 1 any more"):
+    with pytest.raises(IllegalMove, match="cannot pause after transaction 1 because the head is already 2"):
         pause(ledger, 1)
     with pytest.raises(IllegalMove, match="line is not paused"):
         go_on(ledger)
@@ -168,7 +167,7 @@ def test_a_pause_behind_what_is_committed_is_refused_but_for_the_head_itself(led
 
 
 def test_a_line_that_has_not_begun_is_paused_before_its_first_transaction(ledger, log):
-    with pytest.raises(IllegalMove, match="the ledger has nothing of pipeline line yet"):
+    with pytest.raises(IllegalMove, match="pipeline line is not in the ledger yet"):
         pause(ledger)
     log.stable = {0: 0, 1: 0}
     assert skipped(ledger, log, "a").reason is Skip.NO_RECORDS
@@ -187,10 +186,10 @@ def test_a_pause_is_moved_and_lifted_and_the_history_says_so(ledger, log, two):
     assert status(ledger, "line").pause.txid == 1
     moved = pause_at(ledger, SPEC, None, "a day later", "you")
     assert (moved.pause.txid, moved.pause.who, moved.lifted.txid, moved.lifted.who) == (2, "you", 1, "me")
-    assert "it was paused behind transaction 1 by me since" in lines_of(moved)[1]
+    assert "it was paused after transaction 1 by me since" in lines_of(moved)[1]
     assert commit(ledger, SPEC, two[0].claim).txids == (1, 2)
     assert transaction(ledger, "line", 2).pause == moved.pause
-    assert "the head is 2, where the line is paused" in lines_of(pause(ledger, 2))
+    assert "the head is 2, where the pipeline is paused" in lines_of(pause(ledger, 2))
     go_on(ledger)
     assert transaction(ledger, "line", 2).pause is None
     with ledger.begin() as conn:

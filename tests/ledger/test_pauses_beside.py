@@ -58,14 +58,14 @@ def test_what_is_voided_beyond_the_pause_is_passed_over_when_the_line_goes_on(le
     pause(ledger, 1)
     commit(ledger, SPEC, two[0].claim)
     done = void(ledger, SPEC, 2, "bad file", "me")
-    assert lines_of(done)[-1] == "the head is 1, where the line is paused" and state(ledger, 2) == "VOIDED"
+    assert lines_of(done)[-1] == "the head is 1, where the pipeline is paused" and state(ledger, 2) == "VOIDED"
     # Neither maintenance nor a late commit moves the head.
     assert not move_on(ledger, SPEC).committed and not [*upkeep(ledger, SPEC, always_active)]
     assert isinstance(commit(ledger, SPEC, third.claim), WaitsForTurn) and head(ledger) == 1
     tried, done = go_on(ledger, dry_run=True), go_on(ledger)
-    assert lines_of(tried)[0] == "line would go on" and lines_of(done)[0] == "line goes on"
+    assert lines_of(tried)[0] == "line would be resumed" and lines_of(done)[0] == "line is resumed"
     assert lines_of(tried)[2:-1] == lines_of(done)[2:] and done.committed == (3,)
-    assert lines_of(done)[-1] == "the head is 3; committed on the way: 3"
+    assert lines_of(done)[-1] == "the head is 3; unblocked and committed: 3"
     assert appended(ledger) == planned(two[0], third)
 
 
@@ -95,11 +95,11 @@ def test_work_up_to_the_pause_is_adopted_and_beyond_it_only_its_own_run_goes_on(
     assert "its run b has ended; after `ratchet resume line` the next run of any kind adopts it" in said
     # A person clears one of them: it gets as far as its commit.
     cleared = start(ledger, SPEC, log, "b", 1)
-    assert (cleared.how, cleared.claim.txid) == ("resumed", 2) and "line is paused behind" in cleared.message
+    assert (cleared.how, cleared.claim.txid) == ("resumed", 2) and "line is paused after" in cleared.message
     prepare(ledger, SPEC, cleared)
     assert isinstance(commit(ledger, SPEC, cleared.claim), WaitsForTurn)
     aborted = abort(ledger, SPEC, 2, "again", "me")
-    assert "is ABORTED; after `ratchet resume line` the next run of any kind tries it" in lines_of(aborted)[0]
+    assert "is ABORTED; after `ratchet resume line` the next run of any kind retries it" in lines_of(aborted)[0]
     settle(ledger, SPEC, Run("dag", "b", 1), succeeded=False, reason="aborted")
     go_on(ledger)
     for txid, run in ((2, "f"), (3, "g")):
@@ -131,7 +131,7 @@ def test_a_halt_up_to_the_pause_or_beyond_it_is_said_beside_it(ledger, log):
         found = status(ledger, "line")
         assert halt_of(found) and pause_of(found)
     pause(ledger, 1)
-    assert "may be tried again; after `ratchet resume line` the next run" in lines_of(retry(ledger, SPEC, 2, "me"))[0]
+    assert "can be retried; after `ratchet resume line` the next run" in lines_of(retry(ledger, SPEC, 2, "me"))[0]
     assert wanted(ledger, log) is None and skipped(ledger, log, "f").reason is Skip.PAUSED
 
 
@@ -141,7 +141,7 @@ def test_revisions_go_on_while_a_line_is_paused(ledger, log):
         committed(ledger, log, run)
     pause(ledger)
     cleared = start(ledger, SPEC, log, "a", 1)
-    assert cleared.how == "revised" and "it waits for no turn" in cleared.message
+    assert cleared.how == "revised" and "it does not wait for other transactions" in cleared.message
     prepare(ledger, SPEC, cleared)
     commit(ledger, SPEC, cleared.claim)
     settle(ledger, SPEC, Run("dag", "a", 1), succeeded=True)
@@ -165,7 +165,7 @@ def test_a_loss_that_is_accepted_while_a_line_is_paused_is_passed_over_when_it_g
     pause(ledger)
     log.beginning, log.stable = {0: 15, 1: 10}, {0: 30, 1: 20}
     done = accept_loss(ledger, SPEC, log.offsets, "nobody needs them", "me")
-    assert lines_of(done)[-1] == "the head is 1, where the line is paused"
+    assert lines_of(done)[-1] == "the head is 1, where the pipeline is paused"
     assert (head(ledger), state(ledger, 2), skipped(ledger, log, "b").reason) == (1, "VOIDED", Skip.PAUSED)
     assert go_on(ledger).head == 2
     third = committed(ledger, log, "c")

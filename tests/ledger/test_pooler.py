@@ -247,9 +247,9 @@ def test_a_wait_is_told_of_its_turn_by_the_connection_past_the_pooler(pooled, le
     [
         (
             None,
-            "a pooler stands before PostgreSQL; in the extra of the ledger's connection, name",
+            "PostgreSQL is behind a connection pooler. Set 'direct' in the ledger connection's extra",
         ),
-        ("pooled", "a pooler stands before PostgreSQL"),
+        ("pooled", "PostgreSQL is behind a connection pooler"),
     ],
     ids=str,
 )
@@ -263,6 +263,6 @@ def test_a_wait_that_nobody_tells_looks_and_says_so_once(single, log, monkeypatc
     event, said = InLine(single.url, log).until(lambda: connected.times > 4)
     assert event == TAKEN_ALONG
     (line,) = said
-    assert line.startswith("is told of no move, and looks every 0 s instead: ") and why in line
+    assert line.startswith("ledger notifications are unavailable, polling every 0 s instead: ") and why in line
     with psycopg.connect(single.url) as conn:
         assert conn.execute("select pg_listening_channels()").fetchall() == []

@@ -105,7 +105,7 @@ def test_a_state_that_somebody_has_changed_is_found_also_where_its_transactions_
 
 
 def test_a_line_that_is_dropped_in_the_midst_of_a_prune_is_said_to_be(aged):
-    with aged.begin() as conn, pytest.raises(IllegalMove, match="the line was dropped meanwhile"):
+    with aged.begin() as conn, pytest.raises(IllegalMove, match="the pipeline was dropped while it was being pruned"):
         _take_away(conn, 17)
 
 
@@ -204,7 +204,7 @@ PLANTED = {
             "transaction 5: t-0 starts at 40, the range before it ends at 39",
         ),
         ("delete from ratchet.ranges where txid = 5", "transaction 5 has no range"),
-        ("delete from ratchet.slices where txid = 5", "rows: transaction 5 has 20 rows, its votes say 0"),
+        ("delete from ratchet.slices where txid = 5", "rows: transaction 5 has 20 rows, but its votes record 0"),
         ("delete from ratchet.transactions where txid = 5", "rows of transaction 5, which is not committed"),
     ],
 }

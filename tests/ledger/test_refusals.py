@@ -43,7 +43,7 @@ def test_what_was_voted_must_be_what_is_written(ledger, log):
     rows = rows_of(SPEC, work)
     rows["rows"] = rows["rows"][:-1] + rows["rows"][:1]
     sinks = write_all(ledger, SPEC, work, rows)
-    with pytest.raises(Refused, match=r"1 rows of partition 0 repeat a \(_partition, _offset, _n\)"):
+    with pytest.raises(Refused, match=r"1 rows of partition 0 have a duplicate \(_partition, _offset, _n\)"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks))
     assert state(ledger, 1) is State.ABORTED
 
@@ -79,7 +79,7 @@ def test_rows_of_other_slices_are_refused(ledger, log):
     rows = rows_of(SPEC, work)
     rows["rows"][0]["_offset"] = 4711
     sinks = write_all(ledger, SPEC, work, rows)
-    with pytest.raises(Refused, match="are not of this slice"):
+    with pytest.raises(Refused, match="are outside this slice"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks))
 
 
@@ -95,7 +95,9 @@ def test_a_record_that_is_a_row_and_a_dead_letter_is_refused(ledger, log, sink):
     letter["error"] = "no"
     dead = write(ledger, SPEC, work, DEAD_LETTERS, [letter])
     voted = {**dict.fromkeys(sinks, others), sink: sinks[sink], DEAD_LETTERS: dead}
-    with pytest.raises(Refused, match=f"{sink}: partition {partition}, offset {offset} is a row and a dead letter"):
+    with pytest.raises(
+        Refused, match=f"{sink}: partition {partition}, offset {offset} is both a row and a dead letter"
+    ):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, voted, dead_letters=1))
     assert state(ledger, 1) == State.ABORTED
 
@@ -110,7 +112,7 @@ def test_deltas_that_changed_after_the_vote_abort_their_transaction_and_no_other
     done = commit(ledger, SPEC, first.claim)
     assert done.txids == (1,) and "2 fails and is left to its own commit" in done.message
     assert appended(ledger) == planned(first)
-    with pytest.raises(Refused, match="transaction 2, latest: 10 rows are there, the votes say 20"):
+    with pytest.raises(Refused, match="transaction 2, latest: found 10 rows, but the votes record 20"):
         commit(ledger, SPEC, second.claim)
     assert (state(ledger, 2), head(ledger)) == (State.ABORTED, 1)
     assert appended(ledger) == planned(first)
@@ -124,7 +126,7 @@ def test_deltas_that_have_grown_since_the_vote_are_not_committed(ledger, log):
         conn.execute(
             text('insert into ratchet_delta."public.totals" select * from ratchet_delta."public.totals" limit 3')
         )
-    with pytest.raises(Refused, match="transaction 1, totals: 23 rows are there, the votes say 20"):
+    with pytest.raises(Refused, match="transaction 1, totals: found 23 rows, but the votes record 20"):
         commit(ledger, SPEC, begun.claim)
     assert (state(ledger, 1), head(ledger), appended(ledger)) == (State.ABORTED, 0, [])
 
@@ -160,7 +162,7 @@ def test_rows_that_two_writers_of_a_vote_have_both_written_are_refused(ledger, l
         # Sums have no positions, so that only what accepted the attempts can know.
         cast_vote(ledger, SPEC, work.token, vote)
         return
-    with pytest.raises(Refused, match=r"1 rows of partition 0 repeat a \(_partition, _offset, _n\)"):
+    with pytest.raises(Refused, match=r"1 rows of partition 0 have a duplicate \(_partition, _offset, _n\)"):
         cast_vote(ledger, SPEC, work.token, vote)
 
 

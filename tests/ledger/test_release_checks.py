@@ -53,8 +53,8 @@ def test_a_released_key_that_is_in_another_partition_too_is_refused(rich_ledger,
 @pytest.mark.parametrize(
     ("wrong", "said"),
     [
-        ("another record", f"{ROWS}: partition ., offset .* is none of the dead letters that are released"),
-        ("another letter", f"{DEAD_LETTERS}: partition ., offset .* is none of the dead letters that are released"),
+        ("another record", f"{ROWS}: partition ., offset .* is not among the dead letters being released"),
+        ("another letter", f"{DEAD_LETTERS}: partition ., offset .* is not among the dead letters being released"),
         ("not all of them", "[0-9] dead letters? (was|were) read, and [0-9] are there"),
     ],
 )
@@ -188,7 +188,7 @@ def test_gates_look_at_the_transaction_as_a_release_leaves_it(rich_ledger, log, 
 
 
 def test_what_cannot_be_released_is_refused_with_the_reason(rich_ledger, log):
-    with pytest.raises(IllegalMove, match="nothing of pipeline rich yet"):
+    with pytest.raises(IllegalMove, match="pipeline rich is not in the ledger yet"):
         Line(rich_ledger, log).ask()
     line = Line(rich_ledger, log)
     begun = line.begin()
@@ -206,10 +206,10 @@ def test_what_cannot_be_released_is_refused_with_the_reason(rich_ledger, log):
     assert said == {1: "rows of it were erased by a person, and would come back; the old result stays"}
     # What was asked for before that is given up when its turn comes.
     begun = line.begin()
-    assert begun.claim.txid == 3 and "is given up: rich: transaction 1: rows of it were erased" in begun.message
+    assert begun.claim.txid == 3 and "was given up: rich: transaction 1: rows of it were erased" in begun.message
     line.finish(begun, second)
     compact(rich_ledger, SPEC.model_copy(update={"keep_deltas": timedelta(0)}))
-    with pytest.raises(NotRevisable, match="transaction 1: left out: is older than the spec's keep_deltas"):
+    with pytest.raises(NotRevisable, match="transaction 1: skipped: is older than the spec's keep_deltas"):
         line.ask()
 
 
@@ -217,8 +217,8 @@ def test_rows_of_other_columns_are_not_added_to(line):
     sinks = [Append(ROWS, columns="a bigint, b string"), *SPEC.sinks[1:]]
     line.spec = SPEC.model_copy(update={"sinks": sinks})
     migrate(line.ledger.url, [line.spec])
-    said = f"{ROWS} was written with columns a bigint, and has a bigint, b string today; replay the transaction instead"
-    with pytest.raises(NotRevisable, match=f"transactions 1 to 3: left out: {said}; the dead letters stay"):
+    said = f"{ROWS} was written with columns a bigint, but now has a bigint, b string; replay the transaction instead"
+    with pytest.raises(NotRevisable, match=f"transactions 1 to 3: skipped: {said}; the dead letters stay"):
         line.ask()
 
 
@@ -242,6 +242,6 @@ def test_letters_of_no_record_of_their_transaction_are_not_released(line):
     with line.ledger.begin() as conn:
         moved = update(dead_letter_deltas).where(dead._txid == 1, dead._partition == p, dead._offset == o)
         conn.execute(moved.values(_offset=1000))
-    said = "left out: has dead letters that are none of its records, as `ratchet verify` tells"
+    said = "skipped: has dead letters that are none of its records, as `ratchet verify` tells"
     with pytest.raises(NotRevisable, match=said):
         line.ask(1, 1)

@@ -81,7 +81,7 @@ def test_a_release_is_given_up_where_columns_have_changed_since_it_was_begun(lin
     migrate(line.ledger.url, [WIDER])
     adopted = adopted_with(line, WIDER)
     do(line.ledger, WIDER, adopted, second)
-    with pytest.raises(NotRevisable, match="was written with columns a bigint, and has a bigint, b string today"):
+    with pytest.raises(NotRevisable, match="was written with columns a bigint, but now has a bigint, b string"):
         commit(line.ledger, WIDER, adopted.claim)
     line.spec = SPEC
     line.is_whole()

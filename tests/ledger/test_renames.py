@@ -158,7 +158,9 @@ def test_a_column_of_any_sink_is_renamed_with_its_values_and_all_stays_verified(
     line.run("create view theirs as select a, count(*) as n from every group by a")
     seen, theirs = line.seen(), line.seen("theirs")
     assert line.faults(OLD) == []
-    with pytest.raises(NotMigrated, match="'every': a is not renamed to x yet; nothing was begun; `ratchet migrate`"):
+    with pytest.raises(
+        NotMigrated, match="'every': a has not been renamed to x yet; no transaction was started. Run `ratchet migrate`"
+    ):
         begin(line.ledger, NEW, Run("dag", "early"), line.log.offsets, always_active)
     line.run("alter table mine rename column a to x")
     tried = migrate(line.ledger.url, [NEW], dry_run=True)
@@ -236,7 +238,7 @@ def test_what_was_called_twice_and_back_is_found_by_what_each_transaction_called
         found = conn.execute(text("select _txid, count(x), count(a) from every group by 1 order by 1")).all()
     assert [tuple(row) for row in found] == [(1, 20, 0), (2, 20, 20), (3, 20, 0), (4, 20, 0), (5, 20, 0), (6, 20, 20)]
     line.run('update ratchet_delta."public.every" set x = 99 where _txid = 3 and _offset = 25')
-    assert line.faults(with_sinks(OLD, *both)) == ["every: transaction 3 has other contents than its votes say"]
+    assert line.faults(with_sinks(OLD, *both)) == ["every: transaction 3 does not match the checksum in its votes"]
 
 
 def test_nothing_is_renamed_under_what_is_unfinished_and_the_ways_on_lead_on(line):
@@ -244,7 +246,7 @@ def test_nothing_is_renamed_under_what_is_unfinished_and_the_ways_on_lead_on(lin
     new = with_sinks(NEW, NEW.sinks[0])
     line.one(one)
     run, begun = line.begun(one)
-    said = r"'every': a to x is not renamed while transaction 2 is {}, which .* `ratchet abort line 2 --reason …`"
+    said = r"'every': cannot rename a to x while transaction 2, which .*, is {}\. .* `ratchet abort line 2 --reason …`"
     with pytest.raises(NotMigrated, match=said.format("OPEN")):
         migrate(line.ledger.url, [new])
     do(line.ledger, one, begun, rows_of(one))
@@ -256,7 +258,7 @@ def test_nothing_is_renamed_under_what_is_unfinished_and_the_ways_on_lead_on(lin
     # A revision counts as well; given up, it is begun anew with the new names.
     again = start(line.ledger, one, line.log, run, 1)
     do(line.ledger, one, again, rows_of(one))
-    with pytest.raises(NotMigrated, match="while revision 1 of transaction 2 is PREPARED"):
+    with pytest.raises(NotMigrated, match="while revision 1 of transaction 2, which .*, is PREPARED"):
         migrate(line.ledger.url, [new])
     abort(line.ledger, new, 2, "to rename", "me")
     migrate(line.ledger.url, [new])
@@ -293,23 +295,29 @@ def only(sink: DeclaredSink) -> Pipeline:
 
 
 REFUSED = [
-    (Append("every", columns="x bigint, b string", renamed={"x": "c"}), "there is no column c to become x"),
-    (Append("every", columns="x string, b string", renamed={"x": "a"}), "every.x is BIGINT, the spec declares TEXT"),
+    (
+        Append("every", columns="x bigint, b string", renamed={"x": "c"}),
+        "cannot rename c to x because column c does not exist",
+    ),
+    (
+        Append("every", columns="x string, b string", renamed={"x": "a"}),
+        "every.x is BIGINT, but the spec declares TEXT",
+    ),
     (
         Append("mine", columns="x bigint, b string", existing=True, renamed={"x": "a"}),
-        "mine still has a; .* RENAME COLU",
+        "mine still has column a, .* RENAME COLU",
     ),
     (
         Upsert("latest", key="k string", columns="b string", renamed={"b": "a"}),
-        "a cannot become b: public.latest has both",
+        "cannot rename a to b because public.latest has both",
     ),
     (
         Upsert("latest", key="k string", columns="x bigint", renamed={"x": "a"}),
-        "its column b is not in the spec, and a key's row would keep it",
+        "its column b is not in the spec, so updated rows would keep a stale value",
     ),
     (
         Accumulate("totals", key="k string, j string", sum="x bigint", max="a bigint", count="n", renamed={"x": "b"}),
-        "there is no column b to become x",
+        "cannot rename b to x because column b does not exist",
     ),
 ]
 

@@ -47,20 +47,20 @@ def test_keys_of_partitions_that_were_added_follow_what_the_old_ones_still_hold(
     topic.produce(*KEYS[4:], "k20")
     topic.produce("k2", "k7", gone=True)
     said = (
-        "topic t has 4 partitions, 2 were there before: producers give keys to other partitions now, and last has no "
-        "order column .*; nothing was planned; `ratchet repartitioned moving --reason …` goes on"
+        "topic t has 4 partitions instead of 2, so keys now map to different partitions, and last has no order "
+        "column .*; nothing was planned. Run `ratchet repartitioned moving --reason …` to continue"
     )
     for run in ("b", "c"):
         with pytest.raises(Repartitioned, match=said):
             begin(moving, SPEC, Run("dag", run), topic.offsets, always_active)
     tried = say(moving, topic, dry_run=True)
     assert lines_of(tried) == [
-        "moving: keys are in other partitions from the offsets below on: source 2 begins there, when all that is "
-        "before them is planned; of a key in both, its record in the later source is the last",
-        "moving: t-0 goes on at offset 13; it was planned up to 4",
-        "moving: t-1 goes on at offset 12; it was planned up to 3",
-        "moving: t-2 goes on at offset 0; it was planned up to 0",
-        "moving: t-3 goes on at offset 0; it was planned up to 0",
+        "moving: keys are repartitioned from the offsets below: source generation 2 starts there once all earlier "
+        "offsets are planned; if a key is in both generations, its record in the later one wins",
+        "moving: t-0 continues at offset 13; it was planned up to 4",
+        "moving: t-1 continues at offset 12; it was planned up to 3",
+        "moving: t-2 continues at offset 0; it was planned up to 0",
+        "moving: t-3 continues at offset 0; it was planned up to 0",
         "this was a dry run: nothing was changed",
     ]
     with moving.begin() as conn:
@@ -69,7 +69,9 @@ def test_keys_of_partitions_that_were_added_follow_what_the_old_ones_still_hold(
     with moving.begin() as conn:
         (event,) = [e for e in history.read(conn, SPEC.name) if e.move == "repartitioned"]
         assert (event.detail["why"], event.detail["source"]) == ("partitions were added", 2)
-    waits = "source 2 begins when source 1 is planned to its end: t-0 from 4 to 13, t-1 from 3 to 12"
+    waits = (
+        "source generation 2 starts when generation 1 is fully planned; remaining: t-0 from 4 to 13, t-1 from 3 to 12"
+    )
     assert next_source_of(status(moving, SPEC.name)) == waits
     # What is prepared stays so, and what comes meanwhile waits for the next source.
     topic.produce("k0", "k3", "k2")
@@ -125,14 +127,14 @@ def test_what_an_unfinished_plan_has_beyond_the_time_that_is_given_is_left_to_th
                 begun = start(moving, SPEC, topic, adopting)
                 do(moving, SPEC, begun, topic.make)
         assert "ratchet repartitioned moving" in halt_of(status(moving, SPEC.name))
-    with pytest.raises(IllegalMove, match="has 2 partitions, and had as many before; .* since when with --at"):
+    with pytest.raises(IllegalMove, match="still has 2 partitions. .* specify the time with --at"):
         say(moving, topic)
     if "later" in state:
         assert not say(moving, topic, topic.now).changes
         with pytest.raises(Refused, match="is in partition"):
             commit(moving, SPEC, begun.claim)
     said = lines_of(say(moving, topic, since))
-    left = [line.partition(", leaves ")[2] for line in said if ", leaves " in line]
+    left = [line.partition(", defers ")[2] for line in said if ", defers " in line]
     assert sum(int(r.split(",")[1].split(")")[0]) - int(r.split("[")[1].split(",")[0]) for r in left) == 5, said
     assert not status(moving, SPEC.name).halt
     for run in ("bc", "c")[state == "halted"]:
@@ -257,7 +259,7 @@ def test_keys_of_a_topic_that_was_made_again_may_be_in_other_partitions(moving, 
     topic.divided = 3
     topic.produce(*KEYS[:9])
     topic.produce("k5", gone=True)
-    with pytest.raises(TopicChanged, match="deleted and made again"):
+    with pytest.raises(TopicChanged, match="deleted and recreated"):
         begin(moving, SPEC, Run("dag", "b"), topic.offsets, always_active)
     accept_loss(moving, SPEC, topic.offsets, "it was made again", "somebody")
     drain(moving, topic, "b")
@@ -274,7 +276,7 @@ def test_what_was_voided_before_its_turn_is_not_taken_again(moving, topic):
     start(moving, SPEC, topic, "a")
     start(moving, SPEC, topic, "b")
     void(moving, SPEC, 2, "it is of no use", "somebody")
-    with pytest.raises(IllegalMove, match="transaction 2 is voided, and its turn has not come"):
+    with pytest.raises(IllegalMove, match="transaction 2 is voided, but the head has not reached it"):
         say(moving, topic, since)
     void(moving, SPEC, 1, "this neither", "somebody")
     assert [start_.offset for start_ in say(moving, topic, since).opened.starts] == [6, 6]
@@ -285,10 +287,10 @@ def test_keys_are_said_to_have_moved_only_where_that_means_something(moving, top
     start(moving, SPEC, topic, "a")
     topic.add_partitions(3)
     spec = SPEC.model_copy(update={"sinks": SPEC.sinks[:1]})
-    with pytest.raises(IllegalMove, match="no sink needs to know"):
+    with pytest.raises(IllegalMove, match="repartitioning affects no sink"):
         repartitioned(moving, spec, topic.offsets, "added", "somebody")
     topic.end = topic.stable | {0: topic.stable[0] + 4}
-    with pytest.raises(IllegalMove, match="which of these records are from before .* is known when it is decided"):
+    with pytest.raises(IllegalMove, match="the records from before .* cannot be identified yet"):
         say(moving, topic, topic.now)
     topic.end = {}
 
@@ -296,18 +298,18 @@ def test_keys_are_said_to_have_moved_only_where_that_means_something(moving, top
         start(moving, spec, topic, "b")
         return topic.offsets(*asked)
 
-    with pytest.raises(IllegalMove, match="a run has planned meanwhile; nothing was decided"):
+    with pytest.raises(IllegalMove, match="a run planned a transaction concurrently, so nothing was changed"):
         repartitioned(moving, SPEC, meanwhile, "added", "somebody")
     # That run's spec has no sink to which it matters, and has taken the partition.
-    with pytest.raises(IllegalMove, match="has 3 partitions, and had as many before"):
+    with pytest.raises(IllegalMove, match="still has 3 partitions"):
         say(moving, topic)
     topic.topic_id = "second"
-    with pytest.raises(TopicChanged, match="made again; nothing was planned; `ratchet accept-loss moving"):
+    with pytest.raises(TopicChanged, match="recreated: .*; nothing was planned. Run `ratchet accept-loss moving"):
         say(moving, topic)
 
 
 def test_a_time_that_has_not_come_says_nothing_of_where_keys_are(moving, topic):
     topic.produce("k0", "k1")
     start(moving, SPEC, topic, "a")
-    with pytest.raises(IllegalMove, match="has not come yet"):
+    with pytest.raises(IllegalMove, match="is in the future"):
         repartitioned(moving, SPEC, topic.offsets, "tomorrow", "amy", datetime.now(UTC) + timedelta(hours=1))

@@ -25,9 +25,10 @@ def test_what_stands_is_counted_by_its_newest_revision_and_named_by_its_code(led
     assert (found.records, found.rows) == (40, {"rows": 40, "totals": 40, "latest": 40, "dead_letters": 0})
     assert found.codes == {SPEC.code_hash: (1,), OTHER.code_hash: (2,)}
     assert lines_of(found, OTHER, 1, 4, voided=False) == [
-        "line: what stands was made of 40 records, and is rows: 40 in latest, 40 in rows, 40 in totals",
-        f"line: transaction 1: made with code {SPEC.code_hash}, and today's is {OTHER.code_hash}",
-        f"line: transaction 2: made with code {OTHER.code_hash}, today's",
-        "`ratchet replay line --from 1 --to 4 --dry-run` processes them now, by Spark, and says which rows and keys "
-        "would be added, removed and changed",
+        "line: the current results come from 40 records; rows: 40 in latest, 40 in rows, 40 in totals",
+        f"line: transaction 1: processed with code version {SPEC.code_hash}, but the current version is "
+        f"{OTHER.code_hash}",
+        f"line: transaction 2: processed with code version {OTHER.code_hash}, the current version",
+        "`ratchet replay line --from 1 --to 4 --dry-run` reprocesses them with Spark and reports the rows and keys "
+        "that would be added, removed or changed",
     ]

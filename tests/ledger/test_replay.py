@@ -173,7 +173,7 @@ def test_a_void_is_undone_by_its_replay(ledger, log):
     void(ledger, SPEC, gone.claim.txid, "looked wrong", "amy")
     last = committed(ledger, log, "c")
     assert appended(ledger) == planned(first, last)
-    with pytest.raises(NotRevisable, match="transaction 2 is left out: it is voided: looked wrong; with --voided"):
+    with pytest.raises(NotRevisable, match="transaction 2 is skipped: it is voided: looked wrong; use --voided"):
         ask(ledger, SPEC, 2, 2)
     asked = ask(ledger, SPEC, 1, 3)
     assert (asked.txids, [txid for txid, _ in asked.left_out]) == ((1, 3), [2])
@@ -192,7 +192,7 @@ def test_a_void_is_undone_by_its_replay(ledger, log):
 
 
 def test_what_cannot_be_revised_is_refused_and_nothing_is_asked_for(ledger, log):
-    with pytest.raises(IllegalMove, match="the ledger has nothing of pipeline line yet"):
+    with pytest.raises(IllegalMove, match="pipeline line is not in the ledger yet"):
         ask(ledger, ONE, 1, 1)
     many(ledger, log, 6)
     with pytest.raises(NotRevisable, match="transaction 7 is not committed yet: the head is 6"):
@@ -200,7 +200,7 @@ def test_what_cannot_be_revised_is_refused_and_nothing_is_asked_for(ledger, log)
     compact(ledger, ONE.model_copy(update={"keep_deltas": timedelta(0)}))
     with pytest.raises(NotRevisable, match="transaction 2 is older than the spec's keep_deltas"):
         ask(ledger, ONE, 2, 6)
-    with pytest.raises(IllegalMove, match="of transactions 1 to 6 no revision waits"):
+    with pytest.raises(IllegalMove, match="no revision of transactions 1 to 6 is queued"):
         replay.take_back(ledger, ONE, 1, 6, "none", "amy")
     assert waiting(ledger) == []
 
@@ -209,7 +209,7 @@ def test_a_transaction_that_stands_for_lost_records_has_nothing_to_replay(ledger
     committed(ledger, log, "a")
     log.beginning = {0: 30, 1: 0}
     accept_loss(ledger, SPEC, log.offsets, "gone", "amy")
-    with pytest.raises(NotRevisable, match="transaction 2 is left out: transaction 2 stands for records that were"):
+    with pytest.raises(NotRevisable, match="transaction 2 is skipped: transaction 2 stands for records that were"):
         ask(ledger, SPEC, 2, 2, voided=True)
     asked = ask(ledger, SPEC, 1, 2, voided=True)
     assert (asked.txids, len(asked.left_out)) == ((1,), 1)
@@ -303,13 +303,14 @@ def test_asked_twice_is_asked_once_and_said(ledger, log):
     again = ask(ledger, ONE, 1, 5)
     assert (again.txids, again.before, again.waiting) == ((1, 4, 5), (2, 3), 5)
     assert replay.lines_of(again) == [
-        "line: transactions 2 to 3: a revision was asked for before, and waits",
-        f"line: transactions 1, 4 to 5: a revision is asked for, with code {ONE.code_hash}",
-        "line: 5 revisions wait; runs do them one at a time, live transactions first; the old results stay until then",
+        "line: transactions 2 to 3: a revision is already queued",
+        f"line: transactions 1, 4 to 5: queued a revision, with code version {ONE.code_hash}",
+        "line: 5 revisions are queued; runs process them one at a time, after live transactions; the previous "
+        "results remain until then",
     ]
     gone = replay.take_back(ledger, ONE, 1, 4, "enough", "amy")
     assert (gone.txids, gone.waiting) == ((1, 2, 3, 4), 1)
-    assert replay.lines_of(gone) == ["line: transactions 1 to 4: no revision is asked for any more; 1 wait"]
+    assert replay.lines_of(gone) == ["line: transactions 1 to 4: replay cancelled; 1 still queued"]
 
 
 def test_a_long_range_is_asked_for_in_steps(ledger, log, monkeypatch):

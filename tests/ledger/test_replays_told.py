@@ -31,7 +31,7 @@ def test_what_is_merged_while_it_waits_is_given_up_and_the_next_is_taken(ledger,
     ask(ledger, ONE, 3, 3)
     begun = start(ledger, ONE, log, "next_1", drains=True)
     assert (begun.claim.txid, waiting(ledger)) == (3, [])
-    given_up = "the revision of transaction {} that amy has asked for is given up: line: transaction {} is older than"
+    given_up = "the revision of transaction {} requested by amy was given up: line: transaction {} is older than"
     for txid in (1, 2):
         assert given_up.format(txid, txid) in begun.message
     assert [line.partition(" the spec's")[0] for line in notices_of(status(ledger, "line"))] == [
@@ -40,7 +40,7 @@ def test_what_is_merged_while_it_waits_is_given_up_and_the_next_is_taken(ledger,
     assert wants_another_run(ledger, ONE, log.offsets, always_active) is None
     replay.take_back(ledger, ONE, 1, 1, "seen", "amy")
     (left,) = notices_of(status(ledger, "line"))
-    assert left.endswith("; `ratchet replay line --from 2 --cancel --reason …` forgets it")
+    assert left.endswith("; run `ratchet replay line --from 2 --cancel --reason …` to remove the request")
     with ledger.begin() as conn:
         said = [e.detail["why"] for e in history.read(conn, "line", 2) if e.move == "replay"]
         assert history.verify(conn, "line") == []
@@ -54,7 +54,7 @@ def test_what_is_given_up_is_said_by_a_run_that_finds_nothing_else(ledger, log):
     compact(ledger, ONE.model_copy(update={"keep_deltas": timedelta(0)}))
     said = [attempt(ledger, ONE, log, run) for run in ("a", "b")]
     assert [s.reason for s in said] == [Skip.NO_RECORDS, Skip.NO_RECORDS]
-    assert ["the revision of transaction 1 that amy has asked for is given up" in s.message for s in said] == [
+    assert ["the revision of transaction 1 requested by amy was given up" in s.message for s in said] == [
         True,
         False,
     ]
@@ -68,7 +68,7 @@ def test_which_code_has_done_a_replay_that_was_asked_for_with_another_is_said(le
     """Amid a deploy a worker may have the old code still; which of two is the newer nobody can tell."""
     many(ledger, log, 3)
     asked = replay.ask(ledger, NEWER, 1, 2, "the transform was corrected", "amy")
-    assert f"with code {NEWER.code_hash}" in replay.lines_of(asked)[0]
+    assert f"with code version {NEWER.code_hash}" in replay.lines_of(asked)[0]
     run, clear = ("r1", 1) if how == "a clear" else ("next_1", 0)
     begun = start(ledger, ONE, log, run, clear)
     if how == "a run":
@@ -85,8 +85,8 @@ def test_which_code_has_done_a_replay_that_was_asked_for_with_another_is_said(le
         (opened,) = [e for e in history.read(conn, "line", 1) if e.revision and e.move == "OPEN"]
         assert (opened.detail["code"], opened.detail["asked with"]) == (ONE.code_hash, NEWER.code_hash)
     (said,) = notices_of(status(ledger, "line"))
-    codes = f"was asked for with code {NEWER.code_hash} and done with code {ONE.code_hash}"
-    assert said == f"the revision of transaction 1 {codes}; where that was the older one, ask for it again"
+    codes = f"was requested with code version {NEWER.code_hash} but processed with {ONE.code_hash}"
+    assert said == f"the revision of transaction 1 {codes}; if that is the older version, request it again"
     # The other waits still, now with the code of whoever has asked last.
     again = replay.ask(ledger, NEWER, 1, 2, "it was the old one", "amy")
     assert (again.txids, again.before) == ((1,), (2,))
@@ -97,4 +97,4 @@ def test_which_code_has_done_a_replay_that_was_asked_for_with_another_is_said(le
         commit(ledger, NEWER, begun.claim)
         settle(ledger, NEWER, Run("dag", f"then_{number}"), succeeded=True)
     (said,) = notices_of(status(ledger, "line"))
-    assert said.startswith("the revision of transaction 2 was asked for with code " + ONE.code_hash)
+    assert said.startswith("the revision of transaction 2 was requested with code version " + ONE.code_hash)

@@ -44,9 +44,10 @@ def test_a_transaction_has_what_it_was_made_of_and_what_a_release_has_added(rich
     said = said_of(line, 2)
     assert f"transaction 2, with 1 release: {len(line.places[2])} records; rows: " in said
     assert (
-        f"revision 1 of transaction 2, release of {had} of {had} dead letters, is COMMITTED, which sinks show" in said
+        f"revision 1 of transaction 2, release of {had} of {had} dead letters, is COMMITTED, visible in the sinks"
+        in said
     )
-    assert "transaction 2 is COMMITTED, which sinks show" in said and f"  {had} records released; rows: " in said
+    assert "transaction 2 is COMMITTED, visible in the sinks" in said and f"  {had} records released; rows: " in said
 
 
 def test_a_replay_replaces_the_result_and_its_releases(rich_ledger, log):
@@ -70,7 +71,7 @@ def test_releases_and_replays_that_wait_are_told_apart(rich_ledger, log):
     line = three(rich_ledger, log)
     line.ask(2, 3)
     ask(rich_ledger, line.spec, 1, 1, "its code was wrong", "me")
-    assert "  1 replay and 2 releases are asked for and wait for a run" in lines_of(status(rich_ledger, line.spec.name))
+    assert "  1 replay and 2 releases are queued for the next runs" in lines_of(status(rich_ledger, line.spec.name))
     (asked,) = counts(rich_ledger, line.spec.name).asked
     assert (asked.who, asked.transactions, asked.first_txid, asked.last_txid, asked.error) == ("amy", 2, 2, 3, "")
     begun = line.begin()

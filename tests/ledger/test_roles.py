@@ -121,7 +121,7 @@ def test_the_pipelines_role_does_whole_transactions_a_revision_a_compaction_and_
             with psycopg.connect(granted.superuser) as conn:
                 old = "update ratchet.transactions set committed_at = now() - interval '1 year' where txid <= %s"
                 conn.execute(old, [until])
-            assert f"up to {until} are older" in "".join(expire(ledger, KEPT))
+            assert f"from transactions up to {until}" in "".join(expire(ledger, KEPT))
     with psycopg.connect(granted.url(granted.reader)) as conn:
         assert conn.execute("select count(*) from pg_tables where schemaname = 'ratchet_stage'").fetchone() == (0,)
         assert conn.execute("select max(revision) from ratchet.transactions").fetchone() == (1,)
@@ -134,9 +134,13 @@ def test_only_the_owner_drops_a_line_also_the_stages_that_the_pipelines_role_has
         revised = start(ledger, LINE, log, "one", 1)
         prepare(ledger, LINE, revised)
         settle(ledger, LINE, Run("dag", "one", 1), succeeded=False)
-        with pytest.raises(SettingsError, match=f"only the ledger's owner drops a line.*connect as {granted.owner}"):
+        with pytest.raises(
+            SettingsError, match=f"only the ledger's owner can drop a pipeline.*connect as {granted.owner}"
+        ):
             drop(ledger, LINE.name, "x", "somebody")
-        with pytest.raises(SettingsError, match=f"only the ledger's owner prunes a line.*connect as {granted.owner}"):
+        with pytest.raises(
+            SettingsError, match=f"only the ledger's owner can prune a pipeline.*connect as {granted.owner}"
+        ):
             prune(ledger, LINE, "x", "somebody")
     with Ledger(granted.url(granted.owner)) as ledger:
         assert drop(ledger, LINE.name, "x", "somebody").stages == 4

@@ -65,7 +65,7 @@ def test_migrating_twice_changes_nothing_and_a_table_that_does_not_fit_is_named(
     committed(ledger, log, "a")
     with ledger.begin() as conn:
         conn.execute(text("alter table totals alter column n type int"))
-    with pytest.raises(NotMigrated, match=r"public.totals.n is INTEGER, the spec declares BIGINT"):
+    with pytest.raises(NotMigrated, match=r"public.totals.n is INTEGER, but the spec declares BIGINT"):
         migrate(ledger.url, [SPEC])
 
 
@@ -74,7 +74,7 @@ def test_a_unique_key_to_which_nulls_differ_fits_only_where_there_are_none(ledge
     committed(ledger, log, "a")
     with ledger.begin() as conn:
         conn.execute(text(f"alter table {table} drop constraint {table}_key, add unique (k)"))
-    said = rf"'{table}': .* no unique constraint on k, to which one null is like another"
+    said = rf"'{table}': .* no unique constraint on k that treats nulls as equal"
     with pytest.raises(NotMigrated, match=said):
         migrate(ledger.url, [SPEC])
     with ledger.begin() as conn:
@@ -89,17 +89,17 @@ def renamed(**changed: object) -> Pipeline:
 def test_a_table_is_one_pipelines_for_ever_since_the_txids_of_another_mean_other_transactions(ledger, log):
     # Of a name under which nothing was ever begun there is nothing to protect.
     assert "renamed: totals: fits" in lines_of(migrate(ledger.url, [renamed()]))
-    with pytest.raises(NotMigrated, match="sink 'rows': the ledger does not know its table as one of pipeline 'line'"):
+    with pytest.raises(NotMigrated, match="sink 'rows': its table is not registered in the ledger for pipeline 'line'"):
         start(ledger, SPEC, log, "a")
     migrate(ledger.url, [SPEC])
     start(ledger, SPEC, log, "a")
     with pytest.raises(
         NotMigrated,
-        match=r"public.rows is the table of pipeline 'line', .*read both by a view, or drop .* by `ratchet drop line`",
+        match=r"public.rows belongs to pipeline 'line', .*read both through a view.* drop .* with `ratchet drop line`",
     ):
         migrate(ledger.url, [renamed()])
     with pytest.raises(
-        NotMigrated, match="sink 'rows': the ledger does not know its table as one of pipeline 'renamed'"
+        NotMigrated, match="sink 'rows': its table is not registered in the ledger for pipeline 'renamed'"
     ):
         begin(ledger, renamed(), Run("dag", "a"), log.offsets, always_active)
     apart = renamed(sinks=[Append("renamed_rows", columns="a int")])
@@ -121,7 +121,7 @@ def test_rows_of_transactions_that_the_ledger_does_not_know_are_not_mixed_with_i
         for lost in (targets, *HELD.values()):
             if lost is not HELD[kept]:
                 conn.execute(delete(lost))
-    with pytest.raises(NotMigrated, match="holds rows of transactions that this ledger does not know"):
+    with pytest.raises(NotMigrated, match="contains rows from transactions unknown to this ledger"):
         migrate(ledger.url, [SPEC])
     with ledger.begin() as conn:
         conn.execute(delete(HELD[kept]))

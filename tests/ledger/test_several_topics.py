@@ -114,9 +114,9 @@ def test_a_record_is_looked_for_in_the_topic_that_is_named(ledger):
     assert [each.rows for each in found.places[0].sinks if each.sink == "rows"] == [
         ({"a": 3, "_partition": 0, "_offset": 3, "_n": 0},)
     ]
-    with pytest.raises(SettingsError, match="it is of topics eu, us; say of which one by --topic"):
+    with pytest.raises(SettingsError, match="the pipeline reads topics eu, us. Choose one with --topic"):
         where(ledger, LIST, 0, 3)
-    with pytest.raises(SettingsError, match="'ca' is none of them"):
+    with pytest.raises(SettingsError, match="reads topics eu, us, not 'ca'"):
         where(ledger, LIST, 0, 3, "ca")
 
 
@@ -134,10 +134,13 @@ def test_of_several_topics_only_what_is_of_the_named_one_is_looked_for_and_erase
     place = {"_partition": "0", "_offset": "3"}
     for act in (partial(origins, ledger, LIST, sink), partial(erase, ledger, LIST, sink, reason="why", who="me")):
         for wrong, why in (
-            (place, "it is of topics eu, us, .* a partition 0; say of which one, as _topic=eu"),
-            ({"_topic": "us"}, "_topic and _partition name a partition of Kafka"),
-            ({**place, "_topic": "us", "_partition": "none"}, "_topic and _partition name a partition of Kafka"),
-            ({**place, "_topic": "ca"}, "'ca' is none of them"),
+            (place, "partition 0 is ambiguous, .* reads topics eu, us. Specify the topic, such as _topic=eu"),
+            ({"_topic": "us"}, "_topic and _partition do not identify a Kafka partition"),
+            (
+                {**place, "_topic": "us", "_partition": "none"},
+                "_topic and _partition do not identify a Kafka partition",
+            ),
+            ({**place, "_topic": "ca"}, "reads topics eu, us, not 'ca'"),
         ):
             with pytest.raises(SettingsError, match=why):
                 act(key=wrong)
@@ -172,7 +175,7 @@ def test_a_topic_that_comes_later_joins_with_the_next_run_and_begins_where_the_s
     assert tuple(row) == (2, said)
     opened = transaction(ledger, "line", 2).history[0]
     assert opened.detail["joins"] == [said]
-    assert f"topic ca joins the line by join={join}: ca-0 at {at}, ca-1 at {at}" in opened.detail["why"]
+    assert f"added topic ca to the pipeline with join={join}: ca-0 at {at}, ca-1 at {at}" in opened.detail["why"]
     assert "joins" not in transaction(ledger, "line", 1).history[0].detail
 
 
@@ -238,9 +241,9 @@ def test_a_line_begins_at_the_offsets_that_are_named_by_topic(ledger):
 @pytest.mark.parametrize(
     ("begin_at", "why"),
     [
-        ({"eu": {0: 7}, "us": {0: 6}}, "topic eu has partition 1 as well"),
-        ({"eu": {0: 7, 1: 3}, "us": {0: 6, 4: 2}}, "topic us has no partition 4; it has 0"),
-        ({"eu": {0: 7, 1: 3}, "us": {0: 60}}, "topic us: the log of partition 0 is from offset 0 to 8, and 60 is not"),
+        ({"eu": {0: 7}, "us": {0: 6}}, "no start offset is given for partition 1 of topic eu"),
+        ({"eu": {0: 7, 1: 3}, "us": {0: 6, 4: 2}}, "topic us has no partition 4, only 0"),
+        ({"eu": {0: 7, 1: 3}, "us": {0: 60}}, "topic us: offset 60 is out of range for partition 0; .* from 0 to 8"),
     ],
 )
 def test_offsets_that_are_not_those_of_the_topics_are_refused_by_topic(ledger, begin_at, why):
@@ -257,15 +260,15 @@ def test_a_topic_that_is_gone_stops_the_line_until_a_person_leaves_it(ledger, ho
     begun = start(ledger, of.spec, of, "b")
     if how == "deleted":
         del of.logs["us"]
-        why = "topic us of the line is not in Kafka any more"
+        why = "topic us no longer exists in Kafka"
     else:
         of.spec = spec_of(name=["eu"])
-        why = "topic us of the line is none of the spec's topics, eu"
+        why = r"topic us is no longer among the spec's topics \(eu\)"
     of.logs["eu"].stable = {0: 18}
-    with pytest.raises(TopicChanged, match=f"{why}; nothing was planned; .* `ratchet accept-loss line"):
+    with pytest.raises(TopicChanged, match=f"{why}; nothing was planned. .* `ratchet accept-loss line"):
         begin(ledger, of.spec, Run("dag", "c"), of.offsets, always_active)
     dry = lines_of(accept_loss(ledger, of.spec, of.offsets, "it is over", "me", dry_run=True))
-    left = "line: topic us is left: nothing more of it is planned, what was committed stays; its plans end there"
+    left = "line: topic us is no longer read, and its committed rows remain; its planned offsets end at"
     assert f"{left}: us-0 at 9" in dry
     done = accept_loss(ledger, of.spec, of.offsets, "it is over", "me")
     lost = ["us-0[6,9)"] if how == "deleted" else []
@@ -335,10 +338,10 @@ def test_a_line_may_leave_its_other_topics_where_one_that_was_left_is_back(ledge
     of.spec = spec_of(name=["us"])
     accept_loss(ledger, of.spec, of.offsets, "not now", "me")
     of.spec, of.logs["eu"].stable = spec_of(name=["eu"]), {0: 13}
-    with pytest.raises(TopicChanged, match="topic us of the line is none of the spec's topics, eu"):
+    with pytest.raises(TopicChanged, match=r"topic us is no longer among the spec's topics \(eu\)"):
         one(ledger, of, "b")
     said = lines_of(accept_loss(ledger, of.spec, of.offsets, "the other way round", "me"))
-    assert any("topic us is left" in line for line in said)
+    assert any("topic us is no longer read" in line for line in said)
     second = one(ledger, of, "c")
     assert [str(r) for part in second.slices for r in part.ranges] == ["eu-0[10,13)"]
     is_whole(ledger, of, first, second)
@@ -352,16 +355,16 @@ def test_a_topic_that_is_made_again_opens_a_source_in_which_the_others_go_on(led
     begun = start(ledger, of.spec, of, "b")
     of.logs |= {"us": log("again", 4), "eu": log("a", 13)}
     with pytest.raises(
-        TopicChanged, match="topic us with id b; Kafka's us has id again: it was deleted and made again"
+        TopicChanged, match="topic us was deleted and recreated: its id is again in Kafka and b in the ledger"
     ):
         begin(ledger, of.spec, Run("dag", "c"), of.offsets, always_active)
     said = lines_of(accept_loss(ledger, of.spec, of.offsets, "so it is", "me"))
     assert (
-        "line: topic us was made again, with id again: source 2 begins; what was committed of the one before stays"
+        "line: topic us was recreated with id again: source generation 2 starts, and previously committed rows remain"
         in said
     )
-    assert "line: us-0 goes on at offset 0; it was planned up to 9" in said
-    assert not any("eu-0 goes on" in line for line in said)
+    assert "line: us-0 continues at offset 0; it was planned up to 9" in said
+    assert not any("eu-0 continues" in line for line in said)
     settle(ledger, of.spec, Run("dag", "b"), succeeded=False, reason="over")
     again = begin(ledger, of.spec, Run("dag", "b", 1), of.offsets, always_active)
     assert [r for part in again.slices for r in part.ranges] == [] and begun.claim.txid == 2

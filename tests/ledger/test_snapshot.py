@@ -61,7 +61,7 @@ def test_each_unfinished_transaction_says_what_it_waits_for(ledger, log):
         (3, Waits.TURN, 2, 2, 2),
         (4, Waits.RETRY, None, 2, 2),
     ]
-    assert "waits for 2, which run b is processing; run c works on it" in "\n".join(lines_of(of))
+    assert "waits for 2, which run b is processing; run c is working on it" in "\n".join(lines_of(of))
     do_slice(ledger, SPEC, open_, 1)
     assert status(ledger, "line").unfinished[0].waits == Waits.COMMIT
 
@@ -84,7 +84,7 @@ def test_a_void_that_the_head_has_not_passed_is_waited_for_by_name(ledger, log):
     prepare(ledger, SPEC, begun[1])
     with ledger.begin() as conn:
         conn.execute(update(transactions).where(transactions.c.txid == 1).values(state="VOIDED"))
-    assert "prepared; waits for 1, which is VOIDED; run b works on it" in lines_of(status(ledger, "line"))[-1]
+    assert "prepared; waits for 1, which is VOIDED; run b is working on it" in lines_of(status(ledger, "line"))[-1]
 
 
 def test_the_rate_is_of_what_was_committed_lately_and_says_over_which_time(ledger, log):

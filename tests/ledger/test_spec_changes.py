@@ -67,7 +67,9 @@ def one(ledger, log, spec: Pipeline, run: str, rows) -> int:
 
 def test_columns_measures_and_indexes_that_a_spec_gains_are_added_and_all_stays_verified(ledger, log):
     one(ledger, log, SPEC, "a", lambda work: rows_of(SPEC, work))
-    with pytest.raises(NotMigrated, match="column .*b.* does not exist; nothing was begun; `ratchet migrate`"):
+    with pytest.raises(
+        NotMigrated, match="column .*b.* does not exist; no transaction was started. Run `ratchet migrate`"
+    ):
         begin(ledger, WIDER, Run("dag", "b"), log.offsets, always_active)
     assert lines_of(migrate(ledger.url, [WIDER]))[1:] == [
         "line: rows: added b to ratchet_delta.public.rows, added index public.rows_by_b to ratchet_delta.public.rows",
@@ -87,7 +89,7 @@ def test_columns_measures_and_indexes_that_a_spec_gains_are_added_and_all_stays_
         conn.execute(text("update ratchet_delta.\"public.rows\" set b = 'z' where _txid = 2 and _offset = 13"))
         conn.execute(text('update ratchet_delta."public.latest" set a = a + 1 where _txid = 1'))
     found = faults(ledger, WIDER)
-    assert "rows: transaction 2 has other contents than its votes say" in found
+    assert "rows: transaction 2 does not match the checksum in its votes" in found
     assert "latest: the delta of transaction 1 is not the one that was committed" in found
 
 
@@ -110,7 +112,9 @@ def test_a_column_that_a_state_would_keep_from_another_transaction_is_not_lost(l
     one(ledger, log, WIDER, "a", wider_rows)
     sinks = [*WIDER.sinks]
     sinks[place] = SPEC.sinks[place]
-    with pytest.raises(NotMigrated, match=f"its column {column} is not in the spec, and a key's row would keep it"):
+    with pytest.raises(
+        NotMigrated, match=f"its column {column} is not in the spec, so updated rows would keep a stale value"
+    ):
         migrate(ledger.url, [SPEC.model_copy(update={"sinks": sinks})])
     assert faults(ledger, WIDER) == []
 
@@ -136,7 +140,7 @@ def test_what_was_begun_before_a_sink_came_to_mean_something_else_is_begun_anew(
     # Nothing is in the table yet.
     migrate(ledger.url, [ordered])
     prepare(ledger, SPEC, begun)
-    with pytest.raises(OtherCode, match="its order was a and is none in the spec, since a migration"):
+    with pytest.raises(OtherCode, match="its order changed from a to none in the spec, since a migration"):
         commit(ledger, SPEC, begun.claim)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="other code")
     again = start(ledger, ordered, log, "b")
@@ -155,9 +159,9 @@ def test_a_column_that_may_not_be_null_cannot_be_added_to_rows(ledger, log):
 
 
 MEANINGS = [
-    (Upsert("latest", key="k string", columns="a bigint", order="a"), "its order was none and is a in the spec"),
-    (Accumulate("totals", key="k bigint", count="n"), "its key was k string and is k bigint in the spec"),
-    (Upsert("totals", key="k string", columns="n bigint"), "its kind was accumulate and is upsert in the spec"),
+    (Upsert("latest", key="k string", columns="a bigint", order="a"), "its order changed from none to a in the spec"),
+    (Accumulate("totals", key="k bigint", count="n"), "its key changed from k string to k bigint in the spec"),
+    (Upsert("totals", key="k string", columns="n bigint"), "its kind changed from accumulate to upsert in the spec"),
 ]
 
 
@@ -165,9 +169,9 @@ MEANINGS = [
 def test_another_order_key_or_kind_is_refused_once_there_are_rows(ledger, log, sink, said):
     other = SPEC.model_copy(update={"sinks": [sink if each.name == sink.name else each for each in SPEC.sinks]})
     prepare(ledger, SPEC, begun := start(ledger, SPEC, log, "a"))
-    with pytest.raises(NotMigrated, match=f"{said}.*; nothing was begun"):
+    with pytest.raises(NotMigrated, match=f"{said}.*; no transaction was started"):
         begin(ledger, other, Run("dag", "b"), log.offsets, always_active)
-    with pytest.raises(NotMigrated, match=f"{said}, and what is there was written with the old one"):
+    with pytest.raises(NotMigrated, match=f"{said}, and the old definition has already discarded rows"):
         migrate(ledger.url, [other])
     assert commit(ledger, SPEC, begun.claim).txids == (1,)
     assert faults(ledger, SPEC) == []
@@ -206,7 +210,7 @@ def test_a_view_is_no_table_and_a_table_is_no_view(ledger):
     assert "public.mine is a table, and readers are given a view of that name; say existing=True" in said(
         Append("mine", columns="a bigint")
     )
-    assert "public.mine._topic is missing; an existing table is never altered" in said(
+    assert "public.mine._topic is missing, and ratchet never alters an existing table" in said(
         Append("mine", columns="a bigint", existing=True)
     )
     assert "public.none does not exist, and the spec says that it is one of your own" in said(
@@ -236,7 +240,7 @@ def test_a_table_of_the_users_own_may_number_its_rows_and_compute_columns(ledger
         found = conn.execute(text("select count(distinct id), sum(twice - 2 * a) from mine")).one()
     assert found == (20, 0)
     declared = own.model_copy(update={"sinks": [Append("mine", columns="a bigint, id bigint", existing=True)]})
-    with pytest.raises(NotMigrated, match="public.mine.id is filled by PostgreSQL itself, and declared"):
+    with pytest.raises(NotMigrated, match="public.mine.id is generated by PostgreSQL and cannot be written"):
         migrate(ledger.url, [declared])
     with ledger.begin() as conn:
         conn.execute(text("alter table mine add column nobody_fills_it int not null default 0"))

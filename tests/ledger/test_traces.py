@@ -162,10 +162,10 @@ def test_no_more_places_are_told_than_a_person_can_read(ledger, log, monkeypatch
     ("sink", "key", "said"),
     [
         ("none", {"a": "1"}, "there is no sink 'none'; it has rows, totals, latest, dead_letters"),
-        ("rows", {"b": "1"}, "rows has no column 'b' to look by; it has a, _partition, _offset, _n, _txid"),
-        ("rows", {"a": "one"}, "a value is none of its column's type"),
-        ("latest", {"a": "1"}, "latest has no column 'a' to look by; it has k"),
-        ("rows", {}, "rows is looked up by its whole key"),
+        ("rows", {"b": "1"}, "rows has no searchable column 'b'; it has a, _partition, _offset, _n, _txid"),
+        ("rows", {"a": "one"}, "a value is invalid for its column's type"),
+        ("latest", {"a": "1"}, "latest has no searchable column 'a'; it has k"),
+        ("rows", {}, "a search of rows needs its whole key"),
     ],
 )
 def test_what_cannot_be_looked_up_is_refused(ledger, log, sink, key, said):
@@ -275,5 +275,5 @@ def test_a_letter_has_its_bytes_and_their_text_where_they_are_any(ledger, log):
 
 
 def test_a_place_among_letters_that_is_none_is_refused(with_letters):
-    with pytest.raises(SettingsError, match="'x' is no place among dead letters"):
+    with pytest.raises(SettingsError, match="Invalid dead-letter cursor 'x'"):
         letters.letters(with_letters, "line", after="x")

@@ -51,8 +51,8 @@ def test_a_transaction_is_shown_in_80_columns(ledger, log, ratchet):
     committed(ledger, log, "b")
     ask(ledger, SPEC, 1, 1, "once more", "me")
     said = ratchet("show", "line", "1")
-    assert "line: transaction 1 is COMMITTED, which sinks show; the head is 1" in said
-    assert "20 records read; rows: 20 in rows" in said and "a revision is asked for by me: once more" in said
+    assert "line: transaction 1 is COMMITTED, visible in the sinks; the head is 1" in said
+    assert "20 records read; rows: 20 in rows" in said and "a revision was requested by me: once more" in said
     tables = said[said.index("ranges") :].splitlines()
     assert max(map(len, tables)) <= 80 and any(line.split()[:4] == ["t-0", "0", "10", "10"] for line in tables)
     shown = json.loads(ratchet("show", "line", "1", "--json"))
@@ -64,15 +64,17 @@ def test_one_of_a_kind_is_said_in_the_singular(ledger, log, ratchet, tmp_path):
     assert "1 offset in 1 slice\n" in "".join(f"{line}\n" for line in lines_of(upcoming(ledger, SPEC, log.offsets)))
     dead(ledger, log, "a", b"?")
     assert ratchet("dlq", "line").startswith("line: 1 dead letter\n")
-    assert "1 letter is written to" in ratchet("dlq", "line", "--out", str(tmp_path / "letters"))
+    assert "1 dead letter written to" in ratchet("dlq", "line", "--out", str(tmp_path / "letters"))
     assert "  1 record read; rows: " in ratchet("show", "line", "1")
     said = ratchet("release", "line", "--reason", "corrected")
-    assert "a release of 1 dead letter of transaction 1 is asked for" in said
-    assert "line: 1 revision or release waits; runs" in said
-    assert "  1 release is asked for and waits for a run\n" in ratchet("status", "line")
-    assert "line: 1 revision waits; runs" in ratchet("replay", "line", "--from", "1", "--to", "1", "--reason", "again")
+    assert "queued a release of 1 dead letter of transaction 1" in said
+    assert "line: 1 revision or release is queued; runs" in said
+    assert "  1 release is queued for the next runs\n" in ratchet("status", "line")
+    assert "line: 1 revision is queued; runs" in ratchet(
+        "replay", "line", "--from", "1", "--to", "1", "--reason", "again"
+    )
     said = ratchet("drop", "line", "--reason", "done", "--dry-run")
-    assert "dropped line line: 1 transaction, the head was 1; 1 dead letter, 0 stages" in said
+    assert "dropped pipeline line: 1 transaction, the head was 1; 1 dead letter, 0 staging tables" in said
 
 
 def test_what_a_gate_has_said_is_shown(ledger, log, ratchet):
@@ -85,13 +87,16 @@ def test_what_a_gate_has_said_is_shown(ledger, log, ratchet):
 
 def test_where_a_record_is_and_where_a_row_comes_from(ledger, log, ratchet):
     said = ratchet("where", "line", "0", "3")
-    assert said == "line: offset 3 of partition 0: no plan has this partition\n"
+    assert said == "line: offset 3 of partition 0: this partition has never been planned\n"
     committed(ledger, log, "a")
     said = ratchet("where", "line", "0", "3").splitlines()
-    assert said[0] == "line: offset 3 of partition 0 is of transaction 1, which is COMMITTED: t-0[0,10), source 1"
+    assert (
+        said[0]
+        == "line: offset 3 of partition 0 belongs to transaction 1, which is COMMITTED: t-0[0,10), source generation 1"
+    )
     assert said[1] == '  rows: {"a": 3, "_partition": 0, "_offset": 3, "_n": 0}'
-    assert said[2] == "  totals: not known; a row stands for many records"
-    assert "is not planned yet; plans end at 10" in ratchet("where", "line", "0", "10")
+    assert said[2] == "  totals: unknown; each row aggregates many records"
+    assert "is not planned yet; planned offsets end at 10" in ratchet("where", "line", "0", "10")
     assert json.loads(ratchet("where", "line", "0", "3", "--json"))["places"][0]["txid"] == 1
     said = ratchet("origin", "line", "rows", "a=3", "_partition=1")
     assert said.splitlines()[1].split() == ["transaction", "1", "t-1", "at", "3"]
@@ -113,7 +118,7 @@ def test_dead_letters_are_counted_shown_and_written_out(ledger, log, ratchet, tm
     assert [(x["partition"], x["offset"]) for x in found] == [(0, 0), (0, 1), (1, 0), (1, 1)]
     assert found[0]["timestamp"] == "2013-01-01T05:00:00+00:00"
     out = tmp_path / "letters.jsonl"
-    assert "4 letters are written to" in ratchet("dlq", "line", "--limit", "100", "--out", str(out))
+    assert "4 dead letters written to" in ratchet("dlq", "line", "--limit", "100", "--out", str(out))
     assert [json.loads(line)["offset"] for line in out.read_text().splitlines()] == [0, 1, 0, 1]
     assert ratchet("dlq", "line", "--txid", "2", "--json").split() == ["[", "]"]
     with pytest.raises(SettingsError, match="none/letters cannot be written"):

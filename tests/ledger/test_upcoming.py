@@ -76,8 +76,8 @@ def test_the_first_transaction_of_a_line_and_those_after_it(ledger, log):
     assert more.waiting == {0: 31, 1: 31, 2: 7}
     assert found.not_due and not more.not_due, "the first has made them due"
     lines = list(lines_of(found))
-    assert lines[0] == "line: the next run takes transaction 1, allocated: 20 offsets in 2 slices"
-    assert "  80 more offsets wait: 40 of partition 0, 40 of partition 1" in lines
+    assert lines[0] == "line: the next run processes transaction 1, allocated: 20 offsets in 2 slices"
+    assert "  80 more offsets are waiting: 40 in partition 0, 40 in partition 1" in lines
 
 
 def test_where_records_start_runs_and_where_few_are_taken_at_once(ledger, log):
@@ -91,7 +91,7 @@ def test_what_nobody_has_asked_for_yet_is_said_to_wait(ledger, log):
     committed(ledger, log, "a")
     log.stable = {0: 14, 1: 10}
     found = foreseen(ledger, SPEC, log)
-    assert found.offsets == 4 and "waits for the next time" in str(found.not_due)
+    assert found.offsets == 4 and "wait for the next such run" in str(found.not_due)
 
 
 def test_by_interval_a_run_without_one_plans_nothing_and_one_with_it_to_its_end(ledger, log):
@@ -258,7 +258,7 @@ def test_a_role_that_may_not_see_a_table_is_told_the_rest_and_which_grant_is_mis
             found = upcoming(limited, wider, log.offsets)
             (unseen,) = found.tables.unseen
             assert unseen == (
-                "books.orders may not be seen by this role, which lacks a right: "
+                "books.orders is not readable by this role, which needs these privileges: "
                 f'GRANT USAGE ON SCHEMA books TO "{role}"; GRANT SELECT ON books.orders TO "{role}"'
             )
             assert f"  tables: {unseen}" in lines_of(found) and not found.tables.fit
@@ -321,9 +321,9 @@ def test_the_command_prints_it(ledger, log, kafka_properties, capsys, monkeypatc
     with pytest.raises(SystemExit):
         cli.main(lambda: cli.app(["plan", "line"]))
     assert capsys.readouterr().out.splitlines() == [
-        "line: the next run begins nothing: no records wait in topic t below its last stable offset; the line "
-        "begins by begin=earliest: t-0 at 0, t-1 at 0",
-        "  gates that will be asked: none",
-        "  tables: as the spec needs them",
+        "line: the next run starts no transaction: no records are waiting in topic t below its last stable offset; "
+        "the pipeline starts with begin=earliest: t-0 at 0, t-1 at 0",
+        "  gates to be checked: none",
+        "  tables: up to date with the spec",
     ]
     assert everything(ledger) == before

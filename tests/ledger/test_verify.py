@@ -48,11 +48,11 @@ def test_what_is_whole_is_found_whole(whole):
     [
         (
             "delete from DELTA where _offset = 3 and _txid = 1",
-            "rows: transaction 1 has 16 rows, its votes say 18",
+            "rows: transaction 1 has 16 rows, but its votes record 18",
         ),
         (
             "update DELTA set a = a + 1 where _offset = 3 and _txid = 1",
-            "rows: transaction 1 has other contents",
+            "rows: transaction 1 does not match the checksum",
         ),
         (
             "insert into DELTA select * from DELTA where _offset = 3 and _txid = 1",
@@ -67,11 +67,11 @@ def test_what_is_whole_is_found_whole(whole):
         ('update ratchet_delta."public.totals" set n = n + 1 where _txid = 3', "transaction 3 is not the one"),
         (
             "update ratchet_delta.dead_letters set value = 'x' where _txid = 1",
-            "dead_letters: transaction 1 has other",
+            "dead_letters: transaction 1 does not match the checksum",
         ),
         (
             "delete from ratchet_delta.dead_letters where _txid = 3",
-            "dead_letters: transaction 3 has 0 rows, its votes say 2",
+            "dead_letters: transaction 3 has 0 rows, but its votes record 2",
         ),
         (
             "alter table ratchet.events disable trigger append_only;"
@@ -102,8 +102,10 @@ def test_status_says_why_each_transaction_waits(ledger, log):
         (1, State.OPEN, 0, 2),
         (2, State.PREPARED, 2, 2),
     ]
-    assert why_of(said, said.unfinished[0]) == "2 slices have not voted; run a works on it"
-    assert why_of(said, said.unfinished[1]) == "prepared; waits for 1, which run a is processing; run b works on it"
+    assert why_of(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
+    assert (
+        why_of(said, said.unfinished[1]) == "prepared; waits for 1, which run a is processing; run b is working on it"
+    )
     prepare(ledger, SPEC, first)
     commit(ledger, SPEC, first.claim)
     start(ledger, SPEC, log, "a", 1)
@@ -118,13 +120,15 @@ def test_status_says_when_nobody_keeps_the_line_going(ledger, log):
     back = "update ratchet.pipelines set created_at = created_at - interval '6 min'"
     with ledger.begin() as conn:
         conn.execute(text(back))
-    assert unattended_of(status(ledger, "line")).startswith("maintenance was never here; is its DAG paused?")
+    assert unattended_of(status(ledger, "line")).startswith(
+        "maintenance has never run, so abandoned transactions wait for the next run. Check whether"
+    )
     with ledger.begin() as conn:
         been_here(conn, [SPEC.name])
     assert status(ledger, "line").unattended is None
     with ledger.begin() as conn:
         conn.execute(text("update ratchet.pipelines set maintained_at = maintained_at - interval '6 min'"))
-    assert unattended_of(status(ledger, "line")).startswith("maintenance was here last at 20")
+    assert unattended_of(status(ledger, "line")).startswith("maintenance last ran at 20")
 
 
 def test_the_demos_table_shows_what_was_committed(whole):

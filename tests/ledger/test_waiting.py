@@ -70,7 +70,7 @@ def adopted(ledger: Ledger, log, runs: str) -> list[Begun]:
 
 def test_a_waiter_is_told_that_its_turn_has_come(ledger, two):
     spoil(ledger)
-    assert told(ledger, two[1], lambda: commit(ledger, SPEC, two[0].claim)) == ("transaction 2 has its turn", True)
+    assert told(ledger, two[1], lambda: commit(ledger, SPEC, two[0].claim)) == ("transaction 2 is next to commit", True)
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_a_waiter_is_told_what_a_person_does_with_its_transaction(ledger, two, l
 
 def test_a_waiter_is_told_that_another_run_has_its_transaction(ledger, log, two):
     settled = told(ledger, two[1], lambda: settle(ledger, SPEC, Run("dag", "b"), succeeded=False, reason="marked"))
-    assert settled == ("transaction 2 was taken over from this run", False)
+    assert settled == ("transaction 2 was taken over by another run", False)
     _, held = adopted(ledger, log, "cd")
     assert told(ledger, held, lambda: adopted(ledger, log, "ef")) == settled
     _, held = adopted(ledger, log, "gh")
