@@ -51,9 +51,9 @@ def test_records_start_the_runs_that_take_them_and_no_other(arriving: Line):
     assert sorted((row["k"], row["v"]) for row in rows) == sorted((k, v) for k, v, *_ in here)
     assert lake.metadata().partition_columns == ["k"] and {row["k"] for row in rows} == {f"key {n}" for n in range(7)}
     said = arriving.command("status", "arriving")
-    assert f"delta:{arriving.holds}/lake, of arriving_rows: has all" in said
-    assert "kafka:arriving-out, of arriving_rows: has all" in said
-    assert "ratchet_ledger:elsewhere.arriving, of arriving_rows: has all" in said
+    assert f"delta:{arriving.holds}/lake (sink arriving_rows): up to date" in said
+    assert "kafka:arriving-out (sink arriving_rows): up to date" in said
+    assert "ratchet_ledger:elsewhere.arriving (sink arriving_rows): up to date" in said
 
 
 @pytest.mark.all

@@ -65,7 +65,7 @@ def test_every_later_run_of_a_halted_line_says_why_and_after_a_retry_it_goes_on_
         # Nothing goes on by itself before.
         assert f"strict is halted at transaction {txid}" in strict.maintain()
         assert strict.active() == [behind]
-        assert f"transaction {txid} is OPEN and may be tried again" in strict.command("retry", "strict")
+        assert f"transaction {txid} is OPEN and can be retried" in strict.command("retry", "strict")
         assert strict.ended(behind, 150) == "success"
     until("no run is active", lambda: not strict.active())
     assert strict.head() == txid + 1 and strict.states_of(txid) == ["COMMITTED"]
@@ -76,7 +76,7 @@ def test_every_later_run_of_a_halted_line_says_why_and_after_a_retry_it_goes_on_
 def test_after_a_void_what_waited_behind_the_halt_is_committed_and_woken(strict: Line, halted: tuple[int, str]):
     txid, behind = halted
     said = strict.command("void", "strict", str(txid), "--reason", "nobody needs it")
-    assert f"the head is {txid + 1}; committed on the way: {txid + 1}" in said
+    assert f"the head is {txid + 1}; unblocked and committed: {txid + 1}" in said
     assert strict.states_of(txid) == ["VOIDED"]
     assert strict.ended(behind) == "success"
     assert "was committed at" in strict.last_log(behind, "commit")
@@ -155,8 +155,8 @@ def test_what_waits_behind_a_pause_is_committed_after_it_by_itself_in_order_and_
     asked.publish(100)
     refused = asked.trigger()
     assert asked.ended(refused) == "success" and asked.transaction(refused) is None
-    assert f"asked is paused behind transaction {txid} by " in asked.log(refused, "begin")
-    assert f"asked is paused behind transaction {txid} by " in asked.command("status", "asked")
+    assert f"asked is paused after transaction {txid} by " in asked.log(refused, "begin")
+    assert f"asked is paused after transaction {txid} by " in asked.command("status", "asked")
     assert [asked.transaction(run).state for run in behind] == ["PREPARED"] * 2 and asked.head() == txid
     assert [asked.states(run)["commit"] for run in behind] == ["deferred"] * 2
     asked.command("resume", "asked", "--reason", "they are right")

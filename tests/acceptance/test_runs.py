@@ -43,7 +43,9 @@ def test_a_run_that_finds_nothing_skips_and_says_why(warm: Line):
     run = warm.trigger()
     assert warm.ended(run) == "success"
     assert set(warm.states(run).values()) == {"skipped"}
-    assert "no records wait" in warm.log(run, "begin") or "has nothing of this pipeline" in warm.log(run, "begin")
+    assert "no records are waiting" in warm.log(run, "begin") or "has nothing of this pipeline" in warm.log(
+        run, "begin"
+    )
 
 
 @pytest.mark.invariant("I3")

@@ -33,7 +33,9 @@ def test_several_topics_are_one_line_that_another_joins_and_a_clear_revises_thos
     several.publish(5, topic="several-us")
     other = several.trigger()
     assert several.ended(other) == "success"
-    assert "topic several-ca joins the line by join=earliest: several-ca-0 at 0" in several.last_log(other, "begin")
+    assert "added topic several-ca to the pipeline with join=earliest: several-ca-0 at 0" in several.last_log(
+        other, "begin"
+    )
     everything = sent(several, "several-eu", "several-us", "several-ca")
     assert len(everything) == 95 and several.placed() == everything
     several.multiply(10)

@@ -28,12 +28,12 @@ def test_the_tutorial_works_as_it_is_written(scratch: Path):
     ]
     assert '"state":"failed"' in said["7"] and "raised KeyError: 'GBP'" in said["7"]
     assert "HALTED: payments is halted at transaction 2" in said["7"] and "RAT-501 TransformError" in said["7"]
-    assert "transaction 2 is VOIDED, gives up 2 records at most, and commits nothing" in said["7"]
+    assert "transaction 2 is VOIDED, skipping up to 2 records in " in said["7"]
     assert "nothing was changed" in said["7"]
-    assert "transaction 2 is OPEN and may be tried again" in said["8"]
+    assert "transaction 2 is OPEN and can be retried" in said["8"]
     assert "no rate for GBP" in said["9"]
-    assert "transaction 2: of 1 dead letter 1 would take effect" in said["9"]
-    assert "a release of 1 dead letter of transaction 2 is asked for" in said["9"]
+    assert "transaction 2: 1 of 1 dead letter would succeed" in said["9"]
+    assert "queued a release of 1 dead letter of transaction 2" in said["9"]
     assert table(said["9"])[-3:] == [
         ["ada", "13.49", "2", "1"],
         ["bob", "32.60", "2", "2"],

@@ -60,8 +60,8 @@ def test_a_schema_that_does_not_resolve_is_an_error_that_names_both():
 @pytest.mark.parametrize(
     ("schema", "said"),
     [
-        (None, "Avro.spec: give schema, by which values are written, or registry"),
-        ("{", "Avro.schema: it is no JSON"),
+        (None, r"Avro.spec: set schema \(the writer's schema\) or registry"),
+        ("{", "Avro.schema: invalid JSON"),
         ("[1]", "Avro.schema: it is no schema of Avro"),
         ('{"type": "record"}', "Avro.schema: it is no schema of Avro"),
         ('{"type": "record", "name": "R", "fields": [{"name": "a", "type": "Other"}]}', "it names a type Other"),
@@ -73,10 +73,10 @@ def test_a_schema_that_does_not_resolve_is_an_error_that_names_both():
         (
             '{"type":"record","name":"R","fields":[{"name":"a","type":{"type":"int","logicalType":"date"},'
             '"default":1000000000}]}',
-            "the default of its field a is none of its type",
+            "the default of field a does not match its type",
         ),
-        ("[" * 100_000, "its types are within each other too often"),
-        ("orders", "it is neither JSON nor the name of a file of package pipelines that ends with .avsc"),
+        ("[" * 100_000, "its types are nested too deeply"),
+        ("orders", "expected JSON, or the name of a .avsc file in package pipelines"),
         ("orders.avsc", "package pipelines has no file 'orders.avsc'"),
         ("../../../pyproject.avsc", "package pipelines has no file"),
     ],

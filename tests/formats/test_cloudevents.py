@@ -201,15 +201,15 @@ def test_without_headers_at_all_every_event_is_in_its_value():
     [
         (lambda: CloudEvents("id serial"), "CloudEvents.columns: column 'id' has the unknown type"),
         (lambda: CloudEvents("at timestamp from _timestamp"), "columns: declare an attribute"),
-        (lambda: CloudEvents("data string"), "columns: 'data' is no attribute; say data=Json"),
+        (lambda: CloudEvents("data string"), "columns: 'data' is not an attribute. Use data=Json"),
         (
             lambda: CloudEvents("orderId string"),
-            "columns: column 'orderId': orderId is no attribute, whose names are a to z",
+            "columns: column 'orderId': orderId is not a valid attribute name (a to z",
         ),
-        (lambda: CloudEvents("x string from data.x"), "columns: column 'x': data.x is no attribute"),
+        (lambda: CloudEvents("x string from data.x"), "columns: column 'x': data.x is not a valid attribute name"),
         (lambda: CloudEvents("id string", data="a int"), "CloudEvents.data"),
-        (lambda: CloudEvents("id string", data=Debezium("a int")), r"data: Debezium(…) deletes rows"),
-        (lambda: CloudEvents("id string", data=Json("ID int")), "data: column 'ID' is declared of the attributes too"),
+        (lambda: CloudEvents("id string", data=Debezium("a int")), r"data: Debezium(…) can delete rows"),
+        (lambda: CloudEvents("id string", data=Json("ID int")), "data: column 'ID' is also declared as an attribute"),
     ],
 )
 def test_an_illegal_event_is_refused_with_the_reason(make, said):

@@ -71,7 +71,7 @@ def test_columns_come_from_the_newest_schema_and_what_has_changed_is_said(run, a
     assert 'Avro("big json", registry="schemas")' in text and "#" not in text
     done = run("init", "orders", "--topic", topic, "--registry", "schemas", "--yes")
     assert done.exit_code == 0, (done.output, done.exception)
-    why = "big is left out: it is a decimal(50,2), and a column has up to 38 digits"
+    why = "big is left out: decimal(50,2) is not supported; a column holds up to 38 digits"
     assert why in done.stderr
     spec = (run.folder / "orders.py").read_text()
     assert f"# columns: version 1 of subject {topic}-value\n# {why}\n" in spec
@@ -80,7 +80,7 @@ def test_columns_come_from_the_newest_schema_and_what_has_changed_is_said(run, a
     assert run("validate").exit_code == 0
 
     same = run("columns", "orders", "--since", "1")
-    assert same.exit_code == 0 and "orders: columns of the value are those of version 1 of subject" in same.stdout
+    assert same.exit_code == 0 and "orders: the value columns match version 1 of subject" in same.stdout
     all_of_it = run("columns", "orders")
     assert all_of_it.exit_code == 0 and f"  {why}\n" in all_of_it.stdout
 
@@ -89,10 +89,10 @@ def test_columns_come_from_the_newest_schema_and_what_has_changed_is_said(run, a
     changed = run("columns", "orders", "--since", "1")
     assert changed.exit_code == 3, (changed.output, changed.exception)
     assert changed.stdout.splitlines() == [
-        f"orders: columns of the value differ from version 2 of subject {topic}-value (schema {number})",
-        "  changed: the schema has id as string not null, and the spec: id bigint not null",
-        "  gone: the schema has no field customerName, from which comes: customer_name string from customerName not "
-        "null",
+        f"orders: the value columns differ from version 2 of subject {topic}-value (schema {number})",
+        "  changed: the schema has id as string not null, but the spec declares id bigint not null",
+        "  gone: the schema has no field customerName, but the spec declares customer_name string from customerName "
+        "not null",
         "  new: vat int",
         "  nil is left out: it is always null",
     ]
@@ -130,7 +130,7 @@ def test_the_message_type_is_part_of_the_spec_and_fields_within_records_are_look
     assert done.exit_code == 3 and done.stdout.splitlines()[1:] == [
         "  new: kind int",
         "  new: more int from by.more",
-        "  by.by is left out: it is within one of its own kind; declare it as json",
+        "  by.by is left out: its type is recursive; declare it as json",
     ]
     first = run("init", "first", "--topic", "t", "--registry", "schemas", "--subject", subject, "--yes")
     assert (
@@ -152,9 +152,9 @@ def test_json_schemas_and_keys(run, apicurio):
     spec.write_text(keyed.replace("import Append", "import Append, Avro"))
     done = run("columns", "events")
     assert done.exit_code == 3 and done.stdout.splitlines() == [
-        f"events: columns of the value are those of version 1 of subject {topic}-value (schema {number})",
-        f"events: columns of the key differ from version 1 of subject {topic}-key (schema {of_key})",
-        "  changed: the schema has tenant as string not null, and the spec: tenant int",
+        f"events: the value columns match version 1 of subject {topic}-value (schema {number})",
+        f"events: the key columns differ from version 1 of subject {topic}-key (schema {of_key})",
+        "  changed: the schema has tenant as string not null, but the spec declares tenant int",
     ]
 
 
@@ -163,8 +163,12 @@ def test_json_schemas_and_keys(run, apicurio):
     [
         (("--registry", "schemas", "--subject", "nowhere"), SettingsError, "subject 'nowhere' is not in the registry"),
         (("--registry", "other"), SettingsError, "a new spec: connection 'other' is not in RATCHET_CONNECTIONS"),
-        (("--subject", "orders"), SettingsError, "name its connection by --registry"),
-        (("--registry", "schemas", "--subject", "nil"), SpecError, "version 1 of subject nil offers no columns; a is "),
+        (("--subject", "orders"), SettingsError, "Specify its connection with --registry"),
+        (
+            ("--registry", "schemas", "--subject", "nil"),
+            SpecError,
+            "cannot infer columns from version 1 of subject nil: a is ",
+        ),
         (
             ("--registry", "schemas", "--subject", "nil", "--message", "x.Y"),
             SettingsError,
@@ -181,4 +185,4 @@ def test_what_a_registry_cannot_give_is_said_and_nothing_is_written(run, apicuri
 
 def test_columns_of_a_pipeline_without_a_registry_are_compared_with_nothing(run):
     assert run("init", "plain", "--columns", "a int", "--yes").exit_code == 0
-    assert "with a registry" in str(run("columns", "plain").exception)
+    assert "with a schema registry" in str(run("columns", "plain").exception)

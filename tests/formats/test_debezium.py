@@ -242,10 +242,10 @@ def test_a_precise_decimal_is_the_number_whatever_its_scale(number):
     [
         (
             lambda: Debezium("id bigint", envelope="id bigint from source.id"),
-            "envelope: column 'id' is declared in columns",
+            "envelope: column 'id' is also declared in columns",
         ),
-        (lambda: Debezium("id bigint", envelope="at timestamp from _timestamp"), "declare it in columns"),
-        (lambda: Debezium("id bigint, same bigint from id"), "'id' and 'same' come from one field"),
+        (lambda: Debezium("id bigint", envelope="at timestamp from _timestamp"), "Declare it in columns"),
+        (lambda: Debezium("id bigint, same bigint from id"), "'id' and 'same' read the same field"),
         (lambda: Debezium("id bigint", scales={"x": 2}), "scales: 'x' is not one of columns"),
         (lambda: Debezium("id number"), "Debezium.columns: column 'id' has the unknown type"),
         (lambda: Debezium("id int", decimals="exact"), "Debezium.decimals: Input should be"),

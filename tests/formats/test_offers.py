@@ -49,13 +49,16 @@ AVRO = {
 LEFT_OUT = {
     "big": (
         {"type": "bytes", "logicalType": "decimal", "precision": 50, "scale": 2},
-        "it is a decimal(50,2), and a column has up to 38 digits",
+        "decimal(50,2) is not supported; a column holds up to 38 digits",
     ),
-    "tree": (["null", "R"], "it is within one of its own kind; declare it as json"),
-    "mixed": (["string", "long"], "it is a union of string and long, and no type holds all of them; declared as json "),
+    "tree": (["null", "R"], "its type is recursive; declare it as json"),
+    "mixed": (
+        ["string", "long"],
+        "it is a union of string and long, and no column type holds all of them; declare it as json ",
+    ),
     "nil": ("null", "it is always null"),
-    "ID": ("int", "its name and that of id make one; declare a column as: name type from"),
-    "_": ("int", "its name makes no column; declare a column as: name type from"),
+    "ID": ("int", "its name collides with id; declare a column as: name type from"),
+    "_": ("int", "its name is not a valid column name; declare a column as: name type from"),
 }
 
 
@@ -113,8 +116,8 @@ def test_a_time_without_a_zone_and_an_unknown_logical_type_are_said():
     found = offered(avro({"local": local, "span": duration}))
     assert columns_of(found) == "local timestamp not null, span binary not null"
     assert [str(remark) for remark in found.remarks] == [
-        "local: it is a time without a zone, which is taken for UTC",
-        "span: its logical type duration is not known; it is kept as the fixed that it is",
+        "local: it has no time zone and is read as UTC",
+        "span: unknown logical type duration; it is read as the underlying fixed",
     ]
 
 

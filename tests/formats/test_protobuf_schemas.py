@@ -38,11 +38,11 @@ def read(declared: Protobuf, *values: bytes):
 @pytest.mark.parametrize(
     ("declared", "said"),
     [
-        (lambda: Protobuf("id int"), "Protobuf.spec: give schema, by which values are written, or registry"),
-        (lambda: Protobuf("id int", schema=ORDER), "Protobuf.spec: message: beside schema give the message type"),
+        (lambda: Protobuf("id int"), r"Protobuf.spec: set schema \(the writer's schema\) or registry"),
+        (lambda: Protobuf("id int", schema=ORDER), "Protobuf.spec: message: a message type is required with schema"),
         (
             lambda: Protobuf("id int", schema=ORDER, registry="r", message="orders.v1.Order"),
-            "Protobuf.spec: give schema or registry, not both",
+            "Protobuf.spec: set schema or registry, not both",
         ),
         (
             lambda: Protobuf("id int", schema=ORDER, message="Order"),
@@ -81,8 +81,8 @@ def read(declared: Protobuf, *values: bytes):
             '"N" is not defined',
         ),
         (lambda: Protobuf("id int", schema="message M {} // \ud800", message="M"), "half of a surrogate pair|utf-8"),
-        (lambda: Protobuf("id int", schema="abc", message="M"), "it is neither the text of a .proto file nor base64"),
-        (lambda: Protobuf("id int", schema="AAAA", message="M"), "it is no set of compiled files"),
+        (lambda: Protobuf("id int", schema="abc", message="M"), "expected the text of a .proto file, or base64"),
+        (lambda: Protobuf("id int", schema="AAAA", message="M"), "expected a descriptor set"),
         (
             lambda: Protobuf("id int", schema="orders.proto", message="M"),
             "package pipelines has no file 'orders.proto'",
@@ -117,10 +117,10 @@ def test_files_of_the_package_of_specs_are_part_of_the_spec(tmp_path, monkeypatc
     (package / "orders.desc").write_bytes(b64decode(said[1].schema))
     assert Protobuf("id bigint, by string from by.name", schema="orders.desc", message="Order") == said[1]
     (package / "bad.desc").write_bytes(b"\xff")
-    with pytest.raises(SpecError, match="it is no set of compiled files"):
+    with pytest.raises(SpecError, match="expected a descriptor set"):
         Protobuf("id int", schema="bad.desc", message="Order")
     (package / "latin.proto").write_bytes(b"// \xff")
-    with pytest.raises(SpecError, match="it is no UTF-8"):
+    with pytest.raises(SpecError, match="the file is not valid UTF-8"):
         Protobuf("id int", schema="latin.proto", message="Order")
 
 
@@ -236,7 +236,7 @@ def test_a_text_that_protoc_does_not_survive_harms_nobody(monkeypatch):
         from_text("message M {" * 200_000)
     monkeypatch.setattr(protobuf_schema, "SECONDS", 0)
     # Of a machine that is busy, a schema is not to blame.
-    with pytest.raises(IncompleteRead, match="protoc has not read a schema within 0 s; the slice is tried again"):
+    with pytest.raises(IncompleteRead, match="protoc did not compile a schema within 0 s. The slice will be retried"):
         from_text('syntax = "proto3"; message Slow {}')
 
 
@@ -245,7 +245,7 @@ def test_a_protoc_that_somebody_ends_is_no_word_about_the_schema(monkeypatch, tm
     ended.write_text("#!/bin/sh\nkill -KILL $$\n")
     ended.chmod(0o700)
     monkeypatch.setattr(protobuf_schema.sys, "executable", str(ended))
-    with pytest.raises(IncompleteRead, match="protoc was ended by signal 9; the slice is tried again"):
+    with pytest.raises(IncompleteRead, match="protoc was terminated by signal 9. The slice will be retried"):
         from_text('syntax = "proto3"; message Ended {}')
 
 

@@ -118,15 +118,15 @@ def hurried(monkeypatch):
 def test_a_registry_that_cannot_answer_is_an_outage(answer):
     with answering(answer) as server, pytest.raises(RegistryUnreachable) as raised:
         read(AVRO, server.endpoint, framed(1, ONE, {"a": 1}))
-    assert str(raised.value).startswith("connection 'orders_registry': the registry of schemas at http://127.0.0.1:")
-    assert ("silent for 0.5 s" if answer is None else f"it answers {answer[0]}") in str(raised.value)
+    assert str(raised.value).startswith("connection 'orders_registry': the schema registry at http://127.0.0.1:")
+    assert ("no response within 0.5 s" if answer is None else f"it returned {answer[0]}") in str(raised.value)
     assert is_outage(raised.value) and RegistryUnreachable in OUTAGES and len(server.requests) > 1
 
 
 def test_a_registry_that_is_not_there_is_an_outage():
     with answering(SCHEMA) as server:
         nobody = server.endpoint
-    with pytest.raises(RegistryUnreachable, match="does not answer: .*refused.*; check that it runs"):
+    with pytest.raises(RegistryUnreachable, match="is unreachable: .*refused.* Check that it is running"):
         read(AVRO, nobody, framed(1, ONE, {"a": 1}))
 
 
@@ -141,8 +141,8 @@ def test_a_registry_that_refuses_the_login_names_the_connection(status, error):
     with answering((status, "no")) as server, pytest.raises(error) as raised:
         read(AVRO, Endpoint(server.endpoint.url, "me", "secret"), framed(1, ONE, {"a": 1}))
     assert type(raised.value) is error and len(server.requests) == 1
-    assert f"connection 'orders_registry': the registry at {server.endpoint.url} answers {status}" in str(raised.value)
-    assert "correct its login and password, or the token in its extra" in str(raised.value)
+    assert f"connection 'orders_registry': the registry at {server.endpoint.url} returned {status}" in str(raised.value)
+    assert "Check the connection's login and password or the token in its extra" in str(raised.value)
     assert "secret" not in str(raised.value)
 
 
@@ -159,9 +159,12 @@ def test_login_and_token_are_sent():
 @pytest.mark.parametrize(
     ("endpoint", "said"),
     [
-        (Endpoint("registry:8081"), "cannot be asked: .*correct the connection's host"),
-        (Endpoint("https://127.0.0.1:1", extra={"ca": "/nowhere.pem"}), "cannot be asked: .*nowhere.pem"),
-        (Endpoint("http://127.0.0.1:1", extra={"token": 5}), "'token' in its extra is no text"),
+        (Endpoint("registry:8081"), "request to the registry .* failed: .*Check the connection's host"),
+        (
+            Endpoint("https://127.0.0.1:1", extra={"ca": "/nowhere.pem"}),
+            "request to the registry .* failed: .*nowhere.pem",
+        ),
+        (Endpoint("http://127.0.0.1:1", extra={"token": 5}), "'token' in its extra must be a string"),
     ],
 )
 def test_a_connection_that_cannot_be_used_is_named(endpoint, said):
@@ -171,7 +174,10 @@ def test_a_connection_that_cannot_be_used_is_named(endpoint, said):
 
 @pytest.mark.parametrize("answer", [(404, "<html>not here</html>"), (200, "<html>"), (200, {"id": 1}), (400, "?")])
 def test_what_is_no_registry_is_a_wrong_url_and_no_dead_letter(answer):
-    with answering(answer) as server, pytest.raises(SettingsError, match="is no registry with Confluent's interface"):
+    with (
+        answering(answer) as server,
+        pytest.raises(SettingsError, match="is not a Confluent-compatible schema registry"),
+    ):
         read(AVRO, server.endpoint, framed(1, ONE, {"a": 1}))
 
 
@@ -190,7 +196,7 @@ def test_a_test_of_a_pipeline_says_where_the_registry_is():
         for look in (run, check):
             result = look(spec, [framed(1, ONE, {"a": 1})], endpoints={CONNECTION: server.endpoint})
             assert result["rows"] == [{"a": 1}]
-    with pytest.raises(SettingsError, match=f"connection '{CONNECTION}' is not given.*endpoints="):
+    with pytest.raises(SettingsError, match=f"connection '{CONNECTION}', which was not provided.*endpoints="):
         run(spec, [framed(1, ONE, {"a": 1})])
 
 
@@ -297,7 +303,7 @@ def test_a_registry_that_knows_no_guids_is_told_from_what_is_no_registry():
     assert error.startswith(f"the value: found schema {GUID}, and the registry at {server.endpoint.url} knows no GUIDs")
     assert [path for path, _ in server.requests] == [f"/schemas/guids/{GUID}", "/schemas/types"]
     for other in (NO_PAGE, (404, "<html>"), (200, "<html>")):
-        with answering(NO_PAGE, other) as server, pytest.raises(SettingsError, match="is no registry with Confluent"):
+        with answering(NO_PAGE, other) as server, pytest.raises(SettingsError, match="is not a Confluent-compatible"):
             read(AVRO, server.endpoint, b"\x02", headers=headers)
     with answering(NO_PAGE, (503, "")) as server, pytest.raises(RegistryUnreachable):
         read(AVRO, server.endpoint, b"\x02", headers=headers)

@@ -47,7 +47,7 @@ def test_a_void_is_tried_confirmed_and_made_by_the_user_and_the_line_goes_on(as_
     prepare(ledger, SPEC, behind)
     status_, tried = post(client, "void", txid=1)
     assert status_ == 200 and tried["dry_run"] and tried["committed"] == [2] and tried["head"] == 2
-    assert tried["said"][0].startswith("transaction 1 is VOIDED, gives up 20 records at most, and commits")
+    assert tried["said"][0].startswith("transaction 1 is VOIDED, skipping up to 20 records in ")
     assert tried["said"][-1] == "this was a dry run: nothing was changed"
     assert tried["summary"][0].startswith("Voided: transaction 1, skipping up to 20 records in t-0")
     assert tried["summary"][1:] == ["Unblocked and committed: transaction 2", "Visible to readers: up to transaction 2"]
@@ -71,7 +71,7 @@ def test_nothing_is_made_without_a_reason_or_what_was_confirmed(as_: As, ledger,
         assert (status_, said["code"], said["error"]) == (400, "RAT-102", "SettingsError")
     for confirm in (None, "", "0" * 16):
         status_, said = post(client, "void", txid=1, dry_run=False, reason="x", confirm=confirm)
-        assert (status_, said["code"]) == (409, "RAT-403") and "not what was confirmed" in said["message"]
+        assert (status_, said["code"]) == (409, "RAT-403") and "differs from the confirmed preview" in said["message"]
     assert state(ledger, 1) == "OPEN"
 
 
@@ -81,7 +81,7 @@ def test_what_has_changed_since_it_was_confirmed_is_not_done(as_: As, ledger, lo
     _, tried = post(client, "abort", txid=1)
     prepare(ledger, SPEC, begun)
     status_, said = post(client, "abort", txid=1, dry_run=False, reason="x", confirm=tried["confirm"])
-    assert status_ == 409 and "not what was confirmed" in said["message"] and state(ledger, 1) == "PREPARED"
+    assert status_ == 409 and "differs from the confirmed preview" in said["message"] and state(ledger, 1) == "PREPARED"
     # That of one move confirms no other, and that of one transaction none of another.
     start(ledger, SPEC, log, "b")
     _, tried = post(client, "abort", txid=1)
@@ -137,7 +137,7 @@ def test_before_a_replay_what_it_replaces_is_said_and_the_command_that_shows_the
     for run in "ab":
         committed(ledger, log, run)
     _, tried = post(as_("ulf"), "replay", first=1, last=2, voided=True)
-    assert tried["said"][0].startswith("line: what stands was made of 40 records, and is rows: ")
+    assert tried["said"][0].startswith("line: the current results come from 40 records; rows: ")
     assert "`ratchet replay line --from 1 --to 2 --voided --dry-run`" in tried["said"][2]
     confirmed = {"dry_run": False, "reason": "x", "confirm": tried["confirm"]}
     _, done = post(as_("ulf"), "replay", first=1, last=2, voided=True, **confirmed)
@@ -158,7 +158,7 @@ def test_a_line_is_paused_and_goes_on_by_the_user_and_both_views_say_so(as_: As,
     assert last(ledger) == ("pause-at", "ulf", "audit")
     (line,) = [of for of in client.get("/pipelines").json()["pipelines"] if of["pipeline"] == "line"]
     one = client.get("/pipelines/line").json()["status"]
-    assert line["paused_why"] == one["paused_why"] and "paused behind transaction 2 by ulf" in line["paused_why"]
+    assert line["paused_why"] == one["paused_why"] and "paused after transaction 2 by ulf" in line["paused_why"]
     assert client.get("/pipelines/line/transactions/2").json()["pause"] == done["pause"] and not line["halted_why"]
     # Of one transaction it confirms no other, and a pause that another person has moved meanwhile is not lifted.
     _, tried = post(client, "pause-at", txid=1)
@@ -208,7 +208,7 @@ def test_dead_letters_are_released_as_they_were_confirmed(as_: As, ledger, log):
     status_, tried = post(client, "release", error="no", first=2)
     assert status_ == 200 and tried["letters"] == {"2": 4} and status(ledger, "line").replays == 0
     status_, said = post(client, "release", error="no", dry_run=False, reason="x", confirm=tried["confirm"])
-    assert status_ == 409 and "not what was confirmed" in said["message"]
+    assert status_ == 409 and "differs from the confirmed preview" in said["message"]
     of = {"error": "no", "first": 2, "reason": "corrected", "confirm": tried["confirm"]}
     status_, done = post(client, "release", dry_run=False, **of)
     assert status_ == 200 and done["letters"] == {"2": 4} and status(ledger, "line").replays == 1
@@ -225,10 +225,12 @@ def test_a_destination_is_detached_and_the_line_goes_on_without_it(as_: As, ledg
     without(ledger, log, "a")
     status_, tried = post(client, "detach", destination="warehouse:copied")
     assert status_ == 200 and (tried["step"], tried["last"], tried["attached"]) == (0, 1, False)
-    assert tried["said"][0].startswith("line: warehouse:copied: is detached at step 0; it lacks 1 step")
+    assert tried["said"][0].startswith(
+        "line: warehouse:copied: detached at sequence number 0, with 1 undelivered commit"
+    )
     said = {"destination": "warehouse:copied", "dry_run": False, "reason": "it is gone"}
     status_, refused = post(client, "detach", **said, confirm="0" * 16)
-    assert status_ == 409 and "not what was confirmed" in refused["message"]
+    assert status_ == 409 and "differs from the confirmed preview" in refused["message"]
     (of,) = status(ledger, "line").destinations
     assert of.detached_at is None and of.waits_since
     status_, done = post(client, "detach", **said, confirm=tried["confirm"])

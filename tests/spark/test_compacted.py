@@ -107,11 +107,11 @@ def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_pe
     topic.put("c", "c")
     topic.clean()
     assert "a" not in {key for _, key, _ in topic.left()}
-    with pytest.raises(TombstonesLost, match="deletions may be gone, and rows of their keys would stay for ever"):
+    with pytest.raises(TombstonesLost, match="deletions may have been missed and their rows would never be removed"):
         asked(topic, "second")
     # That they are kept for longer again brings none back.
     keep_tombstones(rig.kafka, topic.name, DAY)
-    with pytest.raises(TombstonesLost, match="keeps a tombstone for 0:00:00 only"):
+    with pytest.raises(TombstonesLost, match="keeps tombstones for only 0:00:00"):
         asked(topic, "second")
     offsets = partial(rig.client.offsets, topic.spec.source)
     said = lines_of(accept_loss(rig.ledger, topic.spec, offsets, "a stays", "somebody"))
@@ -154,7 +154,9 @@ def test_a_replay_has_the_same_records_or_is_given_up(rig):
         topic.put(key, "x")
     topic.clean()
     assert [offset for offset, *_ in topic.left()] == [0, 3, 4, 5]
-    with pytest.raises(NotRevisable, match="compaction has removed some of its records: 1 were read, and 3 when"):
+    with pytest.raises(
+        NotRevisable, match="compaction has removed some of its records: 1 were read, but .* computed from 3"
+    ):
         revised(2)
     assert topic.rows() == rows and faults(topic) == []
     said: list[str] = []
@@ -180,14 +182,14 @@ def test_what_retention_or_a_person_deletes_of_a_compacted_topic_is_a_loss(rig):
 def test_the_spec_and_the_broker_must_say_the_same_of_compaction(rig):
     topic, kept = Compacted(rig), Compacted(rig, policy="delete")
     plain = topic.spec.source.model_copy(update={"compacted": False})
-    with pytest.raises(CompactedTopic, match="or say compacted=True in Topic to read the last value of each key"):
+    with pytest.raises(CompactedTopic, match="or set compacted=True in Topic to read the latest value of each key"):
         rig.client.offsets(plain)
-    with pytest.raises(CompactedTopic, match="has cleanup.policy=delete, and the spec says compacted=True"):
+    with pytest.raises(CompactedTopic, match="has cleanup.policy=delete but the spec sets compacted=True"):
         rig.client.offsets(kept.spec.source)
     both = Compacted(rig, policy="compact,delete")
     assert rig.client.offsets(both.spec.source).kept_tombstones is not None
     topic.put("a", "a")
     (work,) = rig.begin(topic.spec)
     rig.kafka = {**rig.kafka, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
-    with pytest.raises(SettingsError, match="is compacted, and Spark's Kafka source"):
+    with pytest.raises(SettingsError, match="is compacted, but this connection requires Spark's Kafka source"):
         rig.run(topic.spec, work)

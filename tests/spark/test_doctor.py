@@ -31,7 +31,7 @@ def doctor(monkeypatch, *options: str, **given: str) -> dict[str, dict]:
 
 def test_a_server_that_answers_and_one_that_does_not(spark_connect, monkeypatch):
     found = doctor(monkeypatch, RATCHET_SPARK=spark_connect.spark)
-    assert found["spark"]["severity"] == "ok" and "answers" in found["spark"]["what"]
+    assert found["spark"]["severity"] == "ok" and "is reachable" in found["spark"]["what"]
     assert found["ledger"]["severity"] == found["kafka"]["severity"] == "warning"
     found = doctor(monkeypatch, "--seconds", "0.5", RATCHET_SPARK="sc://127.0.0.1:1")
     assert found["spark"]["severity"] == "fault"
@@ -66,7 +66,7 @@ def test_dags_that_are_paused_or_not_there(airflow):
             assert paused.severity is Severity.WARNING and "is paused" in paused.what
             http.patch(f"/dags/{name}", json={"is_paused": False}).raise_for_status()
         missing = of_airflow(airflow, "no_such")["dag", "no_such"]
-        assert missing.severity is Severity.FAULT and "nothing at /dags/no_such" in missing.what
+        assert missing.severity is Severity.FAULT and "/dags/no_such was not found" in missing.what
 
 
 @pytest.mark.all
@@ -78,7 +78,7 @@ def test_a_pool_that_counts_deferred_tasks_or_is_not_there(airflow):
     narrow = of_airflow(airflow, "flights", airflow={"default_args": {"pool": "narrow"}})["pool", "flights"]
     assert narrow.severity is Severity.FAULT and "pool narrow counts deferred tasks" in narrow.what
     none = of_airflow(airflow, "flights", airflow={"default_args": {"pool": "none"}})["pool", "flights"]
-    assert (none.severity, none.remedy) == (Severity.FAULT, "Make the pool.")
+    assert (none.severity, none.remedy) == (Severity.FAULT, "Create the pool.")
 
 
 @pytest.mark.all

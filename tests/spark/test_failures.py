@@ -278,7 +278,7 @@ def test_where_kafka_does_not_answer_either_that_is_the_reason(bare, spark_conne
             try:
                 mark.unlink()
                 with pytest.raises(
-                    BrokerUnreachable, match="^p: transaction 1, slice 0: no answer from Kafka.*Spark said"
+                    BrokerUnreachable, match="^p: transaction 1, slice 0: Kafka at .* is unreachable.*Spark said"
                 ):
                     running.result(timeout=120)
             finally:

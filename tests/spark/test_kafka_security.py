@@ -101,8 +101,8 @@ def offsets(properties: dict[str, str]) -> None:
 def test_a_wrong_password_is_said_at_once(properties, caplog):
     login = properties["sasl.jaas.config"].replace("s3cret", "wrong-word")
     said = refused(offsets, {**properties, "sasl.jaas.config": login}, caplog)
-    assert said.startswith(f"SettingsError: no connection to Kafka at {properties['bootstrap.servers']}: ")
-    assert "ended the connection during the login" in said
+    assert said.startswith(f"SettingsError: cannot connect to Kafka at {properties['bootstrap.servers']}: ")
+    assert "closed the connection during authentication" in said
     assert f"sasl.mechanism ({properties['sasl.mechanism']}) and sasl.jaas.config (user ann)" in said
     # Once: a client that tries again and again locks the account.
     assert caplog.text.count("Initializing connection") == 1

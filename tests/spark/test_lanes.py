@@ -164,7 +164,7 @@ def returns_a_batch(df: pa.Table) -> dict[str, object]:
         (refuses, Refused, "these records are no good"),
         (loses_a_column, TransformError, "'b' is declared"),
         (loses_the_offset, TransformError, "hidden column _offset"),
-        (changes_a_type, TransformError, "is declared int, and .* returned bigint"),
+        (changes_a_type, TransformError, "is declared int, but .* returned bigint"),
         (returns_another_sink, TransformError, "rowz"),
         (returns_a_batch, TransformError, "int for sink 'rows', not a Table"),
     ],

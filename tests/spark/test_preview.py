@@ -78,9 +78,7 @@ def test_it_shows_what_a_slice_of_the_same_records_writes(rig, transform):
     spec = spec_of(topic, transform, sinks=SINKS if transform else SINKS[:1])
     by_spark = look(rig, spec, rig.spark)
     if transform in (over_frames, IN_SQL):
-        with pytest.raises(
-            SettingsError, match="only Spark can do this, since its transform is (over DataFrames|in SQL)"
-        ):
+        with pytest.raises(SettingsError, match="this requires Spark because its transform uses (DataFrames|SQL)"):
             look(rig, spec)
     else:
         here = look(rig, spec)
@@ -112,7 +110,11 @@ def test_the_next_records_follow_what_is_planned_and_any_others_are_named(rig):
         next_records(rig.ledger, spec, offsets, 3)
     work = records_at(spec, offsets, 0, 28, 10)
     assert [row["a"] for row in preview(spec, work, rig.servers, None).sinks[SINK]] == [28, 29]
-    for partition, offset, said in ((0, 5, "begins at offset 20 now"), (0, 30, "up to offset 30"), (7, 0, "0, 1")):
+    for partition, offset, said in (
+        (0, 5, "now starts at offset 20"),
+        (0, 30, "last stable offset, 30"),
+        (7, 0, "0, 1"),
+    ):
         with pytest.raises((SettingsError, RecordsLost), match=said):
             records_at(spec, offsets, partition, offset, 1)
     rig.client.admin.delete_topics([topic])

@@ -186,7 +186,7 @@ def test_a_transform_that_loses_deletions_is_refused(rig):
     given = {"value": "a int", "key": "k string", "tombstones": "delete", "sinks": sinks}
     spec = spec_of(topic, without_deletions, **given)
     (work,) = rig.begin(spec)
-    with pytest.raises(TransformError, match="has lost the hidden column _deleted"):
+    with pytest.raises(TransformError, match="dropped the hidden column _deleted"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)
 

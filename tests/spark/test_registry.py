@@ -99,7 +99,7 @@ def test_a_registry_that_is_killed_is_an_outage_and_the_slice_goes_on_after_it(r
     ran(rig, registry, spec, first)
     registry.kill()
     try:
-        with pytest.raises(RegistryUnreachable, match="orders_registry.*does not answer: .*refused") as said:
+        with pytest.raises(RegistryUnreachable, match="orders_registry.*is unreachable: .*refused") as said:
             ran(rig, registry, spec, second)
         assert is_outage(said.value)
         assert content(rig.written(second, SINK)) == Counter((0, n, n) for n in range(10)), "the first slice's alone"

@@ -128,7 +128,7 @@ def test_what_is_released_is_what_kafka_would_have_given(rig, topic, transform, 
     if transform is over_tables:
         assert failing_here(rig, now) == tried.again
     else:
-        with pytest.raises(SettingsError, match="p: only Spark can do this, since its transform is over DataFrames"):
+        with pytest.raises(SettingsError, match="p: this requires Spark because its transform uses DataFrames"):
             failing_here(rig, now)
     release.ask(rig.ledger, now, None, None, "", "the code was corrected", "amy")
     works = rig.begin(now, "again")
@@ -211,10 +211,8 @@ def test_the_command_tries_a_release_and_asks_for_it(rig, topic, monkeypatch, tm
     done = CliRunner().invoke(cli.app, ["release", "p", "--dry-run"])
     assert done.exit_code == 0, done.exception
     first, *errors, last = done.stdout.splitlines()
-    assert first == "transaction 1: of 12 dead letters 0 would take effect"
-    assert "    2 would be dead letters again: no value (a tombstone)" in errors and last.startswith(
-        "this was a dry run"
-    )
+    assert first == "transaction 1: 0 of 12 dead letters would succeed"
+    assert "    2 would fail again: no value (a tombstone)" in errors and last.startswith("this was a dry run")
     done = CliRunner().invoke(cli.app, ["release", "p", "--dry-run", "--json", "--error", "tombstone"])
     assert answer("release", done.stdout) == [
         {"txid": 1, "letters": 2, "again": {"no value (a tombstone)": 2}, "fails": None}

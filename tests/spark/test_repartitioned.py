@@ -100,7 +100,7 @@ def test_keys_of_a_topic_that_gets_more_partitions_keep_their_last_record(rig):
     topic.send(*KEYS[2:18])
     topic.send(*KEYS[5:9], gone=True)
     drained = partial(rig.client.offsets, topic.topic)
-    with pytest.raises(Repartitioned, match="has 4 partitions, 2 were there before"):
+    with pytest.raises(Repartitioned, match="has 4 partitions instead of 2"):
         drain(rig, spec, "b")
     repartitioned(rig.ledger, spec, drained, "partitions were added", "somebody")
     topic.send(*KEYS[7:])

@@ -351,7 +351,7 @@ def test_a_dry_run_of_a_replay_says_which_rows_and_keys_differ_and_changes_nothi
     again = partial(encode, rig.spark, alone, servers=rig.servers)
     (found,) = differences(rig.ledger, alone, lambda works, take: again(works, take=take), 1, 1)
     assert [of.is_same for of in found.sinks] == [True, True]
-    assert "rows: 40 rows repeat a (_partition, _offset, _n)" in compared(multiplied).fails
+    assert "rows: 40 rows have a duplicate (_partition, _offset, _n)" in compared(multiplied).fails
     failing = compared(broken)
     assert failing.sinks == () and "no such rate" in failing.fails
     assert lines_of(failing)[0].startswith("transaction 1: a revision would fail: ")

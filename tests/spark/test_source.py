@@ -177,7 +177,7 @@ def test_a_range_past_the_last_stable_offset_waits_and_then_fails(kafka_properti
     ranges = [OffsetRange(topic, 0, 0, 5)]
     monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
     reading = source.read(ranges)
-    with pytest.raises(IncompleteRead, match=rf"{topic}-0\[0,5\) could be read up to offset 3 only.* is 3\)"):
+    with pytest.raises(IncompleteRead, match=rf"{topic}-0\[0,5\) could only be read up to offset 3: .* is 3\)"):
         list(reading)
     assert reading.records == 3 and reading.reached == {(topic, 0): 3}
     monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 20)
@@ -192,9 +192,9 @@ def test_a_range_past_the_end_of_the_log_fails(kafka_properties, source, monkeyp
     monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 3)
-    with pytest.raises(IncompleteRead, match="up to offset 3 only"):
+    with pytest.raises(IncompleteRead, match="only be read up to offset 3: "):
         list(source.read([OffsetRange(topic, 0, 0, 4)]))
-    with pytest.raises(IncompleteRead, match="up to offset 8 only: .* ends before it"):
+    with pytest.raises(IncompleteRead, match="only be read up to offset 8: .* ends before that offset"):
         list(source.read([OffsetRange(topic, 0, 8, 9)]))
 
 
@@ -263,7 +263,7 @@ def test_a_log_that_was_damaged_on_disk_is_named(kafka, kafka_properties, source
     second = len(batches[0])
     damage(log, second + 70, bytes([good[second + 70] ^ 1]))
     reading = source.read([OffsetRange(topic, 0, 0, 30)])
-    with pytest.raises(BrokenBatch, match=f"{topic}-0: the record batch at offset 10 is broken: its checksum"):
+    with pytest.raises(BrokenBatch, match=f"{topic}-0: the record batch at offset 10 is unreadable: its checksum"):
         list(reading)
     assert reading.records == 0 and reading.reached == {(topic, 0): 0}
     # What does not touch it can be read.
@@ -309,7 +309,7 @@ def test_a_broker_that_is_not_there(monkeypatch):
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         nobody = f"127.0.0.1:{held.getsockname()[1]}"
-        with pytest.raises(BrokerUnreachable, match=f"no answer from Kafka at {nobody} .*refused.* bootstrap.servers"):
+        with pytest.raises(BrokerUnreachable, match=f"Kafka at {nobody} is unreachable .*refused.* bootstrap.servers"):
             list(ColumnarSource({"bootstrap.servers": nobody}).read([OffsetRange("t", 0, 0, 1)]))
 
 

@@ -223,14 +223,14 @@ WRONG = [
     ("select any(a > 0) as a, b from records", "statement 'rows': [MISSING_GROUP_BY]"),
     (
         "select b as a, b from records",
-        "sink 'rows': column 'a' is declared int, and its statement returned string; cast",
+        "sink 'rows': column 'a' is declared int, but its statement returned string. Cast",
     ),
     (
         "select *, 5 as a from records",
-        "statement 'rows' returns column 'a' 2 times; leave one out, as `* except (a)` does",
+        "statement 'rows' returns column 'a' 2 times. Return it only once, for example with `* except (a)`",
     ),
     ("select *, cast(a as int) from records lateral view explode(b) l as x", f"{B}1, character 52: [DATATYPE_MISMATCH"),
-    ("select * except (b) from records", "sink 'rows': column 'b' is declared, and its statement did not return it"),
+    ("select * except (b) from records", "sink 'rows': column 'b' is declared, but its statement did not return it"),
     ("select a,\n 7 div (a - 1) || '' as b from records", f"{B}2, character 2: [DIVIDE_BY_ZERO]"),
     ("select int(b) as a,\n b from records", f"{B}1, character 8: [CAST_INVALID_INPUT] The value 'one'"),
 ]

@@ -78,7 +78,7 @@ def ages(df):
 
 def test_frames_are_checked_as_tables_are(session):
     with pytest.raises(
-        AssertionError, match="record 0 .*: beside all others it gives .*'a': 2.*, and beside every second one .*'a': 1"
+        AssertionError, match="record 0 .* returns .*'a': 2.* with all records, but .*'a': 1.* with every second record"
     ):
         check(spec_of("t", sees_others, value="a bigint"), [{"a": 1}, {"a": 2}], spark=session)
     spec = spec_of("t", ages)

@@ -174,7 +174,7 @@ def test_the_ledger_sparks_workers_and_the_trigger_reach_it_and_refuse_another_r
 
     awaited = Awaited(spec.name, rig.claim.txid, 0, rig.claim.number, 60)
     said = asyncio.run(Waiting(partial(url, server.good)).wait(awaited))
-    assert said == {"why": "transaction 1 has its turn", "held": True}
+    assert said == {"why": "transaction 1 is next to commit", "held": True}
     with pytest.raises(psycopg.OperationalError, match="certificate verify failed"):
         asyncio.run(Waiting(partial(url, server.bad)).attend())
     # The ledger

@@ -242,7 +242,9 @@ def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_an
     with gone as failed, errors_recorded(rig.ledger, again.token):
         rig.run(spec, again)
     left = settle(rig.ledger, spec, Run("dag", "run", 1), succeeded=False, reason=str(failed.value))
-    assert str(left).startswith("revision 1 of transaction 1 is given up: ") and "the old result stays" in str(left)
+    assert str(left).startswith("revision 1 of transaction 1 was given up: ") and "the previous result remains" in str(
+        left
+    )
     # The next run of any kind takes what is new.
     (work,) = rig.begin(spec, "second")
     assert work.token.txid == 2
@@ -250,6 +252,6 @@ def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_an
     of_us = [(us, n, 100 + n) for n in range(10)] if what == "made again" else []
     assert Counter((r["_topic"], r["_offset"], r["a"]) for r in rows(rig)) == before + Counter([(eu, 3, 3), *of_us])
     assert lines_of(status(rig.ledger, "p"))[1].endswith(
-        f"and the planned records are gone ({error.code}; ratchet explain {error.code}); the old result stays, and the "
-        "line goes on; `ratchet retry p 1` tries it once more"
+        f"and the planned records are gone ({error.code}; ratchet explain {error.code}); the previous result remains, "
+        "and the pipeline continues; run `ratchet retry p 1` to retry it"
     )

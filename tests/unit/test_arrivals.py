@@ -27,7 +27,7 @@ def arrived(min_records: int = 100, max_wait: float = 60) -> Arrived:
 def test_enough_records_are_a_reason_at_once_over_all_partitions():
     seen = arrived()
     assert seen.sees(1, {0: 60, 1: 39}) and seen.why(1, seen.waiting(1, {})) is None
-    assert seen.sees(2, {0: 60, 1: 40}) and seen.why(2, seen.waiting(2, {})) == "100 records wait"
+    assert seen.sees(2, {0: 60, 1: 40}) and seen.why(2, seen.waiting(2, {})) == "100 records are waiting"
 
 
 def test_fewer_are_one_when_the_oldest_has_waited_for_long_enough():
@@ -35,10 +35,10 @@ def test_fewer_are_one_when_the_oldest_has_waited_for_long_enough():
     seen.sees(10, {0: 1, 1: 0})
     seen.sees(50, {0: 1, 1: 5})
     assert seen.why(69, seen.waiting(69, {})) is None
-    assert seen.why(70, seen.waiting(70, {})) == "6 records have waited for 60 s"
+    assert seen.why(70, seen.waiting(70, {})) == "6 records waiting for 60 s"
     # The first was taken: what is left came later.
     assert seen.why(70, seen.waiting(70, {0: 1})) is None
-    assert seen.why(110, seen.waiting(110, {0: 1})) == "5 records have waited for 60 s"
+    assert seen.why(110, seen.waiting(110, {0: 1})) == "5 records waiting for 60 s"
 
 
 def test_records_that_trickle_in_count_as_older_by_a_hundredth_at_most_and_cost_no_memory():
@@ -54,7 +54,7 @@ def test_records_that_trickle_in_count_as_older_by_a_hundredth_at_most_and_cost_
 def test_what_is_there_at_the_first_look_counts_as_waiting_for_long_enough():
     seen = Arrived(Arriving("orders", Subscription(("orders.v1",)), 4, 100, 3600))
     seen.sees(0, {0: 7})
-    assert seen.why(0, seen.waiting(0, {})) == "7 records wait since before this watch"
+    assert seen.why(0, seen.waiting(0, {})) == "7 records waiting since before the trigger started"
     assert seen.why(0, seen.waiting(0, {0: 7})) is None
 
 

@@ -97,7 +97,7 @@ def test_the_example_of_a_notice_has_the_halt_in_its_templates():
     halt = Halt("orders", 7, datetime(2026, 1, 1, tzinfo=UTC), 3, "column b is gone", "RAT-501", "orders", "first")
     said["mail"].render_template_fields({"halt": halt})
     assert said["mail"].subject == "orders is halted at transaction 7 (RAT-501)"
-    assert "<p>correct the cause and retry: the next run processes it anew</p>" in said["mail"].html_content
+    assert "<p>correct the cause and retry: the next run reprocesses it</p>" in said["mail"].html_content
     assert "since 2026-01-01" in said["mail"].html_content and "column b is gone" in said["mail"].html_content
     said["page"](halt)
 
@@ -135,12 +135,18 @@ def test_what_would_break_the_protocol_is_refused_with_what_to_do_instead(given,
 @pytest.mark.parametrize(
     ("given", "said"),
     [
-        ({"retries": 3}, "Pipeline.airflow: 'retries' is not passed to Airflow; what may be given is default_args, "),
-        ({"default_args": {"tries": 3}}, "Pipeline.airflow.default_args: 'tries' is not passed to Airflow; "),
+        (
+            {"retries": 3},
+            "Pipeline.airflow: unsupported Airflow argument 'retries'. Supported arguments: default_args, ",
+        ),
+        ({"default_args": {"tries": 3}}, "Pipeline.airflow.default_args: unsupported Airflow argument 'tries'. "),
         ({"default_args": {"retries": -1}}, "Pipeline.airflow.default_args.retries: Input should be greater than"),
-        ({"default_args": {"on_failure_callback": page}}, "on_failure_callback: it is a function; name it by text"),
-        ({"deadline": LATE}, "Pipeline.airflow.deadline: it is a DeadlineAlert; name it by text, as in "),
-        ({"deadline": "late"}, "Pipeline.airflow.deadline: 'late' is not \"module:name\""),
+        (
+            {"default_args": {"on_failure_callback": page}},
+            'on_failure_callback: expected a "module:name" string, got function. ',
+        ),
+        ({"deadline": LATE}, 'Pipeline.airflow.deadline: expected a "module:name" string, got DeadlineAlert. '),
+        ({"deadline": "late"}, "Pipeline.airflow.deadline: 'late' is not in the form \"module:name\""),
         ([], "Pipeline.airflow: Input should be a valid dictionary"),
     ],
 )

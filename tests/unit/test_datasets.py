@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 
 import pytest
 
@@ -66,7 +67,8 @@ def test_the_exporter_names_what_the_connections_here_lead_to_and_the_rest_when_
     assert names.resolve("arriving")[table] == Dataset("postgres://db:5432", "ledger.elsewhere.arriving")
     assert names.resolve("nowhere") == {}
     said = capsys.readouterr()
-    assert (said.out + said.err).count("is not named: SettingsError") == 1 and "secret" not in said.out + said.err
+    warnings = re.findall("could not resolve the dataset name for .*: SettingsError", said.out + said.err)
+    assert len(warnings) == 1 and "secret" not in said.out + said.err
 
 
 def load_lake() -> str:

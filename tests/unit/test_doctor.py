@@ -37,7 +37,7 @@ def test_every_supported_postgresql_is_ok():
 def test_a_package_of_an_extra_may_be_missing_but_not_out_of_range():
     wanted = ["no-such-package>=1; extra == 'delta'", "pytest<1; extra == 'delta'"]
     assert surroundings.unmet_requirements(map(Requirement, wanted)) == [
-        f"pytest is {pytest.__version__}, wanted is <1"
+        f"pytest is {pytest.__version__}, but <1 is required"
     ]
 
 

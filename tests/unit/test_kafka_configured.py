@@ -29,7 +29,7 @@ def test_what_airflows_own_connections_have_is_taken_or_ignored_and_said():
     )
     assert found.properties == {**AT, "fetch.min.bytes": "5"}
     assert found.ignored == ("group.id", "auto.offset.reset", "enable.auto.commit")
-    assert str(found).startswith("ignored Kafka's group.id, auto.offset.reset, enable.auto.commit: which offsets")
+    assert str(found).startswith("ignored Kafka properties group.id, auto.offset.reset, enable.auto.commit: the ledger")
 
 
 def test_librdkafkas_names_are_javas():
@@ -60,31 +60,43 @@ def test_librdkafkas_names_are_javas():
 @pytest.mark.parametrize(
     ("properties", "said"),
     [
-        ({"auto.offset.rest": "x"}, "auto.offset.rest is none that is known here; correct it, or take it out"),
+        ({"auto.offset.rest": "x"}, "Unknown Kafka property auto.offset.rest. Check the spelling or remove it"),
         ({"isolation.level": "read_uncommitted"}, "isolation.level=read_uncommitted is not supported"),
-        ({"enable.ssl.certificate.verification": "false"}, "give the broker's authority as ssl.ca.location"),
-        ({"oauth_cb": "a:b"}, "oauth_cb is not supported; a function of one process is not there in every worker"),
-        ({"sasl.mechanism": "OAUTHBEARER"}, "needs sasl.oauthbearer.token.endpoint.url, sasl.oauthbearer.client.cred"),
+        ({"enable.ssl.certificate.verification": "false"}, "Set ssl.ca.location to the broker's CA certificate"),
+        ({"oauth_cb": "a:b"}, "oauth_cb is not supported; a callback cannot be passed to the workers"),
+        (
+            {"sasl.mechanism": "OAUTHBEARER"},
+            "requires sasl.oauthbearer.token.endpoint.url, sasl.oauthbearer.client.cred",
+        ),
         ({**TOKENS, "sasl.jaas.config": 'PlainLoginModule password="s3cret"'}, "is not understood beside sasl.mech"),
         ({**TOKENS, "sasl.jaas.config": UNSECURED}, "unsecuredLoginStringClaim_sub in Kafka property sasl.jaas.config"),
         ({**TOKENS, "sasl.login.callback.handler.class": "org.Mine"}, "org.Mine is not supported: no class of Java's"),
-        ({**TOKENS, "sasl.oauthbearer.extensions": "logicalCluster"}, "extensions is not understood; write name=value"),
-        ({**TOKENS, "sasl.oauthbearer.extensions": "a=b", "sasl.jaas.config": "x"}, "given beside sasl.jaas.config"),
-        ({"sasl.oauthbearer.grant.type": "jwt-bearer"}, "jwt-bearer is not supported; it can be client_credentials"),
-        ({"sasl.oauthbearer.method": "default"}, "sasl.oauthbearer.method=default is not supported; it can be oidc"),
+        ({**TOKENS, "sasl.oauthbearer.extensions": "logicalCluster"}, "extensions is invalid. Use the form name=value"),
+        ({**TOKENS, "sasl.oauthbearer.extensions": "a=b", "sasl.jaas.config": "x"}, "conflicts with sasl.jaas.config"),
+        (
+            {"sasl.oauthbearer.grant.type": "jwt-bearer"},
+            "jwt-bearer is not supported. Remove it, or set it to client_credentials",
+        ),
+        (
+            {"sasl.oauthbearer.method": "default"},
+            "sasl.oauthbearer.method=default is not supported. Remove it, or set it to oidc",
+        ),
         ({"sasl.mechanisms": "AWS_MSK_IAM"}, "sasl.mechanism=AWS_MSK_IAM is not supported"),
         ({"security.protocol": "TLS"}, "security.protocol=TLS is none of PLAINTEXT, SSL"),
-        ({"ssl.key.location": "/k", "ssl.certificate.location": "/c"}, "into one PEM file, as ssl.keystore.location"),
+        (
+            {"ssl.key.location": "/k", "ssl.certificate.location": "/c"},
+            "in one PEM file, and set ssl.keystore.location",
+        ),
         ({"ssl.keystore.location": "/k.p12"}, "ssl.keystore.location needs ssl.keystore.type=PEM"),
-        ({"sasl.username": "a", "sasl.password": "s3cret"}, "sasl.mechanism is missing; a login by sasl.username"),
+        ({"sasl.username": "a", "sasl.password": "s3cret"}, "sasl.mechanism is missing. With sasl.username"),
         ({"sasl.username": "ann"}, "sasl.password is missing"),
         ({"sasl.password": "s3cret"}, "sasl.username is missing"),
         (
             {"sasl.username": "a", "sasl.password": "s3cret", "sasl.jaas.config": "x"},
-            "is given beside sasl.jaas.config",
+            "conflicts with sasl.jaas.config",
         ),
-        ({"sasl.mechanism": "PLAIN", "sasl.mechanisms": "GSSAPI"}, "sasl.mechanism is given twice"),
-        ({"interceptor.classes": "x"}, "interceptor.classes is not supported; records are read"),
+        ({"sasl.mechanism": "PLAIN", "sasl.mechanisms": "GSSAPI"}, "sasl.mechanism is set twice"),
+        ({"interceptor.classes": "x"}, "interceptor.classes is not supported; records are always read"),
     ],
 )
 def test_what_is_not_understood_is_refused_by_name_before_anything_is_begun(properties, said):

@@ -65,7 +65,7 @@ def test_what_cannot_be_honoured_is_refused(properties, said):
 def test_what_the_columnar_source_does_not_keep_to_is_known_before_it_reads(properties, said):
     assert client_settings({**AT, **properties})
     assert said in (unfit_for_columnar({**AT, **properties}) or "")
-    with pytest.raises(SettingsError, match=f"the columnar source cannot read by this connection: {said}"):
+    with pytest.raises(SettingsError, match=f"the columnar source does not support this connection: {said}"):
         ColumnarSource({**AT, **properties})
 
 

@@ -97,8 +97,11 @@ def test_a_valid_spec_needs_only_four_fields():
         ({"spark": None}, "Pipeline.spark"),
         ({"ledger": None}, "Pipeline.ledger"),
         ({"tags": "nightly"}, "Pipeline.tags"),
-        ({"on_halt": "alerts.page"}, "Pipeline.on_halt: 'alerts.page' is not \"module:name\""),
-        ({"on_halt": ["alerts:page", print]}, "Pipeline.on_halt: it is a builtin_function_or_method; name it by text"),
+        ({"on_halt": "alerts.page"}, "Pipeline.on_halt: 'alerts.page' is not in the form \"module:name\""),
+        (
+            {"on_halt": ["alerts:page", print]},
+            'Pipeline.on_halt: expected a "module:name" string, got builtin_function_or_method',
+        ),
     ],
 )
 def test_an_error_names_the_field(changes, field):
@@ -181,12 +184,15 @@ def test_an_error_names_the_field(changes, field):
         (lambda: Accumulate("t", key="k string"), "at least one of"),
         (lambda: Json("a int", rows="lines"), "Json.rows"),
         (lambda: MessagePack("a serial"), "MessagePack.columns: column 'a' has the unknown type"),
-        (lambda: Text("a int, b int"), r'Text.columns: a value is one column, .* for example Text\("line string"\)'),
-        (lambda: Text("at timestamp from _timestamp"), "Text.columns: a value is one column"),
-        (lambda: Text("a int from b"), "Text.columns: a value is one column, which comes from nothing within it"),
-        (lambda: Text("a binary"), r'Text.columns: a text is no bytes; declare Bytes\("payload binary"\)'),
-        (lambda: Bytes("a string"), "Bytes.columns: bytes are no text; declare a binary column, or Text"),
-        (lambda: Bytes("a binary, b binary"), "Bytes.columns: a value is one column"),
+        (
+            lambda: Text("a int, b int"),
+            r'Text.columns: declare exactly one column .* for example Text\("line string"\)',
+        ),
+        (lambda: Text("at timestamp from _timestamp"), "Text.columns: declare exactly one column"),
+        (lambda: Text("a int from b"), "Text.columns: declare exactly one column for the value, without from"),
+        (lambda: Text("a binary"), r'Text.columns: Text cannot read a binary column. Use Bytes\("payload binary"\)'),
+        (lambda: Bytes("a string"), "Bytes.columns: Bytes requires a binary column. Declare one, or use Text"),
+        (lambda: Bytes("a binary, b binary"), "Bytes.columns: declare exactly one column"),
         (lambda: Json("a int", registry=5), "Json.registry: Input should be a valid string"),
         (lambda: Avro("a int", registry=5), "Avro.registry: Input should be a valid string"),
         (lambda: Avro("a serial", registry="r"), "Avro.columns: column 'a' has the unknown type 'serial'"),
@@ -310,7 +316,9 @@ def test_two_sinks_cannot_share_a_table():
 def test_what_is_no_destination_is_refused():
     to = Table("sales.orders", database="warehouse")
     for none in (5, "orders", [to, None]):
-        with pytest.raises(SpecError, match=r"Append.to: it is a \w+; give an object such as Table\(…\)"):
+        with pytest.raises(
+            SpecError, match=r"Append.to: expected a destination, got \w+\. Use an object such as Table\(…\)"
+        ):
             Append("orders", columns="id int", to=none)
     with pytest.raises(SpecError, match="to: a table of your own keeps no copy of what goes elsewhere"):
         Append("orders", columns="id int", existing=True, to=to)
@@ -323,7 +331,7 @@ def test_what_is_no_destination_is_refused():
             pipeline(sinks=sinks)
     with pytest.raises(SpecError, match="Table.name: 'Orders' is not a legal table name"):
         Table("Orders", database="warehouse")
-    with pytest.raises(SpecError, match="Table.database: name the Airflow connection"):
+    with pytest.raises(SpecError, match="Table.database: the database's Airflow connection ID is required"):
         Table("orders", database="")
     # Where rows go besides changes nothing of what is prepared.
     assert pipeline(sinks=[Append("orders", columns="id int", to=to)]).code_hash == (
@@ -495,16 +503,20 @@ KEYED = {
 @pytest.mark.parametrize(
     ("key", "to", "said"),
     [
-        ("k string", Table("x", database="w"), "to: key 'k' may be null, by which no destination finds a row; declare"),
-        ("k string not null, l int", DeltaLake("/x"), "to: key 'l' may be null"),
-        ("k string not null", Files("/x"), "to: files:/x: a row of a key cannot give way in files that readers list"),
+        (
+            "k string",
+            Table("x", database="w"),
+            "to: key 'k' is nullable, and destinations cannot match rows on a null key. Declare",
+        ),
+        ("k string not null, l int", DeltaLake("/x"), "to: key 'l' is nullable"),
+        ("k string not null", Files("/x"), "to: files:/x: rows in plain files cannot be replaced by key"),
         (
             "k string not null, l int not null",
             [Table("x", database="w"), KafkaTopic("x", key="k")],
-            "to: kafka:x: the records' key is that of the sink: k, l; leave key out",
+            "to: kafka:x: records use the sink's key \\(k, l\\). Remove the key option",
         ),
         ("k string not null", DeltaLake("/x", partition_by="b"), "to: delta:/x: partition_by 'b' is not one of"),
-        ("_x string not null", 5, r"to: it is a int; give an object such as Table\(…\)"),
+        ("_x string not null", 5, r"to: expected a destination, got int\. Use an object such as Table\(…\)"),
     ],
 )
 def test_a_key_by_which_no_destination_tells_rows_is_refused(kind, key, to, said):
@@ -513,6 +525,8 @@ def test_a_key_by_which_no_destination_tells_rows_is_refused(kind, key, to, said
 
 
 def test_a_key_whose_values_are_not_exact_is_sent_nowhere():
-    with pytest.raises(SpecError, match="to: key 'k' is a double, which a destination may compare otherwise; cast it"):
+    with pytest.raises(
+        SpecError, match="to: key 'k' is a double, which a destination may compare differently. Cast it"
+    ):
         KEYED["upsert"]("k double not null", DeltaLake("/x"))
     assert KEYED["upsert"]("k double not null", ()).destinations == ()

@@ -159,7 +159,8 @@ def test_the_command_uses_the_connection_that_the_specs_name(write):
 
 
 @pytest.mark.parametrize(
-    ("file", "message"), [("dags/ratchet_pipelines/a.py", "a spec is invalid"), (".state/lock", "no ledger is named")]
+    ("file", "message"),
+    [("dags/ratchet_pipelines/a.py", "a spec is invalid"), (".state/lock", "no ledger is configured")],
 )
 def test_the_command_does_not_guess_a_connection_for_an_invalid_spec_or_a_stopped_stack(write, file, message):
     write({file: "1 / 0"})

@@ -51,7 +51,7 @@ def test_any_reason_can_be_kept_in_the_history_or_is_refused(said):
 
 @pytest.mark.parametrize("said", ["…", " … ", "-", "?!", "'…'"])
 def test_a_reason_without_words_is_refused_and_asked_for(said):
-    with pytest.raises(SettingsError, match="the reason .* has no words; say why"):
+    with pytest.raises(SettingsError, match="the reason .* has no words. Give a reason"):
         reason_given(said)
 
 

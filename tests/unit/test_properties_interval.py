@@ -114,8 +114,8 @@ def test_a_time_of_the_interval_has_a_zone_and_one_long_ago_is_the_beginning():
 @pytest.mark.parametrize(
     ("ahead", "said"),
     [
-        (Ahead(7, ABSURD, 1), "stamped 2099-01-01 00:00:00 UTC"),
-        (Ahead(7, 1_714_521_600_000_000, 3), "stamped so, the first 56301-01-11 00:00:00 UTC"),
+        (Ahead(7, ABSURD, 1), "timestamped 2099-01-01 00:00:00 UTC"),
+        (Ahead(7, 1_714_521_600_000_000, 3), "timestamped in the future (the first at 56301-01-11 00:00:00 UTC)"),
     ],
 )
 def test_a_time_is_said_though_its_year_has_five_digits(ahead, said):

@@ -66,6 +66,6 @@ def test_any_login_that_is_not_understood_is_refused_without_showing_it(text):
 def test_a_topic_without_an_id_is_refused(none):
     found = {"name": "orders", "topic_id": none, "partitions": [{"partition_index": 0}]}
     with Kafka({"bootstrap.servers": "old:9092"}) as client:
-        with pytest.raises(SettingsError, match="Kafka at old:9092 gives topic 'orders' no id"):
+        with pytest.raises(SettingsError, match="Kafka at old:9092 reports no id for topic 'orders'"):
             client._id_of(found)
         assert client._id_of({**found, "topic_id": UUID(int=7)}) == str(UUID(int=7))

@@ -50,7 +50,7 @@ def test_a_tail_that_is_cut_off_is_left_for_the_next_fetch(how):
     for size in range(1, len(content)):
         whole = sum(end <= size for end in ends[1:])
         if not whole:
-            with pytest.raises(BrokenBatch, match="t-7: the record batch at offset 100 is broken: it is longer"):
+            with pytest.raises(BrokenBatch, match="t-7: the record batch at offset 100 is unreadable: it is longer"):
                 frames_of(PLACE, content[:size], 100)
             continue
         frames = frames_of(PLACE, content[:size], 100)
@@ -111,7 +111,7 @@ def test_a_checksum_that_is_right_does_not_save_what_the_format_forbids(how):
         try:
             expected = read(bytes(payload), count, 8) if count else []
         except Malformed:
-            with pytest.raises(BrokenBatch, match="t-7: the record batch at offset 100 is broken"):
+            with pytest.raises(BrokenBatch, match="t-7: the record batch at offset 100 is unreadable"):
                 decode(data, 100)
             broken += 1
         else:
@@ -127,7 +127,7 @@ def test_compressed_bytes_that_are_none_are_broken():
     for compression in (GZIP, SNAPPY, LZ4, ZSTD, 5, 7):
         for payload in (b"", b"no", b"\x82SNAPPY\x00" + b"\x00" * 8 + b"\x7f\xff\xff\xff", b"\xff" * 40):
             data = sealed(Batch(5, [Record(0)], compression), payload, 1)
-            with pytest.raises(BrokenBatch, match="offset 5 is broken"):
+            with pytest.raises(BrokenBatch, match="offset 5 is unreadable"):
                 decode(data)
 
 
@@ -173,10 +173,12 @@ def test_old_message_formats_are_refused_by_name():
     data = bytearray(Batch(5, [Record(0)]).bytes())
     for old in (0, 1):
         data[16] = old
-        with pytest.raises(BrokenBatch, match=rf'offset 3 is broken: it has message format {old}, .*reader="spark"'):
+        with pytest.raises(
+            BrokenBatch, match=rf'offset 3 is unreadable: it has message format {old}, .*reader="spark"'
+        ):
             decode(bytes(data), 3)
     data[16] = 9
-    with pytest.raises(BrokenBatch, match="message format 9 is not known"):
+    with pytest.raises(BrokenBatch, match="unknown message format 9"):
         decode(bytes(data), 3)
 
 
@@ -184,9 +186,9 @@ def test_batches_that_are_not_in_order_are_broken():
     first, second = Batch(10, [Record(0), Record(1)]), Batch(12, [Record(0)])
     assert len(decode(first.bytes() + second.bytes(), 10)) == 3
     for content in (second.bytes() + first.bytes(), first.bytes() + replace(second, base=11).bytes()):
-        with pytest.raises(BrokenBatch, match="do not follow"):
+        with pytest.raises(BrokenBatch, match="its offsets are out of order"):
             decode(content, 10)
-    with pytest.raises(BrokenBatch, match="before offset 12"):
+    with pytest.raises(BrokenBatch, match="precede offset 12"):
         decode(first.bytes(), 12)
     for base in (-5, 2**63 - 2):
         with pytest.raises(BrokenBatch):
@@ -195,5 +197,5 @@ def test_batches_that_are_not_in_order_are_broken():
 
 def test_a_header_without_a_key_is_broken():
     body = b"\x00" + varint(0) * 2 + varint(-1) * 2 + varint(1) + varint(-1) + varint(0)
-    with pytest.raises(BrokenBatch, match="headers of a record"):
+    with pytest.raises(BrokenBatch, match="invalid record headers"):
         decode(sealed(Batch(0, [Record(0)]), varint(len(body)) + body, 1))

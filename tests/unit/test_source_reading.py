@@ -272,14 +272,14 @@ def test_what_does_not_pass_is_an_error_in_its_time(reading_of, change, error, s
 
 
 def test_a_log_that_the_broker_finds_broken(reading_of):
-    with pytest.raises(columnar.BrokenBatch, match="t-0 at brokers: the broker finds its log broken .* offset 0"):
+    with pytest.raises(columnar.BrokenBatch, match="t-0 at brokers: the broker reports a corrupt log .* offset 0"):
         list(reading_of(Brokers(plain(9), refuse={0: CORRUPT}), WHOLE))
 
 
 def test_an_end_that_does_not_come_is_waited_for_by_asking(reading_of):
     brokers = Brokers(plain(4))
     reading = reading_of(brokers, WHOLE)
-    with pytest.raises(IncompleteRead, match=r"t-0\[0,9\) could be read up to offset 4 only"):
+    with pytest.raises(IncompleteRead, match=r"t-0\[0,9\) could only be read up to offset 4:"):
         list(reading)
     assert reading.records == 4 and reading.reached == {("t", 0): 4}
     assert 20 <= brokers.now <= 21 and brokers.fetches > 30
@@ -401,7 +401,7 @@ def test_empty_ends_of_compacted_partitions_are_confirmed_in_the_same_period(rea
 @pytest.mark.parametrize(("origins", "stable"), [(COMPACTED, 8), ({}, 9)])
 def test_what_is_undecided_or_missing_of_a_log_that_is_not_compacted_is_waited_for(reading_of, origins, stable):
     brokers = Brokers(plain(4), stable=stable)
-    with pytest.raises(IncompleteRead, match="could be read up to offset 4 only"):
+    with pytest.raises(IncompleteRead, match="could only be read up to offset 4:"):
         list(reading_of(brokers, WHOLE, origins))
     assert brokers.now >= 20
 
@@ -427,5 +427,5 @@ def test_records_that_went_while_it_read_are_lost_even_if_the_broker_skips_them(
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(Connection, "_part", skipping)
-        with pytest.raises(RecordsLost, match="offsets 0 to 3, its log begins at 4"):
+        with pytest.raises(RecordsLost, match="offsets 0 to 3; its log starts at 4"):
             list(reading)

@@ -35,7 +35,7 @@ def test_every_rule_is_in_the_docs():
 
 @pytest.mark.parametrize("said", ["9469", "host:", "host:99999", ":1", "host:one"])
 def test_an_address_that_is_none_is_refused(said):
-    with pytest.raises(SettingsError, match="no address"):
+    with pytest.raises(SettingsError, match="not a valid address"):
         _address(said)
 
 

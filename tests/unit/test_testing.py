@@ -239,15 +239,18 @@ def of_other_type(orders: pa.Table) -> dict[str, pa.Table]:
 @pytest.mark.parametrize(
     ("transform", "said"),
     [
-        (counts, r"record 0 .*: beside all others it gives .*'4.00'.*, and beside every second one .*'2.00'"),
-        (first_of_each, r"record 1 .*\"id\":2.*: beside all others it gives no row, and beside every second one "),
-        (by_chance, r"record 0 .*: the first time it gives .*, and the second time "),
-        (doubles, r"record 1 .*: it has 2 rows whose _partition, _offset, _n are 0, 1, 0; number the rows"),
+        (counts, r"record 0 .* returns .*'4.00'.* with all records, but .*'2.00'.* with every second record"),
+        (first_of_each, r"record 1 .*\"id\":2.* returns no row with all records, but .* with every second record"),
+        (by_chance, r"record 0 .* returns .* on the first run, but .* on the second run"),
+        (doubles, r"record 1 .*: 2 rows have the same _partition, _offset, _n \(0, 1, 0\)\. Number each"),
         (raises_at_three, r"record 2 .*\"id\":3.*: orders: .*raises_at_three raised ValueError: three"),
-        (needs_company, r"slice of fewer records: beside all others it raises nothing, and beside every second one: "),
-        (needs_solitude, r"all records together, and none of them alone: .*too many"),
-        (gives_up_twice, r"record 0 .*: it has 2 rows whose _partition, _offset are 0, 0; a record is one dead letter"),
-        (of_other_type, r"record 0 .*: column 'id' is declared bigint, and .* returned string"),
+        (needs_company, r"smaller slice: .* succeeds with all records, but fails with every second record: "),
+        (needs_solitude, r"the records fail together, but none fails alone: .*too many"),
+        (
+            gives_up_twice,
+            r"record 0 .*: 2 rows have the same _partition, _offset \(0, 0\)\. .* at most one dead letter",
+        ),
+        (of_other_type, r"record 0 .*: column 'id' is declared bigint, but .* returned string"),
     ],
 )
 def test_a_check_names_the_record_that_shows_what_is_wrong(transform, said):
@@ -261,7 +264,7 @@ def only_one_of_two(orders: pa.Table) -> dict[str, pa.Table]:
 
 
 def test_other_cuts_are_tried_than_single_records():
-    with pytest.raises(AssertionError, match="record 2 .*, and beside every second one no row"):
+    with pytest.raises(AssertionError, match="record 2 .*, but no row with every second record"):
         check(spec_of(only_one_of_two), [order(n) for n in (1, 2, 3, 4)])
 
 

@@ -78,8 +78,8 @@ def test_what_can_be_called_like_a_function_is_one(function):
 @pytest.mark.parametrize(
     ("function", "said"),
     [
-        (over_something, "annotates its parameter 'records' as .*int; annotate it as pyarrow.Table"),
-        (of_two, "given one"),
+        (over_something, "annotates its parameter 'records' as .*int. Annotate it as pyarrow.Table"),
+        (of_two, "exactly one required parameter"),
     ],
 )
 def test_a_wrong_annotation_is_said_with_the_right_ones(function, said):

@@ -19,12 +19,12 @@ from tests.proof.reference import PER_TOPIC, Make
 NAMES = ("t", "u", "v")
 """The topics that there may be."""
 TOLD = (
-    r"^line: topic \w of the line is none of the spec's topics, .+; nothing was planned; put it back",
-    r"^line: the ledger's ranges are of topics? .+, the spec's topic is .+; nothing was planned; ",
+    r"^line: topic \w is no longer among the spec's topics \(.+\); nothing was planned\. Add it to the spec again",
+    r"^line: the ledger has offsets for topics? .+, but the spec's topic is .+; nothing was planned\. ",
     r"^line: the ledger's ranges are of topics? .+, not of ",
     r"^line: Kafka has every offset that is needed; there is no loss to accept$",
     r"^line: a run has planned meanwhile; nothing was accepted; look again$",
-    r"^the ledger has nothing of pipeline line yet$",
+    r"^pipeline line is not in the ledger yet$",
 )
 """What a step may be told where the spec does not name the topics that the line has."""
 Names = Sequence[str]

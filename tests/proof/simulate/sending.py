@@ -14,7 +14,7 @@ from tests.proof.simulate.shapes import NAME, SENT
 
 TABLES = {"rich_sent": sql.Identifier("elsewhere", "rich_sent"), "marks": sql.Identifier("ratchet_marks", "marks")}
 """Those of the destination."""
-TOLD = (r"^line: rich_rows: elsewhere:elsewhere\.rich_sent: .*; what is committed waits for it",)
+TOLD = (r"^line: rich_rows: elsewhere:elsewhere\.rich_sent: .*\. Committed rows will be delivered once",)
 """What whoever sends may be told, when it loses its connection there."""
 _STEPS = "select s.step from ratchet.steps s where s.pipeline = 'line' and s.txid = r._txid and s.step"
 _COLUMNS = "a, b, _partition, _offset, _n, _txid"

@@ -54,10 +54,10 @@ TOLD = (
     rf"{_TRY}: the table is gone, so its epoch is over; nothing was written$",
     rf"{_WHAT}, slice \d+: the code is \w+, the epoch began with \w+; nothing was changed; the next run begins a new",
     rf"{_WHAT}: sink '\w+': .+, since a migration; nothing was changed$",
-    r"^sink '\w+': .+; nothing was begun; `ratchet migrate` makes what is missing",
+    r"^sink '\w+': .+; no transaction was started\. Run `ratchet migrate`, which creates missing objects",
     rf"{_WHAT} was prepared with code \w+, this process has \w+; nothing was changed; the next run begins a new epoch",
     r"^(revision \d+ of )?transaction \d+, slice \d+: voted no: the transform refuses$",
-    r"^line: claim \d+ of (revision \d+ of )?transaction \d+ is not held any more$",
+    r"^line: claim \d+ of (revision \d+ of )?transaction \d+ is no longer held$",
     rf"{_WHAT}: run r\d+ (has it now, in epoch \d+, which no gate has seen|works on it now, in epoch \d+)$",
     rf"{_WHAT} is OPEN: a slice has not voted; clear the whole run$",
     rf"{_WHAT} is aborted: .+; (the next run tries it again in a new epoch|the old result stays)$",
@@ -71,11 +71,11 @@ TOLD = (
     rf"{_WHAT} is older than an Append keeps its rows: ",
     rf"{_WHAT}: revision \d+ is applied already; the newer result stays$",
     r"^line: no transaction from \d+ to \d+ has dead letters; there is nothing to release$",
-    r"^line: transaction \d+: left out: (is older than|\w+ was written with columns) .+$",
-    r"^line: the head is \d+, so the line cannot stop behind transaction \d+ any more; nothing was changed; ",
-    r"^line is not paused; nothing was changed; ",
+    r"^line: transaction \d+: skipped: (is older than|\w+ was written with columns) .+$",
+    r"^line: cannot pause after transaction \d+ because the head is already \d+; nothing was changed\. ",
+    r"^line is not paused, so nothing was changed\. ",
     rf"{_WHAT} is not committed yet: the head is \d+; there is nothing to revise$",
-    r"^line: of transactions \d+ to \d+ no revision waits$",
+    r"^line: no revision of transactions \d+ to \d+ is queued$",
 )
 """What a step may be told instead of being done; whoever is told anything else has come upon a fault."""
 _OF_LEDGER = {

@@ -46,7 +46,7 @@ _LOST = re.compile(r"the ledger at \S+ (does not answer|was lost in a commit): "
 """What any try may say that was cut off from the ledger."""
 _OTHER = re.compile(r"the code is \w+, the epoch began with \w+; nothing was changed$")
 """What a task says that runs in the midst of a deploy."""
-_OVERTAKEN = re.compile("run r.+ (works on it|holds the transaction|has it) now|is not held any more")
+_OVERTAKEN = re.compile("run r.+ (works on it|holds the transaction|has it) now|is no longer held")
 
 
 @dataclass
@@ -344,7 +344,7 @@ class World:
             said = lines_of(outcome)
             taken = [OffsetRange(seen.names[of[0] // PER_TOPIC], *of) for of in sorted(seen.ranges[txid])]
             plan = ", ".join(map(str, taken))
-            return f"the plan is {plan}" if "commits nothing of" in said[0] and not said[0].endswith(plan) else None
+            return f"the plan is {plan}" if "is VOIDED, skipping" in said[0] and not said[0].endswith(plan) else None
 
         return Step(f"a person: {what} {txid}", moves[what], unkept=unkept)
 
