@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from typer.main import get_command
 
 from ratchet import cli
-from ratchet.commands import json_schemas as answers
 from ratchet.telemetry.measures import MEASURES
 
 from . import facts, json_schema, python_api
@@ -53,6 +54,8 @@ def describe_command(item: str, command: Any) -> Surface:
 
 
 def json_output() -> Surface:
+    # Version 0.1.0, which this also describes, had no commands package.
+    answers = import_module("ratchet.commands.json_schemas" if find_spec("ratchet.commands") else "ratchet.answers")
     surface: Surface = {}
     for command in answers.answers():
         surface |= json_schema.output(f"{command} $", answers.schema(command))
