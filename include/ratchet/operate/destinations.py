@@ -158,8 +158,9 @@ def attach(
                 now, of = _locked(conn, spec.name, address)
                 has_all = of.step >= (now.step if now else 0)
                 if not has_all:
-                    # Else the line would wait for what does not come.
-                    why = f"catch-up delivery failed: {str(error).rstrip('.')}"
+                    # Else the line would wait for what does not come. The message may quote a row, and the history is
+                    # never erased.
+                    why = f"catch-up delivery failed with {error.code}"
                     _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=why)
                     _record(conn, now, of, who, "detach", why)
             if not has_all:
