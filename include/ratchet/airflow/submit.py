@@ -23,7 +23,7 @@ from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
-from ratchet.ledger.work import SliceToken
+from ratchet.ledger.work import SliceToken, clause
 from ratchet.spark.servers import Servers
 from ratchet.spec import project
 
@@ -134,7 +134,7 @@ class SubmitJob:
         if row.epoch != token.epoch:
             return Fenced(f"{where}: epoch {row.epoch} has begun; this try of epoch {token.epoch} counts for nothing")
         if row.state == State.ABORTED:
-            return Refused(f"{where} is aborted: {row.reason}; the next run tries it again in a new epoch")
+            return Refused(f"{where} is aborted: {clause(row.reason)}; the next run tries it again in a new epoch")
         return None
 
 

@@ -14,7 +14,7 @@ from ratchet.operate.reason import reason_given
 
 def erase(
     name: Annotated[str, NAME],
-    sink: Annotated[str, typer.Argument(help="The name of an Append sink.", show_default=False)],
+    sink: Annotated[str, typer.Argument(help="The name of an Append sink, or dead_letters.", show_default=False)],
     key: Annotated[list[str], typer.Argument(metavar="COLUMN=VALUE…", help="The values to match.", show_default=False)],
     reason: Annotated[str, REASON],
     yes: Annotated[bool, YES] = False,

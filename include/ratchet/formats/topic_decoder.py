@@ -31,7 +31,7 @@ class TopicDecoder:
         try:
             return self._decode(batch)
         except NotGranted as error:
-            raise NotGranted(f"{error}; first needed by {self._first_refused(batch)}") from None
+            raise NotGranted(f"{str(error).removesuffix('.')}; first needed by {self._first_refused(batch)}") from None
 
     def _decode(self, batch: pa.RecordBatch) -> Decoded:
         if batch.column(self._column).null_count:

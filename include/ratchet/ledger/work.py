@@ -63,6 +63,11 @@ def divided(ranges: Sequence[OffsetRange], size: int) -> list[tuple[OffsetRange,
     return [*parts, tuple(current)] if current else parts
 
 
+def clause(message: object) -> str:
+    """Return a message without its final period, so that further clauses can follow."""
+    return str(message).removesuffix(".")
+
+
 def counted(number: int, one: str, many: str | None = None) -> str:
     """A number of things as people read it: `1 dead letter`, `2,000 dead letters`; `many` where an s does not do."""
     return f"{number:,} {one if number == 1 else many or f'{one}s'}"

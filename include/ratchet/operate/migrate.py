@@ -22,7 +22,7 @@ from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
-from ratchet.ledger.work import Relation
+from ratchet.ledger.work import Relation, clause
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
@@ -69,7 +69,7 @@ class PartlyMigrated(NotMigrated):
     """What some pipelines have does not fit; all else is done."""
 
     def __init__(self, done: Migrated):
-        said = "; ".join(f"{refused.pipeline}: {refused.why}" for refused in done.refused)
+        said = "; ".join(f"{refused.pipeline}: {clause(refused.why)}" for refused in done.refused)
         rest = "would be" if done.dry_run else "is"
         super().__init__(
             f"{said}; nothing of {'it' if len(done.refused) == 1 else 'these'} was changed, all else {rest} done"

@@ -24,7 +24,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
-from ratchet.ledger.work import Run, utc
+from ratchet.ledger.work import Run, clause, utc
 from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sources, tombstones
 from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen
 from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
@@ -117,7 +117,7 @@ def begin(
         if isinstance(found, RatchetError):
             raise found
         if isinstance(found, Begun) and unheard:
-            return replace(found, message=f"{found.message}; {unheard}")
+            return replace(found, message=f"{clause(found.message)}; {unheard}")
         return found
 
 
@@ -274,7 +274,7 @@ def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Bind
         return _waits(conn, line, row.txid)
     why = f"{what} is committed, by this run or one of its id that was deleted: nothing is done again"
     advice = f"clear run {run.run_id} to revise it, or trigger a run with another id for new records"
-    return Skipped(Skip.COMMITTED_BEFORE, f"{why}; {advice}")
+    return Skipped(Skip.COMMITTED_BEFORE, f"{clause(why)}; {advice}")
 
 
 def _committed_by_another(what: str, row: Transaction) -> Skipped:
@@ -329,14 +329,14 @@ def _taken(
         gone = ", ".join(map(str, voted_and_gone(conn, row, kafka.of_all)))
         if row.code_hash == spec.code_hash:
             if gone or (row.state == State.PREPARED and tombstones.overdue(conn, spec, row)):
-                why = f"{why}; {decoders.accept(conn, row, run)}"
+                why = f"{clause(why)}; {decoders.accept(conn, row, run)}"
             return given(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
         said = f"{row} was begun with code {row.code_hash}, this process has {spec.code_hash}, and Kafka does not have"
         if gone and row.revision:
             why = f"{said} {gone} any more to read it again"
             now = func.clock_timestamp()
             move(conn, row, State.ABORTED, who=str(run), why=why, reason=why, halted_at=now, claim_ended=True)
-            return NotRevisable(f"{spec.name}: {why}; it is given up, the old result stays")
+            return NotRevisable(f"{spec.name}: {clause(why)}; it is given up, the old result stays")
         if not gone and row.state == State.PREPARED and tombstones.overdue(conn, spec, row):
             return TombstonesLost(
                 f"{spec.name}: {row} was prepared with code {row.code_hash}, this process has {spec.code_hash}, and of "

@@ -24,7 +24,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
-from ratchet.ledger.work import Claim, turn_of
+from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.protocol import decoders, leftovers, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.failures import commit_failed, first_line
@@ -267,8 +267,8 @@ def is_voided(conn: Connection, line: Line) -> bool:
 def _say(advanced: Advanced, row: Transaction) -> Committed | Refused:
     if advanced.failed == row.txid:
         return Refused(
-            f"{row.pipeline}: transaction {row.txid} is aborted: {advanced.why}; correct the cause, the next run tries "
-            "it again"
+            f"{row.pipeline}: transaction {row.txid} is aborted: {clause(advanced.why)}; correct the cause, "
+            "the next run tries it again"
         )
     others = advanced.committed[1:]
     with_it = f" and, waiting right behind it, {', '.join(map(str, others))}" if others else ""
@@ -287,7 +287,7 @@ def _ended(row: Transaction, claim: Claim) -> Committed | None:
             return Committed((), f"{claim}: is voided, nothing to commit: {row.reason}")
         case State.ABORTED:
             again = "the old result stays" if row.revision else "the next run tries it again in a new epoch"
-            raise Refused(f"{where} is aborted: {row.reason}; {again}")
+            raise Refused(f"{where} is aborted: {clause(row.reason)}; {again}")
         case State.OPEN if row.epoch != claim.epoch or row.claim != claim.number:
             raise Fenced(f"{where}: run {row.run_id} works on it now, in epoch {row.epoch}")
         case State.OPEN:
@@ -307,7 +307,9 @@ def give_up_half(conn: Connection, row: Transaction, claim: Claim) -> NotRevisab
     why = "only some tasks of a committed run were cleared"
     code = {"code": NotRevisable.code}
     move(conn, row, State.ABORTED, who=row.run_id, why=why, detail=code, reason=why, halted_at=func.clock_timestamp())
-    return NotRevisable(f"{row.pipeline}: {claim}: {why}; clear the whole run to revise it; the old result stays")
+    return NotRevisable(
+        f"{row.pipeline}: {claim}: {clause(why)}; clear the whole run to revise it; the old result stays"
+    )
 
 
 def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, by: Transaction | None) -> None:
@@ -357,7 +359,11 @@ def _commit_revision(ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, o
         halted_at = func.clock_timestamp() if given_up else row.halted_at
         code = {"code": (NotRevisable if given_up else Refused).code}
         move(conn, row, State.ABORTED, who=row.run_id, why=why, detail=code, reason=why, halted_at=halted_at)
-    return NotRevisable(why) if given_up else Refused(f"{spec.name}: {row} is aborted: {why}; the old result stays")
+    return (
+        NotRevisable(why)
+        if given_up
+        else Refused(f"{spec.name}: {row} is aborted: {clause(why)}; the old result stays")
+    )
 
 
 def _check_epoch(row: Transaction, claim: Claim, epoch: int) -> None:

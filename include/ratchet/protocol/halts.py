@@ -9,6 +9,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_unfinished
+from ratchet.ledger.work import clause
 from ratchet.protocol.failures import is_refused, last_code, met_outages_alone
 from ratchet.protocol.halt import Halt, why_halted
 from ratchet.spec.pipeline import Pipeline
@@ -59,5 +60,5 @@ def halt_at(conn: Connection, row: Transaction) -> Halt:
 def why_stopped(row: Transaction) -> str:
     """Why a transaction is halted, or a revision given up, in a line."""
     if row.revision:
-        return f"{row} was given up: {row.reason}; the previous result remains"
+        return f"{row} was given up: {clause(row.reason)}; the previous result remains"
     return why_halted(row)

@@ -13,7 +13,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
-from ratchet.ledger.work import Claim, Run, counted
+from ratchet.ledger.work import Claim, Run, clause, counted
 from ratchet.protocol import claims, tombstones
 from ratchet.protocol.applied import are_applied, newest_applied, newest_whole, voted_of
 from ratchet.protocol.plan import copy_cut, cut_letters, cut_of, read_ranges
@@ -143,7 +143,7 @@ def check_adding(conn: Connection, spec: Pipeline, applied: Transaction) -> None
         if sink.name not in (applied.applied or {}) and any(sink.name in of for of in older):
             why = f"{sink.name} has rows that {applied}, of a spec without it, has left; replay the transaction instead"
         if why:
-            raise NotRevisable(f"{spec.name}: transaction {applied.txid}: {why}; the dead letters stay")
+            raise NotRevisable(f"{spec.name}: transaction {applied.txid}: {clause(why)}; the dead letters stay")
 
 
 def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None:

@@ -22,7 +22,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import sources as source_rows
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_row, is_unfinished, lock_pipeline, read_line
-from ratchet.ledger.work import utc
+from ratchet.ledger.work import clause, utc
 from ratchet.protocol import membership, sources
 from ratchet.protocol.plan import Course, check_readable, course_of
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -140,7 +140,9 @@ def hear(conn: Connection, line: Line, new: Look, course: Course) -> list[Look] 
         longer = (c.pipeline == line.pipeline, is_unfinished(), c.tombstones_kept > new.kept)
         conn.execute(update(transactions).where(*longer).values(tombstones_kept=new.kept))
     return (
-        looks if why is None else TombstonesLost(f"{line.pipeline}: {why}; nothing was planned. {_on(line.pipeline)}")
+        looks
+        if why is None
+        else TombstonesLost(f"{line.pipeline}: {clause(why)}; nothing was planned. {_on(line.pipeline)}")
     )
 
 

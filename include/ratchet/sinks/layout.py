@@ -11,6 +11,7 @@ from sqlalchemy.exc import ProgrammingError
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger import steps
+from ratchet.ledger.work import clause
 from ratchet.sinks import catalog, fit, meaning, renames
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
@@ -24,8 +25,8 @@ def probe(conn: Connection, spec: Pipeline) -> None:
     said = misfit(conn, spec)
     if said:
         raise NotMigrated(
-            f"{said}; no transaction was started. Run `ratchet migrate`, which creates missing objects and reports any "
-            "other required changes. If it was already run for a newer spec, deploy that spec."
+            f"{clause(said)}; no transaction was started. Run `ratchet migrate`, which creates missing objects and "
+            "reports any other required changes. If it was already run for a newer spec, deploy that spec."
         )
     for sink in sinks_of(spec):
         for table in (*sink.tables, *([sink.target] if sink.is_view else [])):

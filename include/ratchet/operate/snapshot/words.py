@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from ratchet.ledger.states import State
-from ratchet.ledger.work import counted, name_of, utc
+from ratchet.ledger.work import clause, counted, name_of, utc
 from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
@@ -140,13 +140,13 @@ def why_of(of: Status, row: Standing) -> str:
         case Waits.CLEAR:
             retry = f"`ratchet retry {row.pipeline} {row.txid}`"
             return (
-                f"given up: {row.reason}; the previous result remains, and the pipeline continues; run {retry} to "
-                "retry it"
+                f"given up: {clause(row.reason)}; the previous result remains, and the pipeline continues; "
+                f"run {retry} to retry it"
             )
         case Waits.VOTES:
             return f"{counted(row.slices - row.voted, 'slice has not voted', 'slices have not voted')}; {by}"
         case Waits.RETRY:
-            return f"aborted: {row.reason}; {by}"
+            return f"aborted: {clause(row.reason)}; {by}"
         case Waits.COMMIT:
             return f"prepared; ready to commit; {by}" if row.revision else f"prepared; next to commit; {by}"
         case Waits.PAUSE:
