@@ -10,7 +10,7 @@ from uuid import uuid4
 import pytest
 
 from ratchet import Append, KafkaTopic
-from ratchet.destinations.kafka import client as kafka_outside
+from ratchet.destinations import send_lock
 from ratchet.destinations.kafka import producer as kafka_producer
 from ratchet.destinations.kafka.marks import Marks
 from ratchet.dev.stack import Stack
@@ -37,7 +37,7 @@ def test_a_quota_slows_a_step_down_without_failing_it(sent, monkeypatch, queue_b
     limit(sent.properties, sent.properties["client.id"], 200_000, "producer_byte_rate")
     monkeypatch.setattr(kafka_producer, "ANSWER_SECONDS", 5)
     monkeypatch.setattr(kafka_producer, "_QUEUE_BYTES", queue_bytes, raising=False)
-    monkeypatch.setattr(kafka_outside, "_SILENT_SECONDS", 5)
+    monkeypatch.setattr(send_lock, "SILENT_SECONDS", 5)
     chance = random.Random(1)
     sent.run("b", lambda _, offset: {"k": chance.randbytes(50_000).hex(), "a": offset})
     sent.is_whole()

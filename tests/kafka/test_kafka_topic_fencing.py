@@ -11,9 +11,8 @@ import threading
 import pytest
 from confluent_kafka import KafkaException
 
-from ratchet.destinations import content
+from ratchet.destinations import content, send_lock
 from ratchet.destinations.content import Change
-from ratchet.destinations.kafka import client as kafka_outside
 from ratchet.destinations.kafka import marks as kafka_marks
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
 from ratchet.destinations.port import Undecided
@@ -22,6 +21,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.protocol.commit import commit
 from ratchet.protocol.follow import follow
 from tests.ledger.destinations.following import Late, at_once
+from tests.until import until
 
 from .killed import POINTS
 
@@ -73,11 +73,10 @@ def test_a_commit_whose_answer_is_lost_is_found_out_by_the_mark(sent, monkeypatc
     sent.is_whole()
 
 
-@pytest.mark.parametrize("has_producer", [pytest.param(True, marks=pytest.mark.all), False])
+@pytest.mark.parametrize("is_first", [pytest.param(True, marks=pytest.mark.all), False])
 @pytest.mark.invariant("I1", "I6")
-def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others_have_gone_on(sent, has_producer):
-    # Whoever has made the first mark keeps its producer, which is fenced; any other one learns it by the mark.
-    if not has_producer:
+def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others_have_gone_on(sent, is_first):
+    if not is_first:
         sent.run("a")
     sent.only_commit("b")
     late = Late(sent.ledger, sent.spec, sent.opens)
@@ -92,7 +91,7 @@ def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others
 @pytest.mark.parametrize("held_at", ["commit", *(pytest.param(at, marks=pytest.mark.all) for at in ("rows", "mark"))])
 @pytest.mark.invariant("I1", "I6")
 def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced(sent, monkeypatch, held_at):
-    monkeypatch.setattr(kafka_outside, "_SILENT_SECONDS", 6)
+    monkeypatch.setattr(send_lock, "SILENT_SECONDS", 6)
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     # Amid its rows, as where a step has more of them than are read at a time.
     monkeypatch.setattr(content, "_AT_A_TIME", 5)
@@ -129,7 +128,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     late.start()
     assert is_there.wait(60)
     # For that one alone: whoever goes on may take longer on a machine that is busy.
-    monkeypatch.setattr(kafka_outside, "_SILENT_SECONDS", 120)
+    monkeypatch.setattr(send_lock, "SILENT_SECONDS", 120)
     follow(sent.ledger, sent.spec, sent.opens)
     go_on.set()
     late.join(60)
@@ -160,13 +159,37 @@ def test_many_that_go_on_at_once_send_each_row_once_and_wait_for_each_other(sent
     assert sent.mark["step"] == 5 and failed == fenced == []
 
 
+def test_a_second_sender_waits_for_a_slow_delivery_instead_of_fencing_it(sent, monkeypatch):
+    monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.1)
+    sent.run("a")
+    sent.only_commit("b")
+    real, second = (
+        TransactionalProducer.commit,
+        threading.Thread(target=at_once, args=(sent.ledger, sent.spec, sent.opens, 1)),
+    )
+
+    def is_waiting() -> bool:
+        with sent.ledger.begin() as conn:
+            query = "select from pg_stat_activity where datname = current_database() and wait_event = 'advisory'"
+            return conn.exec_driver_sql(f"select exists ({query})").scalar_one()
+
+    def slow(self) -> None:
+        monkeypatch.setattr(TransactionalProducer, "commit", real)
+        self.flush()
+        second.start()
+        until("the second sender waits", is_waiting, 20)
+        real(self)
+
+    monkeypatch.setattr(TransactionalProducer, "commit", slow)
+    follow(sent.ledger, sent.spec, sent.opens)
+    second.join(60)
+    assert len(sent.records("read_uncommitted")) == len(sent.records()) == 40
+
+
 @pytest.mark.invariant("I1")
 def test_of_many_that_start_at_once_one_makes_the_first_mark(sent):
     sent.only_commit("a")
-    failed = at_once(sent.ledger, sent.spec, sent.opens)
-    # Who was slower tries again.
-    assert [error for error in failed if not isinstance(error, DestinationUnreachable)] == []
-    follow(sent.ledger, sent.spec, sent.opens)
+    assert at_once(sent.ledger, sent.spec, sent.opens) == []
     sent.is_whole()
 
 

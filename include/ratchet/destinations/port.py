@@ -77,6 +77,8 @@ class Outside(ABC):
 
     GONE: ClassVar = "its commit marker is missing"
     """The message for a destination that was started but has no marker."""
+    EXCLUSIVE: ClassVar[bool] = False
+    """Whether `mark` and `start` can disturb a delivery in progress, and so must wait for the send lock."""
     EXACT_TRIALS: ClassVar[bool] = False
     """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
 

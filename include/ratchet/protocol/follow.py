@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from math import inf
 from time import monotonic
@@ -12,10 +12,11 @@ from typing import Literal, cast
 
 from sqlalchemy import func, select
 
+from ratchet.destinations import send_lock
 from ratchet.destinations.port import Destination, Mark, Outside, Owner, Reach
 from ratchet.errors import DestinationRefused, MarkMoved, RatchetError, SettingsError, StageMismatch
 from ratchet.ledger import steps
-from ratchet.ledger.connection import Ledger
+from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import read_line
@@ -195,12 +196,16 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
 
 def _mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
     """Where the destination is, which is given its first mark where it has none yet."""
-    if of.started:
-        return _checked(ledger, of, outside, outside.mark())
-    outside.start(Mark(of.step, of.token))
-    mark = _checked(ledger, of, outside, outside.mark())
-    with ledger.begin() as conn:
-        steps.started(conn, of)
+    with ExitStack() as stack:
+        if outside.EXCLUSIVE:
+            send_lock.acquire(driver_of(stack.enter_context(ledger.snapshot())), of.pipeline, of.destination)
+        if not of.started:
+            outside.start(Mark(of.step, of.token))
+        stored = outside.mark()
+    mark = _checked(ledger, of, outside, stored)
+    if not of.started:
+        with ledger.begin() as conn:
+            steps.started(conn, of)
     return mark
 
 

@@ -51,11 +51,7 @@ class KafkaTopic(KafkaTopicConfig, frozen=True):
         properties = json.loads(by)
         registry = None if self.registry is None else Registry(self.registry, registries[self.registry])
         with Marks(properties, f"{owner}: {self.address}") as marks:
-            client = KafkaTopicClient(self, owner, properties, marks, registry)
-            try:
-                yield client
-            finally:
-                client.close_producer()
+            yield KafkaTopicClient(self, owner, properties, marks, registry)
 
     def erasure_advice(self, *, keyed: bool) -> str:
         return f"{COMPACTION_ADVICE} If the topic is not compacted: {TRUNCATE_ADVICE}" if keyed else TRUNCATE_ADVICE

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from dataclasses import replace
-from time import monotonic
 
-import psycopg
 from psycopg import sql
 
+from ratchet.destinations import send_lock
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
 from ratchet.destinations.kafka.config import KafkaTopicConfig
@@ -23,7 +22,6 @@ from ratchet.errors import (
     DestinationRefused,
     DestinationUnreachable,
     IncompleteRead,
-    LedgerUnreachable,
     NotGranted,
     RegistryUnreachable,
     SettingsError,
@@ -33,8 +31,6 @@ from ratchet.formats.registry.client import Registry
 from ratchet.spec.columns import Column
 from ratchet.spec.subscription import MARKS
 
-_SILENT_SECONDS = 120
-"""The idle timeout of the sender's ledger session. It exceeds the Kafka timeouts."""
 _AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
 """The precision of floats depends on session settings."""
 _POLL_EVERY = 5_000
@@ -46,8 +42,10 @@ class KafkaTopicClient(Outside):
 
     The marker is the last record of each Kafka transaction. A sender first creates a producer with the shared
     transactional id, which resolves open transactions and fences earlier producers. Only then is the marker it reads
-    known to be the latest.
+    known to be the latest. Producers exist only while the send lock is held, so healthy senders never fence each other.
     """
+
+    EXCLUSIVE = True
 
     def __init__(
         self,
@@ -63,17 +61,14 @@ class KafkaTopicClient(Outside):
         self._key = key_of(owner.pipeline, config.name)
         self._where = marks.where
         self._producer: TransactionalProducer | None = None
-        self._stored: StoredMark | None = None
-        """The marker last read or sent by this producer. It stays current until the producer is fenced."""
 
     def mark(self) -> Mark | None:
-        with self._translating_errors():
+        with self._sending():
             try:
                 stored = self._check_owner(self._marks.read(self._key))
             except Undecided:
                 # A dead sender left the transaction open, unless it belongs to another pipeline.
-                self._take_over()
-                stored = self._stored
+                _, stored = self._take_over()
         return None if stored is None else stored.mark
 
     def look(self) -> Mark | None:
@@ -85,7 +80,7 @@ class KafkaTopicClient(Outside):
         return None if stored is None else stored.mark
 
     def start(self, mark: Mark) -> None:
-        with self._translating_errors():
+        with self._sending():
             self._marks.make()
             if self._has_mark():
                 return
@@ -93,8 +88,8 @@ class KafkaTopicClient(Outside):
             self._check_key()
             # Report a schema that the registry rejects now, before there are rows.
             self._serializer(self._owner.fields)
-            producer = self._take_over()
-            if self._stored is not None:
+            producer, stored = self._take_over()
+            if stored is not None:
                 return
             sink, address = self._owner.sink, self._config.address
             topic_properties = topic_id, partitions, self._config.format
@@ -107,18 +102,11 @@ class KafkaTopicClient(Outside):
                 raise DestinationUnreachable(
                     f"{self._where}: another process is initializing the destination. Try again."
                 ) from error
-            self._stored = first
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
-        has_waited = self._acquire_send_lock(change)
-        with self._translating_errors():
-            if has_waited and not self._may_be_at(at):
-                # Another sender has advanced and may be sending the next step. Do not fence it needlessly.
-                return False
-            producer = self._producer
-            if producer is None or self._stored is None or self._stored.mark != at:
-                producer = self._take_over()
-            stored = self._stored
+        send_lock.acquire(change.conn, self._owner.pipeline, self._config.address)
+        with self._sending():
+            producer, stored = self._take_over()
             if stored is None or stored.mark != at:
                 return False
             if isinstance(change, Change) and change.replaces:
@@ -128,27 +116,24 @@ class KafkaTopicClient(Outside):
                 # Register the schema before opening a transaction that blocks readers.
                 serializer = self._serializer(change.fields, keyed=isinstance(change, Puts))
             try:
-                producer.begin(_heartbeat(change))
+                producer.begin(send_lock.heartbeat(change.conn))
                 if serializer is not None:
                     self._send(producer, serializer, change, to)
                 producer.flush()
                 change.end_trial()
                 # Do not commit to a topic that has been recreated in the meantime.
                 self._check_topic_unchanged(stored)
-                self._stored = replace(stored, step=to.step, token=to.token, txid=change.until)
-                producer.put(MARKS, self._stored.to_json(), self._key)
+                moved = replace(stored, step=to.step, token=to.token, txid=change.until)
+                producer.put(MARKS, moved.to_json(), self._key)
                 producer.commit()
             except ProducerFenced:
-                self.close_producer()
                 return False
             except DestinationUnreachable:
                 # A commit whose answer is lost must not be followed by an abort.
-                self.close_producer()
                 raise
             except BaseException:
                 # An open transaction would block readers until it times out.
                 producer.abort()
-                self.close_producer()
                 raise
         return True
 
@@ -160,8 +145,8 @@ class KafkaTopicClient(Outside):
                 "--from-here, or use another topic."
             )
         if content is not None:
-            self._acquire_send_lock(content)
-        with self._translating_errors():
+            send_lock.acquire(content.conn, self._owner.pipeline, self._config.address)
+        with self._sending():
             self._marks.make()
             topic_id, partitions = self._topic()
             self._check_key()
@@ -169,7 +154,6 @@ class KafkaTopicClient(Outside):
             try:
                 stored = self._check_owner(self._marks.read(self._key))
                 if (None if stored is None else stored.mark) != at:
-                    self.close_producer()
                     return False
                 sink, address = self._owner.sink, self._config.address
                 until = None if content is None else content.until
@@ -183,7 +167,7 @@ class KafkaTopicClient(Outside):
                         f"{self._where}: the topic is not empty and may contain keys that have since been deleted; "
                         "nothing was sent. Recreate the topic, use another one, or attach it with --from-here."
                     )
-                producer.begin(None if content is None else _heartbeat(content))
+                producer.begin(None if content is None else send_lock.heartbeat(content.conn))
                 if content is not None:
                     self._send(producer, self._serializer(content.fields, keyed=True), content, to)
                     producer.flush()
@@ -191,23 +175,27 @@ class KafkaTopicClient(Outside):
                 producer.put(MARKS, first.to_json(), self._key)
                 producer.commit()
             except (ProducerFenced, Undecided) as error:
-                self.close_producer()
                 raise DestinationUnreachable(
                     f"{self._where}: another process is sending to the topic. Try again."
                 ) from error
             except DestinationUnreachable:
-                self.close_producer()
                 raise
             except BaseException:
                 producer.abort()
-                self.close_producer()
                 raise
-            self._stored = first
         return True
 
-    def close_producer(self) -> None:
+    @contextmanager
+    def _sending(self) -> Iterator[None]:
+        try:
+            with self._translating_errors():
+                yield
+        finally:
+            self._close_producer()
+
+    def _close_producer(self) -> None:
         """Close the producer and forget the cached marker."""
-        producer, self._producer, self._stored = self._producer, None, None
+        producer, self._producer = self._producer, None
         if producer is not None:
             producer.close()
 
@@ -278,50 +266,20 @@ class KafkaTopicClient(Outside):
             )
         return keyed
 
-    def _acquire_send_lock(self, content: Content) -> bool:
-        """Wait until no other process is sending, and return whether there was a wait.
-
-        Two senders could otherwise fence each other forever. Only progress depends on this lock, not correctness. A
-        suspended process loses it and is fenced.
-        """
-        lock_name = [f"ratchet destination {self._owner.pipeline} {self._config.address}"]
-        limited = sql.SQL("set local idle_in_transaction_session_timeout = {}").format(f"{_SILENT_SECONDS}s")
-        try:
-            content.conn.execute(limited)
-            acquired = content.conn.execute(
-                "select pg_try_advisory_xact_lock(hashtextextended(%s, 0))", lock_name
-            ).fetchone()
-            if acquired is not None and acquired[0]:
-                return False
-            content.conn.execute("select pg_advisory_xact_lock(hashtextextended(%s, 0))", lock_name)
-            return True
-        except psycopg.Error as error:
-            raise LedgerUnreachable(
-                f"the ledger did not respond while waiting for the destination's lock: {error}"
-            ) from error
-
-    def _may_be_at(self, at: Mark) -> bool:
-        try:
-            stored = self._read()
-        except Undecided:
-            return True
-        return stored is not None and stored.mark == at
-
-    def _take_over(self) -> TransactionalProducer:
+    def _take_over(self) -> tuple[TransactionalProducer, StoredMark | None]:
         """Fence all earlier producers, then read the marker."""
         self._topic()
         producer = self._new_producer()
         try:
-            self._stored = self._read()
+            return producer, self._read()
         except Undecided as error:
             raise DestinationUnreachable(
                 f"{self._where}: another pipeline has an open Kafka transaction on {MARKS}. Committed rows will be "
                 "delivered once that pipeline ends it, or Kafka aborts it after 15 minutes."
             ) from error
-        return producer
 
     def _new_producer(self) -> TransactionalProducer:
-        self.close_producer()
+        self._close_producer()
         topic = self._config.name
         longest, transactional_id = self._marks.longest_record(topic), f"ratchet-{self._owner.pipeline}-{topic}"
         try:
@@ -423,18 +381,3 @@ class KafkaTopicClient(Outside):
             f"WRITE and DESCRIBE_CONFIGS on topic {topic!r}, READ, WRITE and DESCRIBE_CONFIGS on topic {MARKS!r} (and "
             f"CREATE, until it exists), and WRITE on transactional id 'ratchet-{self._owner.pipeline}-{topic}'"
         )
-
-
-def _heartbeat(content: Content) -> Callable[[], None]:
-    """Return a function that keeps the ledger session from timing out while Kafka accepts rows slowly."""
-    last = monotonic()
-
-    def beat() -> None:
-        nonlocal last
-        if monotonic() - last >= _SILENT_SECONDS / 10:
-            last = monotonic()
-            # The next use of a lost session reports it.
-            with suppress(psycopg.Error):
-                content.conn.execute("select 1")
-
-    return beat
