@@ -9,6 +9,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from ratchet.dev.stack import CHECKOUT
 
 FORKS = """
@@ -46,10 +48,8 @@ IS_MENDED = """
 sound = broken.read_text()
 broken.write_text("nobody has read this")
 module.write_text(before + "\\nMARK = 1\\n")
-try:
-    runpy.run_path(plugin)
-except SyntaxError:
-    said = [task()]
+runpy.run_path(plugin)
+said = [task()]
 broken.write_text(sound)
 module.write_text(before)
 said.append(task())
@@ -63,6 +63,20 @@ def test_a_task_has_this_project_loaded_unless_its_files_have_changed(tmp_path: 
 
 def test_what_a_broken_version_has_left_is_forgotten_when_it_is_mended(tmp_path: Path):
     assert said(tmp_path, IS_MENDED) == [[True, 1], [False, None]]
+
+
+@pytest.mark.parametrize(
+    ("setup", "expected"),
+    [
+        ("", [True, True]),
+        ("sys.argv[1] = 'dag-processor'", [True, False]),
+        ("os.environ['AIRFLOW__CORE__EXECUTOR'] = 'KubernetesExecutor'", [False, False]),
+        pytest.param("os.environ['RATCHET_NO_PRELOAD'] = '1'", [False, False], marks=pytest.mark.all),
+    ],
+)
+def test_the_installed_plugin_preloads_only_what_a_process_forks(tmp_path: Path, setup, expected):
+    modules = "[name in sys.modules for name in ('ratchet.airflow.factory', 'pyspark')]"
+    assert said(tmp_path, f"{setup}\nimport ratchet.airflow.plugin\nprint(json.dumps({modules}))") == expected
 
 
 def said(home: Path, what: str) -> list:

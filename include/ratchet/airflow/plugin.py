@@ -1,6 +1,7 @@
 """Mounts the Transactions page in Airflow's API server, and shows it in Airflow's UI.
 
 Airflow loads plugins in each of its processes; only the one that is asked for the page loads what answers.
+Those that fork tasks or DAG parsers preload libraries for them.
 """
 
 from __future__ import annotations
@@ -10,6 +11,10 @@ from importlib import import_module
 from typing import Any
 
 from airflow.plugins_manager import AirflowPlugin
+
+from ratchet.airflow.preload import preload
+
+preload()
 
 
 async def page(scope: Any, receive: Any, send: Any) -> None:
