@@ -52,8 +52,12 @@ def test_a_run_that_finds_nothing_skips_and_says_why(warm: Line):
 def test_a_backlog_drains_by_itself_several_at_once_in_order(warm: Line):
     before = warm.head()
     warm.publish(600)
-    warm.trigger()
+    run = warm.trigger()
     until("six transactions are committed", lambda: warm.head() == before + 6, 180)
+    # The next transaction begins only when all slices of this one have their slots.
+    assert "starts run" not in warm.log(run, "begin") and f"starts run process_{before + 1}_" in warm.log(
+        run, "process", 1
+    )
     warm.is_whole()
 
 

@@ -15,7 +15,8 @@ from kafka import TopicPartition
 from psycopg import sql
 from pyspark.sql import functions
 
-from ratchet import Accumulate, Append, Upsert
+from ratchet import Accumulate, Append, Json, Pipeline, Topic, Upsert
+from ratchet.dev.stack import CORES
 from ratchet.errors import Fenced, RecordsLost, TopicChanged
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
@@ -402,3 +403,12 @@ def test_a_slice_of_several_topics_is_read_and_its_rows_name_theirs(rig, reader,
     with pytest.raises(TopicChanged, match=f"topic {topics[1]} has id"):
         again = [replace(each, topic_id="another") if each.name == topics[1] else each for each in work.topics]
         rig.run(spec, replace(work, topics=Topics(tuple(again))))
+
+
+def test_a_large_slice_reports_sparks_cores_if_sizes_adapt(rig, monkeypatch):
+    monkeypatch.setattr("ratchet.spark.slice.MEASURE_FROM", 2)
+    topic = rig.topic()
+    rig.send(topic, *numbered([1, 2]))
+    spec = Pipeline(name="p", source=Topic(topic, value=Json("a int")), sinks=[Append("rows", columns="a int")])
+    (work,) = rig.begin(spec)
+    assert rig.run(spec, work).cores == CORES

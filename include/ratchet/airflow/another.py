@@ -1,4 +1,4 @@
-"""Another run: begin and settle start one while work is left that no run is about to take."""
+"""Another run: tasks start one while work is left that no run is about to take."""
 
 from __future__ import annotations
 
@@ -6,32 +6,43 @@ from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowRuntimeError
 
+from ratchet.airflow import connections
 from ratchet.airflow.run import activity, run_of
-from ratchet.airflow.started import begins_to_come, run_id_for, start_run
+from ratchet.airflow.started import begins_to_come, run_id_for, start_run, waiting_slices
 from ratchet.errors import RatchetError
 from ratchet.logs import get_logger
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from ratchet.ledger.connection import Ledger
     from ratchet.protocol.begin import KafkaOffsets
+    from ratchet.source.interval import IntervalEnd
+    from ratchet.source.offsets import KnownLogs, TopicOffsets
     from ratchet.spec.pipeline import Pipeline
 
 
 def start_another(
-    context: Any, ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets, txid: int, *, besides: int = 0
+    context: Any, ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets | None, txid: int, *, besides: int = 0
 ) -> None:
     """Start one more run of the same DAG if the ledger wants one, and no run is about to begin that would do it.
 
     Where records start runs, these are the triggerer's to look for. `besides` is how many of the begins that have not
     ended are the caller's own. The run's id follows from the task, `txid` and the run, so that a repeat changes
     nothing. What fails here is said and fails no task: the maintenance starts the run.
+
+    Airflow orders equal tasks by map index, so a later transaction's slices would overtake waiting ones. New records
+    therefore get no run while slices wait for a slot, or without `kafka_offsets`. The last slice starts it instead.
     """
-    from ratchet.protocol.another import wants_another_run
+    from ratchet.protocol.another import WaitingRecords, wants_another_run
 
     log, ti = get_logger(), context["ti"]
     try:
         wanted = wants_another_run(ledger, spec, None if spec.runs else kafka_offsets, activity(ti))
         if wanted is None:
+            return
+        if isinstance(wanted, WaitingRecords) and (slices := waiting_slices(spec.name)):
+            log.info(f"starts no run, as {slices} slices wait for a slot: {wanted.message}")
             return
         coming = begins_to_come(spec.name) - besides
         if coming > 0:
@@ -42,3 +53,13 @@ def start_another(
         start_run(spec.name, run_id, wanted.message)
     except (RatchetError, AirflowRuntimeError) as error:
         log.warning(f"whether another run is wanted was not to be learned; the maintenance looks again: {error}")
+
+
+def offsets_of(
+    spec: Pipeline, before: IntervalEnd | None, known: KnownLogs | None, since: datetime | None = None
+) -> TopicOffsets:
+    """What Kafka says of the topics, over a connection that is opened for it: mostly it is not asked."""
+    from ratchet.source.kafka import Kafka
+
+    with Kafka(connections.kafka_properties(spec.kafka)) as brokers:
+        return brokers.offsets(spec.source, before, known, since)

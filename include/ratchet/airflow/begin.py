@@ -32,6 +32,7 @@ class BeginOperator(PipelineOperator):
         from ratchet.protocol.begin import begin
         from ratchet.protocol.begun import Skipped
         from ratchet.source.kafka import Kafka
+        from ratchet.source.record_size import record_size
         from ratchet.spark.intake import spark_instead
 
         log = get_logger()
@@ -58,6 +59,7 @@ class BeginOperator(PipelineOperator):
                         params.get("max_records"),
                         context["dag_run"].data_interval_end,
                         drains=drains(context),
+                        record_size=partial(record_size, spec.source, kafka),
                     )
                 except Halted:
                     halted.tell(ledger, spec, run.run_id)
@@ -68,9 +70,13 @@ class BeginOperator(PipelineOperator):
                     if not is_skipped:
                         row_limits.refresh(ledger, spec, partial(connections.connection_of, spec))
                 # Also where it is skipped: others have left it to this run.
-                start_another(context, ledger, spec, offsets, 0 if is_skipped else begun.claim.txid, besides=1)
+                txid, last = (0, 0) if isinstance(begun, Skipped) else (begun.claim.txid, len(begun.slices) - 1)
+                start_another(context, ledger, spec, None if last > 0 else offsets, txid, besides=1)
             if isinstance(begun, Skipped):
                 raise AirflowSkipException(begun.message)
             claim = begun.claim
             of = f"{claim.txid}, revision {claim.revision}" if claim.revision else f"{claim.txid}"
-            return [{"slice": part.number, "name": part.name, "of": of} for part in begun.slices]
+            items: list[dict[str, Any]] = [{"slice": part.number, "name": part.name, "of": of} for part in begun.slices]
+            if last > 0:
+                items[last]["starts_run"] = True
+            return items

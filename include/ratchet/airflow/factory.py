@@ -13,7 +13,7 @@ from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
 from ratchet.airflow.run import START
 from ratchet.airflow.settle import SettleOperator
-from ratchet.airflow.started import BEGIN
+from ratchet.airflow.started import BEGIN, PROCESS
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
 from ratchet.sinks.lookup import sinks_of
@@ -51,7 +51,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
     ) as dag:
         begin = BeginOperator(task_id=BEGIN, pipeline=spec.name)
         process = ProcessOperator.partial(
-            task_id="process",
+            task_id=PROCESS,
             pipeline=spec.name,
             map_index_template=SLICE_NAME,
             do_xcom_push=False,
@@ -77,13 +77,14 @@ def _schedule(spec: Pipeline) -> str | CronDataIntervalTimetable | list[Asset] |
 def _params(spec: Pipeline) -> dict[str, Param]:
     return {
         "max_records": Param(
-            spec.max_records,
-            type="integer",
+            None if spec.adapts_max_records else spec.max_records,
+            type=["null", "integer"] if spec.adapts_max_records else "integer",
             minimum=1,
             maximum=spec.max_records,
             title="Records at most",
             description=(
                 f"How many records this run's transaction may take, 1 to {spec.max_records:,}, counted in offsets. "
+                "Leave it unchanged for the pipeline's own size. "
                 "It matters only when the run begins a new transaction: what was begun before keeps its plan."
             ),
         ),
@@ -124,9 +125,9 @@ def describe(spec: Pipeline) -> str:
         *_transform(spec),
         "",
         "### Limits",
-        f"- at most {counted(spec.max_records, 'record')} a transaction, {spec.slice_records:,} a slice",
+        f"- {_sizes(spec)}",
         f"- at most {counted(spec.max_in_flight, 'transaction')} at once; "
-        "begin and settle start runs while records are due",
+        "tasks start further runs while records are due",
         *(
             [f"- an epoch that is not prepared after {spec.timeout_seconds} s is aborted"]
             if spec.timeout_seconds
@@ -146,6 +147,13 @@ def describe(spec: Pipeline) -> str:
         f"{_days(spec.keep_deltas)} after the commit.",
     ]
     return "\n".join(lines)
+
+
+def _sizes(spec: Pipeline) -> str:
+    if spec.adapts_max_records:
+        return "transaction and slice sizes are derived from the backlog"
+    slices = "slice sizes are derived from the backlog" if spec.adapts_sizes else f"{spec.slice_records:,} a slice"
+    return f"at most {counted(spec.max_records, 'record')} a transaction, {slices}"
 
 
 def _transform(spec: Pipeline) -> list[str]:

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ratchet.airflow import connections
+from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import run_of, working_on
@@ -48,6 +50,8 @@ class ProcessOperator(PipelineOperator):
                 claim = claims.claim_of(ledger, run_of(context))
                 prepare = _engine(target)
                 with about(claim):
+                    if self.item.get("starts_run"):
+                        start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
                     work = votes.take_try(ledger, spec, claim, self.item["slice"])
                     if isinstance(work, NothingToDo):
                         log.info(work.message)

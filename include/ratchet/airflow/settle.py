@@ -9,19 +9,14 @@ from typing import TYPE_CHECKING, Any
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
-from ratchet.airflow.another import start_another
+from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.run import run_of, working_on
 from ratchet.ledger.states import State
 from ratchet.logs import about, get_logger
 
 if TYPE_CHECKING:
-    from datetime import datetime
-
     from ratchet.ledger.rows import Transaction
-    from ratchet.source.interval import IntervalEnd
-    from ratchet.source.offsets import KnownLogs, TopicOffsets
-    from ratchet.spec.pipeline import Pipeline
 
 
 class SettleOperator(PipelineOperator):
@@ -57,20 +52,10 @@ class SettleOperator(PipelineOperator):
                     get_logger().info(said)
                     halted.tell(ledger, spec, run.run_id)
                     if reason is None:
-                        start_another(context, ledger, spec, partial(_offsets, spec), claim.txid)
+                        start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:
                 how = "after its commit" if row.state == State.COMMITTED else "without its commit"
                 raise AirflowFailException(f"the run ended {how}; {said}")
-
-
-def _offsets(
-    spec: Pipeline, before: IntervalEnd | None, known: KnownLogs | None, since: datetime | None = None
-) -> TopicOffsets:
-    """What Kafka says of the topics, over a connection that is opened for it: mostly it is not asked."""
-    from ratchet.source.kafka import Kafka
-
-    with Kafka(connections.kafka_properties(spec.kafka)) as brokers:
-        return brokers.offsets(spec.source, before, known, since)
 
 
 def _reason(states: dict[str, Any], row: Transaction, error: str | None) -> str | None:

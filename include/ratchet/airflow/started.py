@@ -10,6 +10,7 @@ from ratchet.ledger.work import Run
 
 BEGIN = "begin"
 """The task that decides what its run does."""
+PROCESS = "process"
 _NOT_ENDED = [
     "null",
     *("scheduled", "queued", "running", "restarting", "deferred", "up_for_retry", "up_for_reschedule"),
@@ -32,10 +33,19 @@ def begins_to_come(pipeline: str, *, soon: bool = False) -> int:
     """How many runs of the pipeline have a begin that has not ended: each may take what waits. With `soon`, only those
     whose begin is about to decide.
     """
+    return _count(pipeline, BEGIN, _ABOUT_TO if soon else _NOT_ENDED)
+
+
+def waiting_slices(pipeline: str) -> int:
+    """Return the number of the pipeline's process tasks that wait for a worker slot."""
+    return _count(pipeline, PROCESS, ["scheduled"])
+
+
+def _count(pipeline: str, task_id: str, states: list[str]) -> int:
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import GetTICount, TICount
 
-    asked = GetTICount(dag_id=pipeline, task_ids=[BEGIN], states=_ABOUT_TO if soon else _NOT_ENDED)
+    asked = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states)
     answer = task_runner.SUPERVISOR_COMMS.send(asked)
     # Of an answer that tells of nothing, a run too many is the harmless reading.
     return answer.count if isinstance(answer, TICount) else 0
@@ -50,7 +60,7 @@ def is_paused(pipeline: str) -> bool:
     return isinstance(answer, DagResult) and answer.is_paused
 
 
-OWN = re.compile(r"(begin|settle|maintenance)_\d+_[0-9a-f]{6}")
+OWN = re.compile(r"(begin|process|settle|maintenance)_\d+_[0-9a-f]{6}")
 """The ids of runs that are started here."""
 
 

@@ -24,10 +24,11 @@ def plan(
     """
     from ratchet.operate.upcoming import lines_of, upcoming
     from ratchet.source.kafka import Kafka
+    from ratchet.source.record_size import record_size
     from ratchet.spec.loading import load_pipeline
 
     spec, until = load_pipeline(name), moment_given(interval_end, "--interval-end")
-    with ledger_of_environment(lock_seconds=5) as ledger, Kafka(kafka_properties()) as brokers:
+    with ledger_of_environment(lock_seconds=5) as ledger, Kafka(kafka := kafka_properties()) as brokers:
         offsets = partial(brokers.offsets, spec.source)
-        result = upcoming(ledger, spec, offsets, until)
+        result = upcoming(ledger, spec, offsets, until, partial(record_size, spec.source, kafka))
     print_done(result, [*lines_of(result)], as_json)

@@ -274,6 +274,7 @@ class SliceRow(_Row):
     """[[column, field, [like names]], …]."""
     cut: int | None
     application_id: str | None
+    cores: int | None = None
 
 
 @dataclass(frozen=True)

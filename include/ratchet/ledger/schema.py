@@ -266,6 +266,7 @@ slices = Table(
     Column("absent", JSONB, comment="[[column, field, [like names]]] that no message had; null if none was good"),
     Column("cut", BigInteger, comment="moments that lost digits beyond microseconds"),
     Column("application_id", Text),
+    Column("cores", Integer, comment="Spark's default parallelism; null if the job did not ask"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )

@@ -9,6 +9,11 @@ from datetime import UTC, datetime, timedelta
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
 
+PART_OFFSETS = 250_000
+"""The offsets that one Spark task reads. A second task for fewer would cost more than it saves."""
+MOST_PARTS = 16
+"""The maximum number of Spark tasks in a slice. Parallel slices use the rest of a cluster."""
+
 
 @dataclass(frozen=True, order=True)
 class OffsetRange:
@@ -196,6 +201,8 @@ class Vote:
     absent: tuple[Absent, ...] | None = None
     cut: int = 0
     kept_tombstones: timedelta | None = None
+    cores: int | None = None
+    """Spark's default parallelism, if the job asked for it."""
 
 
 Relation = tuple[str, str]

@@ -17,6 +17,7 @@ from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.beginning import Beginning, chosen, of_first
 from ratchet.protocol.begun import Begun, Skipped
 from ratchet.protocol.plan import Course, Slice, course_of, starts
+from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -78,6 +79,7 @@ def upcoming(
     spec: Pipeline,
     kafka_offsets: KafkaOffsets,
     interval_end: datetime | None = None,
+    record_size: RecordSize | None = None,
 ) -> Upcoming:
     """What the next run would do, by the steps of a begin that are undone.
 
@@ -100,7 +102,7 @@ def upcoming(
     def try_(*, drains: bool) -> Begun | Skipped | RatchetError:
         asked = (ledger, spec, _RUN, offsets, is_active)
         try:
-            return begin(*asked, interval_end=interval_end, drains=drains, dry_run=True)
+            return begin(*asked, interval_end=interval_end, drains=drains, dry_run=True, record_size=record_size)
         except (BrokerUnreachable, LedgerUnreachable, Locked):
             raise
         except RatchetError as error:

@@ -18,6 +18,7 @@ from ratchet.protocol.begun import Begun, Skip, Skipped, given
 from ratchet.protocol.halt import why_halted
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.plan import anchor, check_readable, course_of, cut, plan, store, store_cut, taken_by
+from ratchet.protocol.sizing import Capacity
 from ratchet.protocol.sources import Known
 from ratchet.protocol.tombstones import Look
 from ratchet.source.offsets import TopicOffsets
@@ -31,7 +32,8 @@ class Wants:
     A run that `asks` makes due all that there is; another one takes only what is due.
     """
 
-    max_records: int
+    max_records: int | None
+    """None unless the run lowers the cap."""
     interval_end: datetime | None
     asks: bool
 
@@ -59,6 +61,8 @@ class KafkaSaid:
     """Of topics that are left too, of which begun work may have records; None where it was asked for a plan alone."""
     can_plan: bool = True
     """False if the topics were not checked against the ledger."""
+    capacity: Capacity | None = None
+    """The measurements of a large backlog, if sizes are derived from them."""
 
 
 def lengthen(
@@ -136,7 +140,8 @@ def _allocate(
     if wants.asks:
         due.ask(conn, line, offsets)
     wanted = offsets.wanted if wants.asks or offsets.wanted else due.limit(spec, line, offsets)
-    planned = plan(course.previous, offsets, wants.max_records, course.limit(offsets, wanted))
+    cap = wants.max_records or (kafka.capacity.max_records(spec) if kafka.capacity else spec.max_records)
+    planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
         begun = beginning.of_first(conn, line)
         why = "; ".join((_why_nothing(conn, line, offsets, wants), *([str(begun)] if begun else [])))
@@ -149,7 +154,8 @@ def _allocate(
     term = tombstones.term(looks, {r.partition: r.from_offset for r in planned}) if looks else None
     row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=term)
     store(conn, spec.name, row.txid, line.source, planned)
-    store_cut(conn, spec.name, row.txid, cut(planned, spec.slice_records))
+    slice_records = kafka.capacity.slice_records(sum(map(len, planned))) if kafka.capacity else spec.slice_records
+    store_cut(conn, spec.name, row.txid, cut(planned, slice_records))
     begun = beginning.of_first(conn, line)
     joined = membership.joined(conn, line, row.txid)
     news = [str(each) for each in (begun, beginning.tell_change(conn, spec, line)) if each]

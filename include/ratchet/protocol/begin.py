@@ -25,7 +25,7 @@ from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Run, clause, utc
-from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sources, tombstones
+from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sizing, sources, tombstones
 from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen
 from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
 from ratchet.protocol.claims import IsActive
@@ -60,12 +60,15 @@ def begin(
     *,
     drains: bool = False,
     dry_run: bool = False,
+    record_size: sizing.RecordSize | None = None,
 ) -> Begun | Skipped:
     """Find this run's transaction, in this order: resume or revise, adopt, allocate, replay, skip.
 
     `max_records` lowers the spec's cap for this run. `interval_end` is the end of the run's data interval, to which
     a pipeline with plan="interval" plans; without one such a run plans nothing. A run that `drains` was started by
     another one, or by the maintenance: it takes what is due, and any other makes all due that there is.
+
+    With `record_size`, a spec that sets no sizes gets them from its backlog; see `sizing`.
 
     The first begin that hears Kafka decides where the line begins, and keeps that before it looks for work.
 
@@ -78,7 +81,7 @@ def begin(
     cap = spec.max_records if max_records is None else max_records
     if not 1 <= cap <= spec.max_records:
         raise SpecError(f"{spec.name}: max_records is {cap}; this pipeline takes 1 to {spec.max_records:,}")
-    wants = Wants(cap, interval_end if spec.plan == "interval" else None, due.is_asked_for(spec) and not drains)
+    wants = Wants(max_records, interval_end if spec.plan == "interval" else None, due.is_asked_for(spec) and not drains)
     kafka: KafkaSaid | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
@@ -104,6 +107,8 @@ def begin(
             # Step 3: only who allocates needs Kafka; what is prepared is finished without it.
             try:
                 kafka = _heard(ledger, spec, kafka_offsets, wants, found, dry_run=dry_run)
+                if record_size and found.is_for_plan:
+                    kafka = replace(kafka, capacity=sizing.measure(ledger, spec, kafka.offsets, record_size))
                 continue
             except (TopicChanged, UnknownTopic) as error:
                 if not found.is_for_plan:
@@ -131,7 +136,7 @@ def _heard(
         logs = kafka_offsets(None, replace(known.logs, may_lack=True))
         logs = logs.of([n for n, each in enumerate(known.topics) if logs.topics.ids.get(each.name) == each.topic_id])
         return KafkaSaid(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
-    before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records)
+    before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records or spec.max_records)
     if before and not asked.is_for_plan:
         # A large new batch must not block a replay or other work that is planned already.
         before = replace(before, batch_bytes=None)

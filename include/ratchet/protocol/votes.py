@@ -376,6 +376,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "application_id": vote.application_id,
         "absent": None if vote.absent is None else [[a.column, a.field, list(a.nearest)] for a in vote.absent],
         "cut": vote.cut,
+        "cores": vote.cores,
     }
 
 

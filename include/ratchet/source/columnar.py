@@ -6,7 +6,7 @@ import selectors
 import time
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import Any, Protocol
 
 import pyarrow as pa
 
@@ -45,9 +45,6 @@ from ratchet.source.wire import (
 )
 from ratchet.spec.limits import DEFAULT_BATCH_BYTES
 
-if TYPE_CHECKING:
-    from ratchet.source.columns import Decoder
-
 TAKEOVER_SECONDS = 20
 """How long a partition may stand still: Kafka misses a silent broker after 9 seconds, then another one takes over."""
 BOOTSTRAP_SECONDS = 10
@@ -61,6 +58,14 @@ EMPTY_SECONDS, EMPTY_FETCHES = 20, 5
 
 FETCH_BYTES = 8 * 2**20
 """The most bytes of one partition in an answer, and half of those of the answer, unless one batch is larger."""
+
+
+class Decoder(Protocol):
+    """Turns fetched record batches into Arrow batches."""
+
+    def decode(
+        self, frames: Frames, aborted: Aborted, lo: int, hi: int, source: int, partition: int
+    ) -> Iterator[pa.RecordBatch]: ...
 
 
 class ColumnarSource:
@@ -85,9 +90,12 @@ class ColumnarSource:
         self._origins = dict(origins or {})
         self._fetch_bytes, self._batch_bytes = fetch_bytes, batch_bytes
 
-    def read(self, ranges: Sequence[OffsetRange]) -> ColumnarReading:
-        """Begin to read; see `port.Source`. Nothing is asked of Kafka before the first batch is."""
-        return ColumnarReading(self._settings, self._origins, self._fetch_bytes, ranges, self._batch_bytes)
+    def read(self, ranges: Sequence[OffsetRange], decoder: Decoder | None = None) -> ColumnarReading:
+        """Begin to read; see `port.Source`. Nothing is asked of Kafka before the first batch is.
+
+        `decoder` replaces the one that yields the records.
+        """
+        return ColumnarReading(self._settings, self._origins, self._fetch_bytes, ranges, self._batch_bytes, decoder)
 
 
 @dataclass
@@ -120,8 +128,9 @@ class ColumnarReading:
         fetch_bytes: int,
         ranges: Sequence[OffsetRange],
         batch_bytes: int | None = None,
+        decoder: Decoder | None = None,
     ):
-        self._batch_bytes = batch_bytes
+        self._batch_bytes, self._decoder = batch_bytes, decoder
         self.records = 0
         self.reached: dict[Partition, int] = {}
         self.leader_epochs: dict[Partition, int] = {}
@@ -169,10 +178,12 @@ class ColumnarReading:
     def _read(self) -> Generator[pa.RecordBatch]:
         if not self._cursors:
             return
-        # Loads compiled code, which only a process that reads should wait for.
-        from ratchet.source.columns import Decoder
+        decoder = self._decoder
+        if decoder is None:
+            # Loads compiled code, which only a process that reads should wait for.
+            from ratchet.source import columns
 
-        decoder = Decoder(self._batch_bytes)
+            decoder = columns.Decoder(self._batch_bytes)
         try:
             while any(cursor.ranges or cursor.asked for cursor in self._cursors):
                 self._find_leaders()

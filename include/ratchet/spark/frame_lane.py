@@ -15,12 +15,12 @@ from pyspark.errors import PySparkException
 from pyspark.sql import DataFrame, Observation
 from pyspark.sql import functions as F
 
-from ratchet.ledger.work import SinkVote, SliceWork
+from ratchet.ledger.work import MOST_PARTS, SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into
 from ratchet.spark.decode import END, NO_ROW, SEEN, decode
 from ratchet.spark.failure import is_sparks
-from ratchet.spark.intake import MOST_PARTS, Intake
+from ratchet.spark.intake import Intake
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.screening import screened
 from ratchet.spark.statements import results, told

@@ -10,7 +10,7 @@ import pyarrow as pa
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.ledger.work import OffsetRange, divided
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
 from ratchet.source.columnar import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
@@ -19,11 +19,6 @@ from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
-
-PART_OFFSETS = 250_000
-"""A slice of fewer offsets, as one of the default size, is read by one task; a second one costs more than it saves."""
-MOST_PARTS = 16
-"""So many tasks at most share a slice; parallel slices use the rest of a cluster."""
 
 
 @dataclass(frozen=True)

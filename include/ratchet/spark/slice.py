@@ -18,6 +18,7 @@ from ratchet.formats.missing import nearest
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
+from ratchet.protocol.sizing import MEASURE_FROM
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import POSITION
@@ -26,6 +27,7 @@ from ratchet.source.kafka import Kafka
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import KnownLogs
 from ratchet.spark import frame_lane, worker_lane
+from ratchet.spark.cores import cores_of
 from ratchet.spark.decode import decode
 from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_instead
@@ -69,6 +71,8 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
             if _is_to_be_read(work):
                 into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private)
                 votes, tally = _run(spark, spec, work, into, servers, clock)
+            is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
+            cores = cores_of(spark) if is_measured else None
         with clock.step("check"):
             # Step 3
             reached = _reached(spec, work, tally, client, servers)
@@ -86,6 +90,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         application_id=_application_id(spark),
         seconds=clock.seconds,
         kept_tombstones=kept_tombstones,
+        cores=cores,
     )
 
 

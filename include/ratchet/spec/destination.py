@@ -22,6 +22,8 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     """The name of the topic, table or directory."""
     can_revise: ClassVar[bool]
     """Whether delivered rows can be replaced, as a revision requires."""
+    needs_small_transactions: ClassVar[bool] = False
+    """Whether a delivery has a time limit, so that a large backlog must not enlarge transactions."""
 
     @property
     @abstractmethod

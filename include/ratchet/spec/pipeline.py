@@ -49,9 +49,11 @@ class Pipeline(Declaration, frozen=True):
     runs: Arrivals | None = None
     """In place of a schedule: records start runs."""
     max_records: Annotated[int, Field(ge=1)] = 1_000_000
-    """The most offsets of one transaction."""
+    """The maximum offsets in one transaction. If neither this nor `slice_records` is set, a large backlog gets
+    [larger transactions](../operations/deploy.md#transaction-and-slice-sizes)."""
     slice_records: Annotated[int, Field(ge=1)] = 250_000
-    """The most offsets of one slice, which is one Spark job. A transaction has at most 1,000 slices."""
+    """The maximum offsets in one slice, which is one Spark job. A transaction has at most 1,000 slices. If neither this
+    nor `max_records` is set, it is derived from the backlog."""
     max_in_flight: Annotated[int, Field(ge=1, le=32)] = 4
     """How many transactions may be unfinished at once."""
     lease_seconds: Annotated[int, Field(ge=5)] = 60
@@ -178,6 +180,18 @@ class Pipeline(Declaration, frozen=True):
     def sink(self, name: str) -> DeclaredSink:
         """The sink with this name; KeyError if there is none."""
         return {sink.name: sink for sink in self.sinks}[name]
+
+    @property
+    def adapts_sizes(self) -> bool:
+        """Whether slice sizes are derived from the backlog: the spec sets no size, and no timeout that they affect."""
+        timeouts = self.timeout_seconds, self.airflow.dagrun_timeout, self.airflow.default_args.execution_timeout
+        return self.model_fields_set.isdisjoint({"max_records", "slice_records"}) and not any(timeouts)
+
+    @property
+    def adapts_max_records(self) -> bool:
+        """Whether a transaction may exceed `max_records`. Gates and some destinations depend on its size."""
+        is_bounded = any(each.needs_small_transactions for sink in self.sinks for each in sink.destinations)
+        return self.adapts_sizes and not self.gates and not is_bounded and self.plan != "interval"
 
     @property
     def connections(self) -> tuple[str, ...]:

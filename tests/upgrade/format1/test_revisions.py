@@ -34,6 +34,7 @@ FROZEN = {
     "0002_decoder_version.py": "92adcbd6b1fc12a028602af31d6293c84db26c23a1830a640b9ee27740d3c7c8",
     "0003_row_limits.py": "437aa85f06366acc161aca681c7ebb70c9ab51a62e1802a45cd1c279f78b8435",
     "0004_refusals.py": "f93dfcf441781c16d50f6d27d96a33e7be230fdcf0dd9c6d1215898654cc56a0",
+    "0005_spark_cores.py": "694d494b86840f9e56ce488cfdca68ed9f95afb57ff8b14e3dc2bb2eceac6c6b",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -31,6 +31,7 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
     """The settings of `KafkaTopic`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = False
+    needs_small_transactions: ClassVar[bool] = True
     kind: Literal["kafka_topic"] = "kafka_topic"
     key: str | None = None
     """The column to use as the record key, encoded as UTF-8 text that a source reads with, for example, `key="id

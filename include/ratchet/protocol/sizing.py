@@ -1,0 +1,78 @@
+"""The size of a new transaction and of its slices, if the spec sets neither.
+
+Every transaction and every slice costs Airflow tasks. A large backlog therefore gets few large jobs, which Spark
+divides into tasks. Sizes are chosen once, at allocation; retries and replays keep the stored plan.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from sqlalchemy import Connection, select
+
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.schema import slices
+from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange
+from ratchet.protocol.plan import MOST_OFFSETS, course_of, plan
+from ratchet.source.offsets import TopicOffsets
+from ratchet.spec.pipeline import Pipeline
+
+RecordSize = Callable[[TopicOffsets, OffsetRange], int | None]
+"""Estimates the bytes per record at the start of a range, or returns None if it cannot."""
+
+MEASURE_FROM = 50_000
+"""Smaller backlogs and slices are not measured, so that they keep their latency."""
+ASSUMED_CORES = 2
+"""Spark's cores until a slice has reported them."""
+_MAX_CORES = 256
+_RECORDS_PER_CORE, _BYTES_PER_CORE = 2_000_000, 256 * 2**20
+"""One core's share of a transaction: several seconds of work, which outweighs the Airflow tasks."""
+_JOB_BYTES = 32 * 2**20
+"""The least input that is worth an Airflow task of its own."""
+_RECENT = 100
+"""The number of recent transactions that are searched for Spark's cores."""
+
+
+@dataclass(frozen=True)
+class Capacity:
+    """The measurements from which sizes are derived."""
+
+    cores: int
+    record_bytes: int
+
+    def max_records(self, spec: Pipeline) -> int:
+        """Return the cap of a transaction, which is never below the spec's default."""
+        if not spec.adapts_max_records:
+            return spec.max_records
+        return max(spec.max_records, self.cores * min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes))
+
+    def slice_records(self, records: int) -> int:
+        """Return the cap of a slice in a transaction with this many offsets."""
+        per_core = max(-(-records // self.cores), _JOB_BYTES // self.record_bytes)
+        if per_core < PART_OFFSETS:
+            # Spark divides a slice by offsets, so large records need more slices to occupy every core.
+            return per_core
+        return PART_OFFSETS * (MOST_PARTS if records >= 2 * PART_OFFSETS else 1)
+
+
+def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: RecordSize) -> Capacity | None:
+    """Measure a large backlog without holding a lock. None means that the spec's sizes apply."""
+    if not spec.adapts_sizes:
+        return None
+    with ledger.begin() as conn:
+        line = read_line(conn, spec.name)
+        previous = offsets.beginning | (course_of(conn, line).previous if line else {})
+        waiting = plan(previous, offsets, MOST_OFFSETS, offsets.wanted)
+        if sum(map(len, waiting)) < MEASURE_FROM:
+            return None
+        cores = _reported_cores(conn, spec.name, line.last_txid) if line else None
+    size = record_size(offsets, max(waiting, key=len))
+    return None if size is None else Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1))
+
+
+def _reported_cores(conn: Connection, pipeline: str, last_txid: int) -> int | None:
+    c = slices.c
+    recent = select(c.cores).where(c.pipeline == pipeline, c.txid > last_txid - _RECENT, c.cores.is_not(None))
+    return conn.execute(recent.order_by(c.voted_at.desc()).limit(1)).scalar_one_or_none()

@@ -1,0 +1,14 @@
+"""The number of tasks that Spark can run at once."""
+
+from __future__ import annotations
+
+import re
+
+from pyspark.sql import SparkSession
+
+
+def cores_of(spark: SparkSession) -> int | None:
+    """Return the default parallelism. Spark Connect has no call for it, but shows it in the plan of a range."""
+    (plan,) = spark.sql("explain select * from range(1000000)").collect()[0]
+    splits = re.search(r"splits=(?:Some\()?(\d+)", plan)
+    return int(splits[1]) if splits else None
