@@ -127,7 +127,7 @@ class Sent:
     def only_commit(self, run: str, make: Callable = made) -> None:
         """A transaction that is committed, and that no destination has."""
         begun = self.prepare(run, make)
-        with pytest.raises(SettingsError, match="no connection to it is known here"):
+        with pytest.raises(SettingsError, match="no connection to it is available here"):
             commit(self.ledger, self.spec, begun.claim)
 
     def look(self) -> Mark | None:

@@ -144,12 +144,12 @@ def test_a_float_is_rounded_once_and_a_null_is_none_whatever_is_declared(ledger,
 @pytest.mark.parametrize(
     ("columns", "usual", "cell", "why"),
     [
-        ("l array<double>", [1.0], [1.0, float("nan")], "column l has a value that no record holds"),
+        ("l array<double>", [1.0], [1.0, float("nan")], "column l has a value that an Avro record cannot represent"),
         (
             "l struct<x: int>",
             {"x": 1},
             {"x": "one"},
-            "an array, a map or a struct of it is not what its columns are now",
+            "an array, map or struct in it does not match the current column types",
         ),
     ],
 )
@@ -159,7 +159,7 @@ def test_what_avro_is_not_given_is_refused_and_nothing_of_it_is_seen(
     with answering(KNOWN) as server:
         sent = line(ledger, kafka_properties, make_topic(3), server.endpoint, columns)
         with pytest.raises(
-            DestinationRefused, match=f'line: rows_of_line: .*"offset":7,"n":0}}: {why}.* lets the line'
+            DestinationRefused, match=f'line: rows_of_line: .*"offset":7,"n":0}}: {why}.* detach the destination'
         ):
             sent.run("a", lambda p, o: {"l": cell if (p, o) == (1, 7) else usual})
     assert status(ledger, "line").destinations[0].refusal.row.offset == 7
@@ -183,7 +183,9 @@ def test_a_day_that_no_reader_knows_is_not_sent(ledger, kafka_properties, make_t
             home = delta.table(sink_of(sent.spec, "rows_of_line").home, sink_of(sent.spec, "rows_of_line"))
             there = (home.c._partition == 1) & (home.c._offset == 7)
             assert conn.execute(update(home).where(there).values(l=text(f"'{cell}'"))).rowcount == 1
-        with pytest.raises(DestinationRefused, match='"offset":7,"n":0}: column l has a value that no record holds'):
+        with pytest.raises(
+            DestinationRefused, match='"offset":7,"n":0}: column l has a value that an Avro record cannot represent'
+        ):
             sent.run("b", lambda p, o: {"l": None})
     assert sent.records() == [] and sent.mark["step"] == 0
 
@@ -208,7 +210,7 @@ def test_a_topic_does_not_get_another_format_unseen(ledger, kafka_properties, ma
         later.log = sent.log
         begun = later.prepare("b")
         with pytest.raises(
-            DestinationRefused, match="the topic gets json, and is to get avro: readers would find both"
+            DestinationRefused, match="the format changed from json to avro, so consumers would see both"
         ):
             later.commit(begun)
         assert len(sent.records("read_uncommitted")) == 20
@@ -228,23 +230,23 @@ def test_a_topic_does_not_get_another_format_unseen(ledger, kafka_properties, ma
         (
             (UNKNOWN, (409, {"error_code": 409, "message": "no default for field b"})),
             DestinationRefused,
-            "does not take the schema for subject '.*-value': it answers 409: no default for field b; nothing was "
-            r'sent; the schema of these rows is \{"type":"record","name":"topic_',
+            "rejected the schema for subject '.*-value': HTTP 409: no default for field b; nothing was "
+            r'sent. The schema of these rows is \{"type":"record","name":"topic_',
         ),
-        ((UNKNOWN, (422, {"error_code": 42201, "message": "odd"})), DestinationRefused, "it answers 422: odd"),
-        (((401, {}),), DestinationRefused, "answers 401 Unauthorized; correct its login"),
-        ((UNKNOWN, (403, {})), DestinationRefused, "answers 403 Forbidden; .* or grant it reading and registering"),
-        (((404, "no such page"),), DestinationRefused, "is no registry with Confluent's interface"),
+        ((UNKNOWN, (422, {"error_code": 42201, "message": "odd"})), DestinationRefused, "HTTP 422: odd"),
+        (((401, {}),), DestinationRefused, "returned 401 Unauthorized. Check the connection's login"),
+        ((UNKNOWN, (403, {})), DestinationRefused, "returned 403 Forbidden. .* or grant it read and write"),
+        (((404, "no such page"),), DestinationRefused, "is not a Confluent-compatible schema registry"),
         (
             (UNKNOWN, (200, {})),
             DestinationRefused,
-            "its answer for a schema of subject '.*-value' has no id of 4 bytes",
+            "its response for a schema of subject '.*-value' has no 4-byte id",
         ),
-        ((UNKNOWN, (200, {"id": 1 << 31})), DestinationRefused, "has no id of 4 bytes"),
-        (((302, {}),), DestinationRefused, "is no registry with Confluent's interface: it answers 302"),
-        (((422, {"message": "READONLY"}),), DestinationRefused, "it answers 422: READONLY; nothing was sent"),
-        (((500, "odd"),), DestinationUnreachable, "it answers 500 Internal.*what is committed waits for it"),
-        ((None,), DestinationUnreachable, "it is silent for"),
+        ((UNKNOWN, (200, {"id": 1 << 31})), DestinationRefused, "has no 4-byte id"),
+        (((302, {}),), DestinationRefused, "is not a Confluent-compatible schema registry: it returned 302"),
+        (((422, {"message": "READONLY"}),), DestinationRefused, "HTTP 422: READONLY; nothing was sent"),
+        (((500, "odd"),), DestinationUnreachable, "it returned 500 Internal.*Committed rows will be delivered"),
+        ((None,), DestinationUnreachable, "no response within"),
     ],
 )
 def test_a_registry_that_does_not_have_the_schema_keeps_a_line_waiting(
@@ -330,7 +332,7 @@ def test_a_real_registry_refuses_a_change_that_its_readers_could_not_read(
     line(ledger, kafka_properties, topic, apicurio.endpoint, "k string, a bigint").run("a")
     apicurio.keep_to("FULL", f"{topic}-value")
     later = line(ledger, kafka_properties, topic, apicurio.endpoint, "k string, a bigint", record="shop.Order")
-    with pytest.raises(DestinationRefused, match="does not take the schema for subject '.*-value': it answers 409"):
+    with pytest.raises(DestinationRefused, match="rejected the schema for subject '.*-value': HTTP 409"):
         later.run("b")
     assert len(later.records("read_uncommitted")) == 20
 
@@ -338,11 +340,14 @@ def test_a_real_registry_refuses_a_change_that_its_readers_could_not_read(
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        (dict(format="avro"), "KafkaTopic.spec: registry: Avro is read by its schema; name the connection"),
-        (dict(registry="r"), 'KafkaTopic.spec: registry: that is of Avro; give format="avro", or leave it out'),
-        (dict(record="R"), "KafkaTopic.spec: record: that is of Avro"),
-        (dict(format="avro", registry="r", record="a b"), "record: 'a b' is no full name of a record"),
-        (dict(format="avro", registry="r", record="string"), "record: 'string' is no full name of a record"),
+        (dict(format="avro"), "KafkaTopic.spec: registry: Avro requires a schema registry. Set its connection"),
+        (
+            dict(registry="r"),
+            'KafkaTopic.spec: registry: this option applies only to Avro. Set format="avro", or remove',
+        ),
+        (dict(record="R"), "KafkaTopic.spec: record: this option applies only to Avro"),
+        (dict(format="avro", registry="r", record="a b"), "record: 'a b' is not a fully qualified record name"),
+        (dict(format="avro", registry="r", record="string"), "record: 'string' is not a fully qualified record name"),
     ],
 )
 def test_what_avro_needs_is_said(given, error):
@@ -353,9 +358,13 @@ def test_what_avro_needs_is_said(given, error):
 def test_names_that_avro_has_not_are_refused():
     to = KafkaTopic("out", format="avro", registry="r")
     for kind in ('struct<"odd name": int>', 'array<map<string, struct<a: struct<"é": int>>>>'):
-        with pytest.raises(SpecError, match="kafka:out: column 'a': Avro has no field '.*'; its names have letters"):
+        with pytest.raises(
+            SpecError, match="kafka:out: column 'a': '.*' is not a valid Avro field name. Use only letters"
+        ):
             Append("rows", columns=f"a {kind}", to=to)
-    with pytest.raises(SpecError, match="kafka:out: columns 'a' and 'a_b': both have a record 'a_b'; rename one"):
+    with pytest.raises(
+        SpecError, match="kafka:out: columns 'a' and 'a_b' both map to the Avro record name 'a_b'. Rename one"
+    ):
         Append("rows", columns="a struct<b: array<struct<x: int>>>, a_b struct<y: int>", to=to)
     assert to.registries == ("r",) and KafkaTopic("out").registries == ()
 

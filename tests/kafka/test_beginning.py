@@ -92,8 +92,8 @@ def test_latest_leaves_what_is_decided_and_takes_what_is_not_when_it_is(rig: Rig
     rig.send([2, 3], transaction="open", end="open")
     found = rig.run("latest", "a")
     assert isinstance(found, Skipped)
-    where = f"{rig.topic}-0 at 2, {rig.topic}-1 at 1; the 3 offsets that Kafka had before that are no part of it"
-    assert f"the line begins by begin=latest: {where}" in found.message
+    where = f"{rig.topic}-0 at 2, {rig.topic}-1 at 1; 3 earlier offsets in Kafka are skipped"
+    assert f"the pipeline starts with begin=latest: {where}" in found.message
     rig.send([4], partition=1)
     rig.open.commit_transaction()
     rig.open.close()
@@ -139,10 +139,10 @@ def test_offsets_are_those_that_the_spec_names_and_others_are_refused_with_what_
     rig.client.admin.delete_records({TopicPartition(rig.topic, 0): 1})
     until("the records are gone", lambda: rig.offsets().beginning[0] == 1)
     for named, said in (
-        ({0: 0, 1: 0}, "partition 0 is from offset 1 to 4, and 0 is not within"),
-        ({0: 5, 1: 0}, "partition 0 is from offset 1 to 4, and 5 is not within"),
-        ({0: 2, 1: 0, 2: 0}, "has no partition 2; it has 0, 1"),
-        ({0: 2}, "has partition 1 as well"),
+        ({0: 0, 1: 0}, "offset 0 is out of range for partition 0.* from 1 to 4"),
+        ({0: 5, 1: 0}, "offset 5 is out of range for partition 0.* from 1 to 4"),
+        ({0: 2, 1: 0, 2: 0}, "has no partition 2, only 0, 1"),
+        ({0: 2}, "no start offset is given for partition 1"),
     ):
         with pytest.raises(SpecError, match=said):
             rig.run(named, "refused")

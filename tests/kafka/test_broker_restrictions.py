@@ -109,7 +109,7 @@ def test_the_marks_topic_is_created_with_the_settings_that_a_policy_allows(ledge
             (tmp_path / setting).touch()
         with pytest.raises(DestinationRefused, match="cleanup.policy is not allowed here") as raised:
             sent.run("a")
-        assert "grant" not in str(raised.value) and "segment.bytes" not in str(raised.value)
+        assert "grant" not in str(raised.value).lower() and "segment.bytes" not in str(raised.value)
         (tmp_path / "cleanup.policy").unlink()
         follow(ledger, sent.spec, sent.opens)
         sent.is_whole()

@@ -107,7 +107,7 @@ def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     found = seen(checks)
     assert {each.severity for of in found.values() for each in of} == {Severity.OK}, found
     assert set(found) == set(CODES) - {"airflow", "airflow-version", "dag", "destination", "imports", "pool", "spark"}
-    assert found["retention"][0].what == "Kafka keeps records without a limit"
+    assert found["retention"][0].what == "Kafka's retention is unlimited"
 
 
 def test_a_ledger_that_does_not_answer_stops_what_needs_it_and_nothing_else(begun, kafka_properties):
@@ -117,7 +117,7 @@ def test_a_ledger_that_does_not_answer_stops_what_needs_it_and_nothing_else(begu
     assert found["ledger"][0].severity is Severity.FAULT and found["ledger"][0].error == "RAT-201"
     assert "canary" not in found["ledger"][0].what
     assert {of[0].what for code, of in found.items() if code not in ("ledger", "packages", "spec")} == {
-        "not checked, since ledger has a fault"
+        "not checked, because the ledger check failed"
     }
     assert found["packages"][0].severity is ours["topic"].severity is Severity.OK
 
@@ -132,7 +132,7 @@ def test_a_ledger_that_is_not_migrated_and_tables_that_do_not_fit(ledger, begun)
         conn.execute(text("update ratchet.alembic_version set version_num = 'older'"))
     found = seen([*database.checks(ledger.unchecked()), *lines.checks(ledger, [wider])])
     assert found["ledger-schema"][0].error == "RAT-204"
-    assert found["rights"][0].what == found["tables"][0].what == "not checked, since ledger-schema has a fault"
+    assert found["rights"][0].what == found["tables"][0].what == "not checked, because the ledger-schema check failed"
 
 
 def test_a_halt_and_a_maintenance_that_does_not_come(ledger, begun):
@@ -142,17 +142,17 @@ def test_a_halt_and_a_maintenance_that_does_not_come(ledger, begun):
         conn.execute(text("update ratchet.pipelines set created_at = now() - interval '1 hour'"))
     found = seen(lines.checks(ledger, [begun]))
     assert found["halt"][0].error == "RAT-405" and "no such column" in found["halt"][0].what
-    assert found["maintenance"][0].severity is Severity.WARNING and "never here" in found["maintenance"][0].what
+    assert found["maintenance"][0].severity is Severity.WARNING and "has never run" in found["maintenance"][0].what
     with ledger.begin() as conn:
         conn.execute(text("update ratchet.pipelines set maintained_at = now() - interval '6 minutes'"))
-    assert "here last at 20" in seen(lines.checks(ledger, [begun]))["maintenance"][0].what
+    assert "last ran at 20" in seen(lines.checks(ledger, [begun]))["maintenance"][0].what
 
 
 def test_a_line_that_is_paused_is_warned_of_and_no_fault(ledger, begun):
     assert seen(lines.checks(ledger, [begun]))["pause"][0].severity is Severity.OK
     pause_at(ledger, begun, None, "the warehouse moves", "me")
     (found,) = seen(lines.checks(ledger, [begun]))["pause"]
-    assert found.severity is Severity.WARNING and "seen is paused behind transaction 1 by me since" in found.what
+    assert found.severity is Severity.WARNING and "seen is paused after transaction 1 by me since" in found.what
     assert "`ratchet resume seen --reason …`" in str(found.remedy)
 
 
@@ -176,7 +176,7 @@ def test_rights_that_a_role_lacks_are_named_with_the_way_to_give_them(ledger, be
     found = seen(database.checks(limited))
     assert found["ledger-schema"][0].error == "RAT-102", "it may not even see it"
     migrate(ledger.url, [begun], pipeline_role=name)
-    assert seen(database.checks(limited))["rights"][0].what == f"user {name} may do what runs do"
+    assert seen(database.checks(limited))["rights"][0].what == f"user {name} has the privileges that runs need"
     with ledger.begin() as conn:
         conn.execute(text(f"revoke update on ratchet.runs from {name}"))
         conn.execute(text(f'revoke insert on ratchet_delta."public.seen" from {name}'))
@@ -243,7 +243,7 @@ def test_a_clock_is_wrong_only_by_more_than_the_answer_took(there, severity):
 def test_packages_of_another_version_or_none_are_named():
     wanted = ["kafka-python==1.0", "no-such-package", "pytest", "colorama==9; sys_platform == 'win32'"]
     said = surroundings.unmet_requirements(map(Requirement, wanted))
-    assert said[0].endswith("wanted is ==1.0") and said[1:] == ["no-such-package is not installed"]
+    assert said[0].endswith("but ==1.0 is required") and said[1:] == ["no-such-package is not installed"]
     assert seen(surroundings.checks(["a.b: cannot be imported"]))["spec"][0].severity is Severity.FAULT
 
 
@@ -252,7 +252,7 @@ def test_brokers_that_do_not_answer(ledger, begun):
     found = of_kafka(NOBODY, ledger, begun)
     assert (found["kafka"].severity, found["kafka"].error) == (Severity.FAULT, "RAT-301")
     assert {found[code].what for code in ("topic", "topic-id", "records", "retention")} == {
-        "not checked, since kafka has a fault"
+        "not checked, because the kafka check failed"
     }
 
 
@@ -260,14 +260,14 @@ def test_topics_that_are_missing_compacted_or_another_one(ledger, begun, client,
     found = of_kafka(kafka_properties, ledger, spec_of(f"none-{uuid4().hex}"))
     assert found["topic"].error == "RAT-302"
     found = of_kafka(kafka_properties, ledger, spec_of(make_topic(cleanup_policy="compact"), name="other"))
-    assert found["topic"].error == "RAT-303" and found["topic-id"].what == "the line has not begun"
+    assert found["topic"].error == "RAT-303" and found["topic-id"].what == "the pipeline has not run yet"
     found = of_kafka(kafka_properties, ledger, spec_of(make_topic()))
     assert found["topic-id"].error == "RAT-304" and "the spec's topic is" in found["topic-id"].what
     client.admin.delete_topics([begun.source.name])
     client.close()
     make_topic(name=begun.source.name, partitions=2)
     found = of_kafka(kafka_properties, ledger, begun)
-    assert found["topic-id"].error == "RAT-304" and "was deleted and made again" in found["topic-id"].what
+    assert found["topic-id"].error == "RAT-304" and "was deleted and recreated" in found["topic-id"].what
     assert "ratchet accept-loss seen" in str(found["topic-id"].remedy)
     assert found["records"].severity is found["retention"].severity is Severity.WARNING
 
@@ -284,14 +284,18 @@ def test_records_that_are_gone(ledger, begun, client, send, kafka_properties):
 
 @pytest.mark.parametrize(
     ("minutes_ago", "severity", "said"),
-    [(5, "ok", "stays for 0 h 5"), (50, "warning", "may be deleted in 0 h 9 min"), (70, "fault", "at any moment")],
+    [
+        (5, "ok", "is retained for at least 0 h 5"),
+        (50, "warning", "may be deleted in 0 h 9 min"),
+        (70, "fault", "at any time"),
+    ],
 )
 def test_how_soon_unread_records_are_deleted(
     ledger, client, make_topic, send, kafka_properties, minutes_ago, severity, said
 ):
     spec = spec_of(make_topic(retention_ms=str(HOUR_MS), partitions=2))
     migrate(ledger.url, [spec])
-    assert of_kafka(kafka_properties, ledger, spec)["retention"].what == "the line has not begun"
+    assert of_kafka(kafka_properties, ledger, spec)["retention"].what == "the pipeline has not run yet"
     send(spec.source.name, 3, minutes_ago=minutes_ago)
     begin(ledger, spec, Run("seen", "a"), partial(client.offsets, spec.source.name), lambda *_: True)
     send(spec.source.name, 1)
@@ -305,7 +309,7 @@ def test_where_nothing_is_unread_nothing_is_foretold(ledger, client, make_topic,
     send(spec.source.name, 1)
     begin(ledger, spec, Run("seen", "a"), partial(client.offsets, spec.source.name), lambda *_: True)
     void(ledger, spec, 1, "for the test", "me")
-    assert of_kafka(kafka_properties, ledger, spec)["retention"].what == "no record is unread"
+    assert of_kafka(kafka_properties, ledger, spec)["retention"].what == "there are no unread records"
 
 
 def test_a_check_that_hangs_or_breaks_is_told_and_the_next_one_is_made():
@@ -328,26 +332,26 @@ def test_a_check_that_hangs_or_breaks_is_told_and_the_next_one_is_made():
         ("dag", "warning"),
         ("spec", "ok"),
     ]
-    assert found[0].what == "no answer within 0.2 s" and "KeyError" in found[2].what and found[2].pipeline == "seen"
+    assert found[0].what == "no response within 0.2 s" and "KeyError" in found[2].what and found[2].pipeline == "seen"
 
 
 def test_brokers_that_are_too_old_are_named(kafka_properties):
     found = seen(topics.checks(kafka_properties, None, []), "kafka-version")["kafka-version"][0]
-    assert found.severity is Severity.OK and found.what.startswith("of 1 brokers each speaks as Kafka 4.")
+    assert found.severity is Severity.OK and found.what.startswith("1 broker uses the protocol of Kafka 4.")
     held = {1: (4, 1), 2: (2, 7), 3: (2, 8), 4: (0, 11)}
     old = [*judged_versions(held)]
     assert {each.severity for each in old} == {Severity.FAULT}
     assert [each.what.partition(",")[0] for each in old] == [
-        "broker 2 speaks as Kafka 2.7",
-        "broker 4 speaks as Kafka 0.11",
+        "broker 2 uses the protocol of Kafka 2.7",
+        "broker 4 uses the protocol of Kafka 0.11",
     ]
 
 
 def test_an_airflow_that_does_not_answer_or_is_no_address():
-    for url, said in (("http://127.0.0.1:1", "does not answer"), ("file:///etc/passwd", "is no address")):
+    for url, said in (("http://127.0.0.1:1", "is unreachable"), ("file:///etc/passwd", "is not an HTTP URL")):
         found = seen(surroundings.airflow_checks(Api(url), [spec_of("t")]))
         assert found["airflow"][0].severity is Severity.FAULT and said in found["airflow"][0].what
-        assert found["dag"][1].what == "not checked, since airflow has a fault"
+        assert found["dag"][1].what == "not checked, because the airflow check failed"
 
 
 def test_a_part_of_airflow_that_is_dead_is_named_and_so_is_a_triggerer_that_is_not_there():
@@ -361,7 +365,7 @@ def test_a_part_of_airflow_that_is_dead_is_named_and_so_is_a_triggerer_that_is_n
         ]
 
     assert judged() == [(Severity.OK, "Airflow at http://a is healthy")]
-    assert judged(scheduler="unhealthy") == [(Severity.FAULT, "Airflow says that its scheduler is not healthy")]
+    assert judged(scheduler="unhealthy") == [(Severity.FAULT, "Airflow reports that its scheduler is unhealthy")]
     ((severity, said),) = judged(triggerer=None)
     assert severity is Severity.FAULT and said.startswith("Airflow has no triggerer")
 
@@ -379,12 +383,12 @@ def test_the_command_ends_with_3_at_a_fault_and_says_what_is_not_named(ledger, b
     done = CliRunner().invoke(cli.app, ["doctor", "line", "--json"])
     found = {each["code"]: each for each in answer("doctor", done.stdout)}
     assert done.exit_code == (3 if any(each["severity"] == "fault" for each in found.values()) else 0)
-    assert found["spark"]["what"].startswith("not checked: no Spark is named")
-    assert found["airflow"]["what"].startswith("not checked: no Airflow is named")
+    assert found["spark"]["what"].startswith("not checked: no Spark server is configured")
+    assert found["airflow"]["what"].startswith("not checked: no Airflow server is configured")
     monkeypatch.setenv("RATCHET_KAFKA", json.dumps(NOBODY))
     done = CliRunner().invoke(cli.app, ["doctor", "line", "--seconds", "1"])
-    assert done.exit_code == 3 and "ok    ledger: database test_" in done.stdout
-    assert "FAULT kafka: no answer within 1 s\n      → See whether the server is overloaded" in done.stdout
+    assert done.exit_code == 3 and "ok    ledger: connected to database test_" in done.stdout
+    assert "FAULT kafka: no response within 1 s\n      → Check whether the server is overloaded" in done.stdout
 
 
 def command_specs(monkeypatch):

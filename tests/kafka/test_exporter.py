@@ -105,7 +105,7 @@ def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, e
     assert seen() == (0, False, False)
     begun = line.begin("b")
     prepare(line.ledger, line.spec, begun)
-    with pytest.raises(SettingsError, match="no connection to it is known here"):
+    with pytest.raises(SettingsError, match="no connection to it is available here"):
         commit(line.ledger, line.spec, begun.claim)
     assert seen() == (1, True, False)
     (to,) = line.spec.sinks[0].destinations

@@ -64,7 +64,7 @@ def topic(make_topic, kafka_properties):
 def test_columns_are_suggested_by_the_first_records():
     assert infer_columns(VALUES) == COLUMNS
     assert infer_columns([b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}', None]) == "a string, b bigint"
-    with pytest.raises(SpecError, match="name them by --columns"):
+    with pytest.raises(SpecError, match="Specify the columns with --columns"):
         infer_columns([b"[1]", b"x", None, b'{"\\u00e4": 1}'])
 
 
@@ -129,7 +129,7 @@ def test_what_is_not_given_is_asked(init, topic):
     [
         (("Wrong Name", "--columns", "a int"), "name"),
         (("x", "--columns", "a intt"), "intt"),
-        (("x", "--columns", "a int", "--sink", "heap"), "--sink heap is none of"),
+        (("x", "--columns", "a int", "--sink", "heap"), "--sink heap is not a sink type"),
         (("x", "--columns", "a int", "--sink", "upsert"), "Key"),
         ((), "Name of the pipeline"),
     ],
@@ -146,7 +146,7 @@ def test_without_servers_columns_are_given_and_the_rest_is_said_not_to_be_there(
     monkeypatch.setenv("RATCHET_KAFKA", "")
     monkeypatch.setenv("RATCHET_LEDGER_URL", "")
     done = run("alone", "--columns", "a int", "--yes")
-    assert done.exit_code == 0 and "RATCHET_KAFKA names no Kafka" in done.stdout and "no ledger" in done.stdout
+    assert done.exit_code == 0 and "RATCHET_KAFKA is missing or invalid" in done.stdout and "no ledger" in done.stdout
     assert (folder / "alone.py").exists()
 
 

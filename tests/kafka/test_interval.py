@@ -121,9 +121,9 @@ def test_a_record_of_2099_does_not_stop_its_partition(kafka_properties, client, 
     found = ends(client, topic, at(5), reader=reader)
     assert found.wanted == {0: 6, 1: 3}
     assert {p: (a.offset, a.records) for p, a in found.ahead.items()} == {0: (1, 3), 1: (1, 1)}
-    assert "3 records of" in found.stamped_ahead() and "from offset 1 on" in found.stamped_ahead()
-    assert f"the record at offset 1 of {topic}-1 is stamped 2099-01-01 00:00:00 UTC" in found.stamped_ahead()
-    assert "more than max_future from now" in found.stamped_ahead()
+    assert "3 records of" in found.stamped_ahead() and "starting at offset 1 " in found.stamped_ahead()
+    assert f"the record at offset 1 of {topic}-1 is timestamped 2099-01-01 00:00:00 UTC" in found.stamped_ahead()
+    assert "more than max_future ahead of now" in found.stamped_ahead()
     # The next intervals, from where this one has planned; what is told is what they take.
     found = ends(client, topic, at(15), [6, 3], reader=reader)
     assert found.wanted == {0: 9, 1: 5}

@@ -103,7 +103,9 @@ def test_an_undecided_transaction_is_said_and_one_that_hangs_can_be_ended_as_the
     assert found.undecided[0].producer_id == producer
     assert datetime.now(UTC) - found.undecided[0].wrote_at < timedelta(minutes=1)
     said = found.held_back()
-    assert said.startswith(f"3 offsets of {topic}-0 from 1 on wait for a Kafka transaction of producer ")
+    assert said.startswith(
+        f"3 offsets of {topic}-0 starting at 1 are blocked by an open Kafka transaction of producer "
+    )
     assert "hang" not in said and found.held_back(only_hanging=True) is None
     monkeypatch.setattr("ratchet.source.offsets.HANGS_AFTER", timedelta(0))
     advice = re.search(r"`kafka-transactions.sh --bootstrap-server … (.*)`", found.held_back(only_hanging=True))
@@ -200,7 +202,7 @@ def test_offsets_of_a_partition_that_is_not_there_are_not_mirrored(kafka_propert
 
 def test_an_unknown_topic_is_named_with_its_broker_and_not_created(kafka_properties, client):
     for _ in range(2):
-        with pytest.raises(UnknownTopic, match=f"'absent' at {kafka_properties['bootstrap.servers']}"):
+        with pytest.raises(UnknownTopic, match=f"'absent' not found at {kafka_properties['bootstrap.servers']}"):
             client.offsets("absent")
 
 

@@ -73,16 +73,25 @@ def test_a_group_is_sent_by_one_producer_and_a_transaction_without_rows_moves_th
 @pytest.mark.parametrize(
     ("moved", "error", "said"),
     [
-        ({"step": 7}, MarkMoved, "its mark is step 7 .*no step of this ledger; the ledger has it"),
-        pytest.param({"token": 5}, MarkMoved, "no step of this ledger", marks=pytest.mark.all),
-        ({"step": 1}, MarkMoved, "no step of this ledger"),
-        (None, MarkMoved, "its mark is gone"),
-        pytest.param(b"no mark", DestinationRefused, "is no mark; somebody else writes there", marks=pytest.mark.all),
-        ({"sink": "others"}, DestinationRefused, "gets rows of others already, by kafka:"),
+        (
+            {"step": 7},
+            MarkMoved,
+            "its commit marker is at sequence number 7 .*unknown to this ledger; the ledger expects",
+        ),
+        pytest.param({"token": 5}, MarkMoved, "unknown to this ledger", marks=pytest.mark.all),
+        ({"step": 1}, MarkMoved, "unknown to this ledger"),
+        (None, MarkMoved, "its commit marker is missing"),
+        pytest.param(
+            b"no mark",
+            DestinationRefused,
+            "is not a valid commit marker; another application is writing",
+            marks=pytest.mark.all,
+        ),
+        ({"sink": "others"}, DestinationRefused, "already receives rows of others through kafka:"),
         pytest.param(
             {"destination": "other:x"},
             DestinationRefused,
-            "gets rows of rows_of_line already, by other:x",
+            "already receives rows of rows_of_line through other:x",
             marks=pytest.mark.all,
         ),
     ],
@@ -103,7 +112,7 @@ def test_an_older_copy_of_the_marks_is_told(sent):
     mark = sent.mark
     sent.run("b")
     sent.write_mark(json.dumps(mark).encode())
-    with pytest.raises(MarkMoved, match="it was at step 2 .* before: an older copy is in its place"):
+    with pytest.raises(MarkMoved, match="went back from sequence number 2 .* replaced by an older copy"):
         sent.run("c")
 
 
@@ -114,9 +123,7 @@ def test_another_pipelines_undecided_mark_is_waited_for_and_never_read_past(sent
     other.begin()
     other.put(MARKS, b"{}", b"of another pipeline")
     begun = sent.prepare("b")
-    with pytest.raises(
-        DestinationUnreachable, match="a transaction of another pipeline holds the end of ratchet_marks"
-    ):
+    with pytest.raises(DestinationUnreachable, match="another pipeline has an open Kafka transaction on ratchet_marks"):
         sent.commit(begun)
     other.abort()
     sent.commit(begun)
@@ -127,14 +134,16 @@ def test_a_topic_that_was_made_anew_is_not_taken_for_the_one_that_was_there(sent
     sent.run("a")
     client.admin.delete_topics([sent.topic])
     begun = sent.prepare("b")
-    with pytest.raises(DestinationRefused, match="there is no such topic .* create it, with as many partitions"):
+    with pytest.raises(DestinationRefused, match="the topic does not exist .* Create it with its final number of"):
         sent.commit(begun)
     make_topic(3, sent.topic)
-    with pytest.raises(DestinationRefused, match="was deleted and made anew: its id is .*ratchet attach line kafka:"):
+    with pytest.raises(
+        DestinationRefused, match="was deleted and recreated .its id changed .*ratchet attach line kafka:"
+    ):
         sent.commit(begun)
     assert sent.records("read_uncommitted") == []
     address = sent.destination.address
-    with pytest.raises(DestinationRefused, match="is not made anew; attach it --from-here"):
+    with pytest.raises(DestinationRefused, match="cannot be rebuilt .* Attach it with --from-here"):
         attach(sent.ledger, sent.spec, address, How.ANEW, "for the test", "me", sent.opens)
     attach(sent.ledger, sent.spec, address, How.FROM_HERE, "for the test", "me", sent.opens)
     assert sent.records("read_uncommitted") == []
@@ -145,9 +154,7 @@ def test_a_topic_that_was_made_anew_is_not_taken_for_the_one_that_was_there(sent
 def test_partitions_that_were_added_would_part_the_rows_of_a_key(sent, client):
     sent.run("a")
     client.admin.create_partitions({sent.topic: NewPartitions(4)})
-    with pytest.raises(
-        DestinationRefused, match="has 4 partitions, and had 3: rows of one key would come to lie in two"
-    ):
+    with pytest.raises(DestinationRefused, match="has 4 partitions instead of 3, so the rows of a key could be split"):
         sent.run("b")
     assert len(sent.records("read_uncommitted")) == 20
 
@@ -168,16 +175,16 @@ def test_a_topic_that_changes_while_rows_are_sent_gets_none_of_them(sent, client
                 make_topic(3, sent.topic)
 
     monkeypatch.setattr(TransactionalProducer, "flush", then)
-    with pytest.raises(DestinationRefused, match="made anew" if change == "anew" else "has 4 partitions"):
+    with pytest.raises(DestinationRefused, match="deleted and recreated" if change == "anew" else "has 4 partitions"):
         sent.run("b")
     assert len(sent.records()) == (20 if change == "partitions" else 0) and sent.mark["step"] == 1
 
 
 def test_a_topic_that_is_missing_is_not_made(ledger, kafka_properties, client):
     sent = sending(ledger, kafka_properties, spec_of(f"none-{uuid4().hex}"))
-    with pytest.raises(DestinationRefused, match="there is no such topic at"):
+    with pytest.raises(DestinationRefused, match="the topic does not exist at"):
         sent.look()
-    with pytest.raises(DestinationRefused, match="line: rows_of_line: kafka:none-.*there is no such topic at"):
+    with pytest.raises(DestinationRefused, match="line: rows_of_line: kafka:none-.*the topic does not exist at"):
         sent.run("a")
     assert sent.topic not in client.admin.list_topics() and sent.mark is None
 
@@ -229,7 +236,7 @@ def test_what_json_does_not_hold_is_refused_and_nothing_of_it_is_seen(
     sinks = [Append("odd", columns=columns, to=KafkaTopic(topic))]
     odd = sending(ledger, kafka_properties, spec_of(topic).model_copy(update={"sinks": sinks}))
     of = '"partition":1,"offset":7,"n":0}'
-    with pytest.raises(DestinationRefused, match=f"{of}: column {name} has a value that JSON does not hold"):
+    with pytest.raises(DestinationRefused, match=f"{of}: column {name} has a value that JSON cannot represent"):
         odd.run("a", lambda p, o: {name: cell if (p, o) == (1, 7) else usual})
     assert odd.records() == [] and odd.mark["step"] == 0
     # Nobody waits for the transaction: what comes behind it is seen.
@@ -243,7 +250,7 @@ def test_a_row_that_is_too_large_is_refused_by_its_place(ledger, kafka_propertie
     large = {"k": "x", "a": 1}
     # Many rows of which the topic takes one at once, and not all of them.
     sent.run("a", lambda p, o: {**large, "k": "x" * 4_000})
-    with pytest.raises(DestinationRefused, match='"partition":1,"offset":15,"n":0} is larger than the topic'):
+    with pytest.raises(DestinationRefused, match='"partition":1,"offset":15,"n":0} exceeds the topic'):
         sent.run("b", lambda p, o: {**large, "k": "x" * (30_000 if (p, o) == (1, 15) else 1)})
     assert len(sent.records()) == 20 and sent.mark["step"] == 1
 
@@ -255,7 +262,7 @@ def test_one_that_only_the_broker_finds_too_large_is_told_too(sent, monkeypatch,
     client.admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, sent.topic, {"max.message.bytes": "2000"})])
     monkeypatch.setattr(kafka_marks.Marks, "longest_record", lambda *_: 1_000_000)
     with pytest.raises(
-        DestinationRefused, match="a row of .* bytes, or one that was sent together with it, is larger than the topic"
+        DestinationRefused, match="a row of .* bytes, or another in the same batch, exceeds the topic's"
     ):
         sent.run("b", lambda p, o: {"k": "".join(uuid4().hex for _ in range(200 * p)), "a": 1})
     assert len(sent.records()) == 20
@@ -282,14 +289,14 @@ def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     for run, txid in (("a", 1), ("b", 2)):
         with pytest.raises(NotRevisable, match=f"transaction {txid}: kafka:.* cannot take back what it was sent"):
             start(sent.ledger, sent.spec, sent.log, run, 1)
-    with pytest.raises(NotRevisable, match="nothing is asked for: .* cannot take back what it was sent"):
+    with pytest.raises(NotRevisable, match="nothing was queued: .* cannot take back what it was sent"):
         replay.ask(sent.ledger, sent.spec, 1, 3, reason="it was wrong", who="me")
     address = sent.destination.address
     detach(sent.ledger, "line", address, "for the test", "me")
     begun = start(sent.ledger, sent.spec, sent.log, "a", 1)
     do(sent.ledger, sent.spec, begun, lambda p, o: {sent.spec.sinks[0].name: [made_again(p, o)]})
     sent.commit(begun)
-    with pytest.raises(DestinationRefused, match="transaction 1 is revised, and what a topic has cannot be taken back"):
+    with pytest.raises(DestinationRefused, match="transaction 1 was revised, but sent records cannot be retracted"):
         attach(sent.ledger, sent.spec, address, How.ON, "for the test", "me", sent.opens)
     attach(sent.ledger, sent.spec, address, How.FROM_HERE, "for the test", "me", sent.opens)
     assert sent.records("read_uncommitted") == before
@@ -301,7 +308,7 @@ def test_brokers_that_do_not_answer_are_an_outage(sent, monkeypatch):
     sent.run("a")
     begun = sent.prepare("b")
     away = Sent(sent.ledger, {"bootstrap.servers": "127.0.0.1:1"}, sent.spec)
-    with pytest.raises(DestinationUnreachable, match="line: rows_of_line: kafka:.*what is committed waits for it"):
+    with pytest.raises(DestinationUnreachable, match="line: rows_of_line: kafka:.*Committed rows will be delivered"):
         away.commit(begun)
     sent.commit(begun)
     sent.is_whole()
@@ -321,7 +328,7 @@ def test_a_step_that_takes_longer_than_a_transaction_may_is_refused(sent, client
 
     monkeypatch.setattr(TransactionalProducer, "put", late)
     with pytest.raises(
-        DestinationRefused, match="a step took [0-9]+ s to send, and Kafka aborts a transaction after 2 s"
+        DestinationRefused, match="the delivery took [0-9]+ s, but Kafka aborts a transaction after 2 s"
     ):
         sent.run("b")
     assert len(sent.records()) == 20 and sent.mark["step"] == 1
@@ -329,7 +336,7 @@ def test_a_step_that_takes_longer_than_a_transaction_may_is_refused(sent, client
 
 def test_brokers_that_allow_less_time_are_told(sent, monkeypatch):
     monkeypatch.setattr(kafka_producer, "TRANSACTION_SECONDS", 1000)
-    with pytest.raises(DestinationRefused, match="the brokers' transaction.max.timeout.ms is below 1000 s"):
+    with pytest.raises(DestinationRefused, match="the brokers' transaction.max.timeout.ms is below the 1000 s"):
         sent.run("a")
 
 
@@ -340,7 +347,9 @@ def test_marks_that_would_be_lost_are_refused(sent, client):
     client.admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, MARKS, {"cleanup.policy": "delete"})])
     begun = sent.prepare("b")
     try:
-        with pytest.raises(DestinationRefused, match="ratchet_marks at .* has cleanup.policy=delete, by which marks"):
+        with pytest.raises(
+            DestinationRefused, match="ratchet_marks at .* has cleanup.policy=delete, which would delete commit markers"
+        ):
             sent.commit(begun)
     finally:
         again = {"cleanup.policy": "compact", **kafka_marks.CONFIGS}

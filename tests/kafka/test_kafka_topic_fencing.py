@@ -204,7 +204,7 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
             sent.look()
     go_on.set()
     sending.join(60)
-    assert ended == [f"{sent.destination.address} is at step 2, 1 further"] and sent.look().step == 2
+    assert ended == [f"{sent.destination.address} advanced by 1 to commit sequence number 2"] and sent.look().step == 2
     sent.is_whole()
 
 

@@ -34,7 +34,11 @@ def allow(guarded, *rights: str, kind: str, name: str):
         ("topic", "does not grant user bob DESCRIBE on topic 'guarded-"),
         ("write", "does not grant this connection's user WRITE on the topic and on ratchet_marks"),
         ("id", "does not grant this connection's user WRITE and DESCRIBE on transactional id 'ratchet-line-guarded-"),
-        ("marks", "may not make it .*grant CREATE on it, or make it: kafka-topics.sh --create --topic ratchet_marks"),
+        (
+            "marks",
+            "not authorized to create it .*Grant CREATE on it, or create it yourself: "
+            "kafka-topics.sh --create --topic ratchet_marks",
+        ),
         ("read", "does not grant user bob READ on topic 'ratchet_marks'"),
         (None, ""),
     ],
@@ -67,6 +71,6 @@ def test_a_login_that_is_refused_is_no_outage(sent, guarded, security):
     wrong = security.properties("bob")
     wrong["sasl.jaas.config"] = security.login({"username": "bob", "password": "wrong-word"})
     stranger = Sent(sent.ledger, {**guarded.kafka, **wrong}, sent.spec)
-    with pytest.raises(SettingsError, match="no connection to Kafka at") as raised:
+    with pytest.raises(SettingsError, match="cannot connect to Kafka at") as raised:
         stranger.commit(begun)
     assert not issubclass(raised.type, DestinationUnreachable) and "wrong-word" not in str(raised.value)

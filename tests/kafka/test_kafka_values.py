@@ -128,11 +128,11 @@ def test_a_key_of_every_type_is_read_back_as_it_was(given):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        (dict(name="a b"), "KafkaTopic.name: 'a b' is no name of a topic; use up to 249"),
-        (dict(name=".."), "KafkaTopic.name: '..' is no name of a topic"),
-        (dict(name="x" * 250), "is no name of a topic"),
-        (dict(name="ratchet_marks"), "'ratchet_marks' is the topic in which ratchet notes what it has sent"),
-        (dict(name="a", kafka=""), "KafkaTopic.kafka: name the Airflow connection to Kafka, or leave it out"),
+        (dict(name="a b"), "KafkaTopic.name: 'a b' is not a valid topic name. Use up to 249"),
+        (dict(name=".."), "KafkaTopic.name: '..' is not a valid topic name"),
+        (dict(name="x" * 250), "is not a valid topic name"),
+        (dict(name="ratchet_marks"), "'ratchet_marks' is reserved for ratchet's commit markers"),
+        (dict(name="a", kafka=""), "KafkaTopic.kafka: the Kafka connection ID is empty. Set an Airflow connection ID"),
     ],
 )
 def test_what_is_no_topic_to_send_to_is_refused(given, error):
@@ -144,10 +144,14 @@ def test_what_is_no_topic_to_send_to_is_refused(given, error):
     ("columns", "key", "error"),
     [
         ("a bigint", "b", "kafka:out: key 'b' is not one of columns: a"),
-        ("a json", "a", "kafka:out: key 'a': a json has no one text"),
-        ("a array<int>", "a", "key 'a': a array<int> has no one text"),
-        ("a struct<at: timestamp(millis)>", None, "column 'a': within others a moment is text, and timestamp(millis)"),
-        ("a map<string, array<timestamp(nanos)>>", None, "column 'a': within others a moment is text"),
+        ("a json", "a", "kafka:out: key 'a': type json has no canonical text form"),
+        ("a array<int>", "a", "key 'a': type array<int> has no canonical text form"),
+        (
+            "a struct<at: timestamp(millis)>",
+            None,
+            "column 'a': nested timestamps are written as text, but timestamp(millis)",
+        ),
+        ("a map<string, array<timestamp(nanos)>>", None, "column 'a': nested timestamps are written as text"),
     ],
 )
 def test_columns_that_a_topic_cannot_be_given_are_refused(columns, key, error):

@@ -145,7 +145,7 @@ def test_a_topic_gets_the_whole_state_where_it_is_empty_and_is_refused_where_it_
     stock.run("b", made)
     address = stock.destination.address
     detach(stock.ledger, "line", address, "for the test", "me")
-    with pytest.raises(DestinationRefused, match="the topic has records, among which keys may be that have no row"):
+    with pytest.raises(DestinationRefused, match="the topic is not empty and may contain keys that have since been"):
         attach(stock.ledger, stock.spec, address, How.ANEW, "for the test", "me", stock.opens)
     stock.is_whole()
 

@@ -108,7 +108,7 @@ def test_a_revision_is_a_run_of_its_own(line: Line, told: Receiver):
 
 
 def test_without_kafka_there_is_no_name_for_a_topic(receiver, ledger_url):
-    with Eye(ledger_url, None) as eye, pytest.raises(SettingsError, match="set RATCHET_KAFKA"):
+    with Eye(ledger_url, None) as eye, pytest.raises(SettingsError, match="Set RATCHET_KAFKA"):
         Exporter(eye, 1, "127.0.0.1", None)
 
 

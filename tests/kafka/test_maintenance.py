@@ -126,13 +126,13 @@ def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_
     # Nobody has asked for what came to `dated` and `new`, and what came to `arriving` is the triggerer's to look for.
     assert sorted(name for name, _ in rig.started) == ["lost", "waiting"]
     assert all(run_id.startswith("maintenance_") for _, run_id in rig.started)
-    assert list(failed) == ["gone"] and "there is no topic" in failed["gone"]
+    assert list(failed) == ["gone"] and "not found at" in failed["gone"]
     for spec in (waiting, idle, busy, queued, dated, arriving):
         assert rig.mirrored(spec)[0] in (2, 3), spec.name
     assert rig.mirrored(lost) == {0: 0, 1: 0} or rig.mirrored(lost) == {}
     lines = "\n".join(said)
     assert "lost: transaction 1: run away was lost, its claim is ended" in lines
-    assert "queued: no run is due, as one is about to begin: 4 records wait" in lines
+    assert "queued: no run is due, as one is about to begin: 4 records are waiting" in lines
     assert "nowhere: " not in lines and "idle: starts" not in lines
 
 

@@ -72,17 +72,17 @@ def test_a_pattern_finds_topics_by_their_whole_names_behind_those_that_are_known
     assert client.offsets(source, known=KnownLogs(known)).topics.names == (named[1], named[2], named[0])
     everything = client.offsets(spec_of(pattern=rf"{start}.*|{MARKS}|__consumer_offsets").source)
     assert set(everything.topics.names) == {*named}
-    with pytest.raises(UnknownTopic, match=f"has a name that the pattern '{start}' matches as a whole; create one"):
+    with pytest.raises(UnknownTopic, match=f"fully matches the pattern '{start}'. Create a matching topic"):
         client.offsets(spec_of(pattern=start).source)
 
 
 def test_topics_that_are_not_there_are_named(client, named):
-    with pytest.raises(UnknownTopic, match="there are no topics 'absent', 'gone' at"):
+    with pytest.raises(UnknownTopic, match="topics 'absent', 'gone' not found at"):
         client.offsets([*named, "absent", "gone"])
     known = KnownLogs(Topics.one("gone", "id"), may_lack=True)
     found = client.offsets(named, known=known)
     assert found.topics.ids.keys() == {*named} and found.topics.names == ("gone", *named)
-    with pytest.raises(UnknownTopic, match="there is no topic 'gone'"):
+    with pytest.raises(UnknownTopic, match="topic 'gone' not found"):
         client.offsets(["gone"], known=known)
 
 
@@ -148,9 +148,9 @@ def test_a_line_of_several_topics_goes_on_and_shows_its_offsets_by_topic(
         (said,) = [
             f for check in checks(kafka_properties, ledger, [spec]) if check.code == "topic-id" for f in check.look()
         ]
-        assert (said.severity, f"topic {joins} joins with the next run" in said.what) == (Severity.OK, True)
+        assert (said.severity, f"the next run adds topic {joins}" in said.what) == (Severity.OK, True)
         begun = driven.begin(spec, "b")
-        assert f"topic {joins} joins the line by join=earliest: {joins}-0 at 0" in begun.message
+        assert f"added topic {joins} to the pipeline with join=earliest: {joins}-0 at 0" in begun.message
         driven.finish(spec, begun, "b")
         mirror(ledger, spec, client)
     shown = client.mirrored("ratchet-several", [*named, joins])

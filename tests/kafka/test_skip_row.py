@@ -16,7 +16,7 @@ from .sent import sending, spec_of
 def test_a_row_of_two_megabytes_is_identified_and_skipped(ledger_url, kafka_properties, make_topic):
     with Ledger(ledger_url) as ledger:
         pipeline = sending(ledger, kafka_properties, spec_of(make_topic(3)))
-        with pytest.raises(DestinationRefused, match="larger than the topic takes"):
+        with pytest.raises(DestinationRefused, match="exceeds the topic's max.message.bytes"):
             pipeline.run("a", lambda p, o: {"k": "x" * (2_000_000 if (p, o) == (1, 3) else 1), "a": o})
         assert str(refusal_of(ledger).row) == "the row from t-1 offset 3 in transaction 1"
         assert pipeline.records() == []

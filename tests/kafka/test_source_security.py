@@ -107,14 +107,18 @@ def records(properties: dict[str, str]) -> None:
 def test_a_wrong_password_is_said_at_once_and_in_the_brokers_words(properties, caplog):
     login = properties["sasl.jaas.config"].replace("s3cret", "wrong-word")
     said = refused(records, {**properties, "sasl.jaas.config": login}, caplog)
-    assert said.startswith(f"SettingsError: no connection to Kafka at {properties['bootstrap.servers']}: ")
+    assert said.startswith(f"SettingsError: cannot connect to Kafka at {properties['bootstrap.servers']}: ")
     assert "Authentication failed" in said
     assert f"sasl.mechanism ({properties['sasl.mechanism']}) and sasl.jaas.config (user ann)" in said
 
 
 def test_a_mechanism_that_the_broker_does_not_know(secure, caplog):
     said = refused(records, by("SCRAM-SHA-256", secure.kafka), caplog)
-    assert said.startswith("SettingsError") and "the broker knows other mechanisms: " in said and "PLAIN" in said
+    assert (
+        said.startswith("SettingsError")
+        and "the broker supports only these SASL mechanisms: " in said
+        and "PLAIN" in said
+    )
 
 
 def test_a_certificate_that_is_not_trusted_is_said_at_once(secure, caplog):

@@ -126,7 +126,7 @@ def test_a_partition_whose_brokers_are_all_gone_is_given_up(cluster, client, sai
     reading = ColumnarSource(cluster.kafka, fetch_bytes=2**20).read([OffsetRange(topic, 0, 0, RECORDS)])
     first = rows([next(reading)])
     os.kill(pid, signal.SIGKILL)
-    with pytest.raises(BrokerUnreachable, match=f"{topic}-0|connection to a broker"):
+    with pytest.raises(BrokerUnreachable, match=f"{topic}-0|connection to a Kafka broker"):
         first += rows(reading)
     assert reading.reached[topic, 0] == reading.records < RECORDS
     until("the broker is started again", lambda: came_back(cluster, said, victim, pid))

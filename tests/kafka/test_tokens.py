@@ -145,15 +145,15 @@ def test_other_names_ask_for_the_same(properties, identity, given):
     [
         (
             {tokens.CLIENT_SECRET: "wrong-word"},
-            "gives client ann no token: it answers 401 Unauthorized: invalid_",
+            "returned no token for client ann: HTTP 401 Unauthorized: invalid_",
         ),
-        ({tokens.CLIENT_ID: "bob"}, "gives client bob no token: it answers 401 Unauthorized"),
+        ({tokens.CLIENT_ID: "bob"}, "returned no token for client bob: HTTP 401 Unauthorized"),
         (
             {tokens.ENDPOINT: "http://127.0.0.1:1/token"},
-            "BrokerUnreachable: no token for Kafka from http://127.0.0.1:1",
+            "BrokerUnreachable: cannot get a Kafka token from http://127.0.0.1:1",
         ),
-        ({tokens.ENDPOINT: "nowhere"}, "SettingsError: the token endpoint ://nowhere cannot be asked"),
-        ({tokens.CLIENT_SECRET: ""}, "SettingsError: a login by OAUTHBEARER needs sasl.oauthbearer.client.cred"),
+        ({tokens.ENDPOINT: "nowhere"}, "SettingsError: request to the token endpoint ://nowhere failed"),
+        ({tokens.CLIENT_SECRET: ""}, "SettingsError: OAUTHBEARER authentication requires sasl.oauthbearer.client.cred"),
     ],
 )
 def test_a_token_that_is_not_given_is_said_with_what_to_correct(properties, ask, change, said, caplog):
@@ -174,7 +174,7 @@ def test_an_endpoint_that_is_out_of_order_is_an_outage(properties, identity, sta
 def test_a_token_that_brokers_do_not_take_is_a_refused_login(properties, identity, scratch, caplog):
     with Identity(scratch / "other-keys.json", {"ann": SECRET}) as stranger:
         said = refused(records, {**properties, tokens.ENDPOINT: stranger.url}, caplog)
-    assert said.startswith("SettingsError: no connection to Kafka at ") and "(user ann)" in said
+    assert said.startswith("SettingsError: cannot connect to Kafka at ") and "(user ann)" in said
 
 
 def test_a_token_is_asked_for_again_when_most_of_its_time_is_over(properties, identity, monkeypatch):
@@ -195,7 +195,7 @@ def test_an_endpoint_that_is_away_between_two_connections_is_said(properties, id
         monkeypatch.setattr(token_provider, "_kept", {})
         identity.broken = 503
         try:
-            assert "no token for Kafka" in refused(lambda _: client.versions(), properties, caplog)
+            assert "cannot get a Kafka token" in refused(lambda _: client.versions(), properties, caplog)
         finally:
             identity.broken = None
         assert client.versions()

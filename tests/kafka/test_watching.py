@@ -128,7 +128,11 @@ def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig
             rig.send(many, 1)
             await rig.until("both are told", lambda: {"later", "many"} <= rig.fired.keys())
             await rig.looks(5)
-            told = {"at_once": ["3 records wait"], "many": ["10 records wait"], "later": ["2 records wait"]}
+            told = {
+                "at_once": ["3 records are waiting"],
+                "many": ["10 records are waiting"],
+                "later": ["2 records are waiting"],
+            }
             assert rig.fired == told
         await asyncio.gather(*tasks, return_exceptions=True)
         await rig.until("nobody watches", lambda: not watching._OF)
@@ -136,7 +140,7 @@ def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig
     with capture_logs() as lines:
         asyncio.run(scenario())
     said = [line["event"] for line in lines if line["log_level"] == "warning"]
-    assert len(said) == 1 and f"topic {later.source.name!r} is not there" in said[0]
+    assert len(said) == 1 and f"topic {later.source.name!r} does not exist" in said[0]
 
 
 def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(rig: Rig):
@@ -149,7 +153,7 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
         with ended(tasks):
             await rig.until("it is told", lambda: "late" in rig.fired)
             await rig.looks(3)
-            assert rig.fired == {"late": ["the line begins with this run, at the last stable offsets"]}
+            assert rig.fired == {"late": ["the pipeline starts with this run, at the last stable offsets"]}
             offsets = partial(rig.client.offsets, spec.source.name)
             assert isinstance(begin(rig.ledger, spec, Run("late", "a"), offsets, always_active), Skipped)
             rig.send(spec, 4)
@@ -157,7 +161,7 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
             assert len(rig.fired["late"]) == 1
             rig.send(spec, 1)
             await rig.until("its records are told", lambda: len(rig.fired["late"]) == 2)
-            assert rig.fired["late"][1] == "5 records wait"
+            assert rig.fired["late"][1] == "5 records are waiting"
         await asyncio.gather(*tasks, return_exceptions=True)
 
     asyncio.run(scenario())
@@ -176,12 +180,12 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             rig.coming = {}
             await rig.until("it is told", lambda: len(rig.fired.get("busy", [])) == 1)
             first = rig.begin(spec, "first")
-            await rig.until("six are left", lambda: rig.fired["busy"][1:] == ["6 records wait"])
+            await rig.until("six are left", lambda: rig.fired["busy"][1:] == ["6 records are waiting"])
             second = rig.begin(spec, "second")
             await rig.looks()
             assert len(rig.fired["busy"]) == 2, "so many are in flight as may be"
             rig.finish(spec, first, "first")
-            await rig.until("two are left", lambda: rig.fired["busy"][2:] == ["2 records wait"])
+            await rig.until("two are left", lambda: rig.fired["busy"][2:] == ["2 records are waiting"])
             third = rig.begin(spec, "third")
             rig.finish(spec, second, "second")
             rig.finish(spec, third, "third")
@@ -198,14 +202,14 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             assert len(rig.fired["busy"]) == 4
             with rig.ledger.begin() as conn:
                 conn.execute(text("update ratchet.transactions set halted_at = null where txid = 4"))
-            await rig.until("it is told", lambda: rig.fired["busy"][4:] == ["1 record waits"])
+            await rig.until("it is told", lambda: rig.fired["busy"][4:] == ["1 record is waiting"])
             # Where a person has paused it, none is asked for, and one that was asked for and skipped is, at once after.
             pause_at(rig.ledger, spec, None, "why", "me")
             await rig.looks(5)
             assert len(rig.fired["busy"]) == 5
             resumed = time.monotonic()
             resume(rig.ledger, spec, "why", "me")
-            await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record waits"])
+            await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record is waiting"])
             assert time.monotonic() - resumed < FIRST_SECONDS
 
     asyncio.run(scenario())
@@ -235,10 +239,10 @@ def test_a_server_that_is_lost_is_said_once_and_the_watch_goes_on_when_it_is_the
             await rig.until("it was tried again", lambda: failed > 2)
             rig.kafka, rig.url = there
             await rig.until("it is told", lambda: "shaken" in rig.fired)
-            assert rig.fired == {"shaken": ["2 records wait"]}
+            assert rig.fired == {"shaken": ["2 records are waiting"]}
 
     with capture_logs() as lines:
         asyncio.run(scenario())
     said = [line["event"] for line in lines]
-    assert sum("1 pipeline is not watched, tries again: " in line for line in said) == 1
-    assert sum("the servers answer again" in line for line in said) == 1
+    assert sum("cannot watch 1 pipeline, retrying: " in line for line in said) == 1
+    assert sum("the servers are reachable again" in line for line in said) == 1

@@ -87,7 +87,7 @@ def test_a_run_takes_fewer_records_where_it_is_told_to(ledger, log):
 def test_no_backlog_is_a_skip_without_a_txid(ledger, log):
     log.stable = {0: 0, 1: 0}
     skipped = begin(ledger, SPEC, Run("dag", "a"), log.offsets, always_active)
-    assert skipped.reason == Skip.NO_RECORDS and "no records wait" in skipped.message
+    assert skipped.reason == Skip.NO_RECORDS and "no records are waiting" in skipped.message
 
 
 def test_records_behind_an_undecided_kafka_transaction_are_said_and_of_one_that_hangs_also_by_who_plans(ledger, log):
@@ -100,14 +100,19 @@ def test_records_behind_an_undecided_kafka_transaction_are_said_and_of_one_that_
 
     skipped = begin(ledger, SPEC, Run("dag", "b"), behind(datetime.now(UTC)), always_active)
     assert skipped.reason == Skip.NO_RECORDS
-    assert "12 offsets of t-1 from 5 on wait for a Kafka transaction of producer 7 (epoch 0)" in skipped.message
-    assert "may hang" not in skipped.message
+    assert (
+        "12 offsets of t-1 starting at 5 are blocked by an open Kafka transaction of producer 7 (epoch 0)"
+        in skipped.message
+    )
+    assert "may be hanging" not in skipped.message
     log.stable[0] = 6
     begun = begin(ledger, SPEC, Run("dag", "b"), behind(datetime.now(UTC)), always_active)
-    assert "wait for a Kafka transaction" not in begun.message
+    assert "blocked by an open Kafka transaction" not in begun.message
     log.stable[0] = 7
     begun = begin(ledger, SPEC, Run("dag", "c"), behind(datetime.now(UTC) - timedelta(hours=1)), always_active)
-    assert "allocated; 12 offsets of t-1 from 5 on wait" in begun.message and "may hang" in begun.message
+    assert (
+        "allocated; 12 offsets of t-1 starting at 5 are blocked" in begun.message and "may be hanging" in begun.message
+    )
 
 
 @pytest.mark.invariant("I2")
@@ -197,7 +202,7 @@ def test_an_answer_about_logs_is_of_use_only_where_the_same_is_known_of_them_sti
 def test_a_topic_made_again_is_another_topic(ledger, log):
     start(ledger, SPEC, log, "a")
     log.topic_id = "second"
-    with pytest.raises(TopicChanged, match="deleted and made again"):
+    with pytest.raises(TopicChanged, match="deleted and recreated"):
         begin(ledger, SPEC, Run("dag", "b"), log.offsets, always_active)
 
 
@@ -213,7 +218,7 @@ def test_records_of_a_partition_that_was_seen_and_not_yet_planned_are_not_lost_s
 def test_a_target_that_no_longer_fits_is_named_before_anything_is_begun(ledger, log):
     with ledger.begin() as conn:
         conn.execute(text("alter table rows rename column a to b"))
-    with pytest.raises(NotMigrated, match="sink 'rows': column .*rows.a does not exist; nothing was begun"):
+    with pytest.raises(NotMigrated, match="sink 'rows': column .*rows.a does not exist; no transaction was started"):
         start(ledger, SPEC, log, "a")
     with ledger.begin() as conn:
         assert conn.execute(select(transactions)).all() == []
@@ -246,7 +251,9 @@ def test_a_later_interval_takes_the_records_of_those_before_which_then_skip_and_
     start(ledger, DATED, dated, "two", interval_end=TWO)
     skipped = begin(ledger, DATED, Run("dag", "noon"), dated.offsets, always_active, interval_end=NOON)
     assert isinstance(skipped, Skipped)
-    assert "no records from before 2026-01-01 12:00:00 UTC wait in topic t: transaction 1 took" in skipped.message
+    assert (
+        "no records from before 2026-01-01 12:00:00 UTC are waiting in topic t: transaction 1 took" in skipped.message
+    )
 
 
 def test_a_run_that_comes_too_late_for_its_interval_is_told_who_took_its_records(ledger, dated):
@@ -274,7 +281,7 @@ def test_how_late_a_record_may_be_is_by_the_ledgers_clock_and_looked_for_from_wh
     spec = DATED.model_copy(update={"max_future": timedelta(hours=3)})
     dated.ahead = {0: Ahead(3, 4_070_908_800_000, 1)}
     begun = start(ledger, spec, dated, "noon", interval_end=NOON)
-    assert "allocated; the record at offset 3 of t-0 is stamped 2099-01-01 00:00:00 UTC: more" in begun.message
+    assert "allocated; the record at offset 3 of t-0 is timestamped 2099-01-01 00:00:00 UTC: more" in begun.message
     with ledger.begin() as conn:
         now = conn.execute(text("select clock_timestamp()")).scalar_one()
     start(ledger, spec, dated, "one", interval_end=ONE, max_records=3)

@@ -81,8 +81,8 @@ def test_a_line_begins_by_the_rule_of_its_spec_and_its_history_says_so(ledger, c
     spec = of(rule)
     found = begin(ledger, spec, Run("dag", "a"), cut.offsets, always_active)
     assert starts(ledger) == at
-    left = f"; the {before} offsets that Kafka had before that are no part of it" if before else ""
-    said = f"the line begins by begin={named}: t-0 at {at[0]}, t-1 at {at[1]}{left}"
+    left = f"; {before} earlier offsets in Kafka are skipped" if before else ""
+    said = f"the pipeline starts with begin={named}: t-0 at {at[0]}, t-1 at {at[1]}{left}"
     assert found.message.endswith(said) or f"{said}; 2 slices" in found.message or f"{said}; 1 slice" in found.message
     # What is behind the undecided transaction comes when it is decided.
     cut.stable = {0: 22, 1: 14}
@@ -100,7 +100,7 @@ def test_a_line_begins_by_the_rule_of_its_spec_and_its_history_says_so(ledger, c
     begun = [found]
     while isinstance(more := begin(ledger, spec, Run("dag", f"c{len(begun)}"), cut.offsets, always_active), Begun):
         begun.append(more)
-    assert "begins by" not in more.message
+    assert "starts with begin=" not in more.message
     got = sorted(place for each in begun for place in positions_of(each))
     assert got == [(p, o) for p in (0, 1) for o in range(at[p], cut.stable[p])]
 
@@ -165,18 +165,24 @@ def test_a_partition_that_comes_later_begins_at_zero_whatever_the_rule(ledger, l
 @pytest.mark.parametrize(
     ("rule", "said"),
     [
-        ({0: 2, 1: 0}, "the log of partition 0 is from offset 3 to 20, and 2 is not within"),
-        ({0: 3, 1: 13}, "the log of partition 1 is from offset 0 to 12, and 13 is not within"),
-        ({0: 3, 1: 0, 4: 0}, "topic t has no partition 4; it has 0, 1;"),
-        ({0: 3}, "topic t has partition 1 as well, and nothing says where it begins"),
-        (datetime(2999, 1, 1, tzinfo=UTC), "2999-01-01 00:00:00 UTC has not come yet"),
+        (
+            {0: 2, 1: 0},
+            "offset 2 is out of range for partition 0; no transaction was started. Use an offset from 3 to 20",
+        ),
+        (
+            {0: 3, 1: 13},
+            "offset 13 is out of range for partition 1; no transaction was started. Use an offset from 0 to 12",
+        ),
+        ({0: 3, 1: 0, 4: 0}, "topic t has no partition 4, only 0, 1;"),
+        ({0: 3}, "no start offset is given for partition 1 of topic t"),
+        (datetime(2999, 1, 1, tzinfo=UTC), "2999-01-01 00:00:00 UTC is in the future"),
     ],
     ids=["below", "above", "absent", "unnamed", "to come"],
 )
 def test_a_beginning_that_there_is_not_is_refused_and_nothing_is_begun(ledger, cut, rule, said):
     cut.since[datetime(2999, 1, 1, tzinfo=UTC)] = {0: 20, 1: 12}
     spec = of(rule)
-    with pytest.raises(SpecError, match=f"line: Topic.begin: .*{said}.*nothing was begun"):
+    with pytest.raises(SpecError, match=f"line: Topic.begin: (?=.*no transaction was started).*{said}"):
         begin(ledger, spec, Run("dag", "a"), cut.offsets, always_active)
     with ledger.begin() as conn:
         assert conn.execute(select(pipelines)).all() == []
@@ -192,11 +198,11 @@ def test_a_beginning_that_there_is_not_is_refused_and_nothing_is_begun(ledger, c
 def test_a_dry_run_says_where_a_line_would_begin_and_keeps_nothing_of_it(ledger, cut):
     for rule, _, named, _ in RULES:
         found = upcoming(ledger, of(rule), cut.offsets)
-        assert str(found.begins).startswith(f"the line begins by begin={named}: t-0 at ")
+        assert str(found.begins).startswith(f"the pipeline starts with begin={named}: t-0 at ")
         assert sum(f"begin={named}:" in line for line in lines_of(found)) == 1
     assert found.waiting == {0: 0, 1: 0} and starts(ledger) == {}
     begin(ledger, of("latest"), Run("dag", "a"), cut.offsets, always_active)
-    assert "by begin=latest" in str(upcoming(ledger, of("earliest"), cut.offsets).begins)
+    assert "with begin=latest" in str(upcoming(ledger, of("earliest"), cut.offsets).begins)
     cut.stable[0] += 1
     start(ledger, of("latest"), cut, "b")
     assert upcoming(ledger, of("latest"), cut.offsets).begins is None
@@ -206,7 +212,7 @@ def test_of_many_partitions_some_are_named(ledger, log):
     log.beginning, log.stable = dict.fromkeys(range(40), 0), dict.fromkeys(range(40), 2)
     begun = begin(ledger, of({p: 1 for p in range(40)}, PLAIN), Run("dag", "a"), log.offsets, always_active)
     assert re.search(
-        r"begin=\{0: 1, 1: 1, [0-9:, ]+…: t-0 at 1, t-1 at 1, t-2 at 1 and 37 more; the 40 offsets", begun.message
+        r"begin=\{0: 1, 1: 1, [0-9:, ]+…: t-0 at 1, t-1 at 1, t-2 at 1 and 37 more; 40 earlier offsets", begun.message
     )
     assert len(begun.message) < 500
     assert len(first_event(ledger).detail["begins"]["starts"]) == 40
@@ -216,7 +222,9 @@ def test_another_rule_changes_nothing_later_and_is_said_once(ledger, log):
     first = start(ledger, of("earliest"), log, "a")
     same = start(ledger, of("earliest"), log, "b")
     assert "Topic.begin" not in first.message + same.message
-    said = "Topic.begin is latest now, and the line has begun by earliest: it goes on where its plans have ended"
+    said = (
+        "Topic.begin is now latest, but the pipeline started with earliest and continues from its last planned offsets"
+    )
     changed = start(ledger, of("latest"), log, "c")
     assert changed.message.split("; ")[1] == said and first_event(ledger, 3).detail["why"] == f"allocated; {said}"
     assert taken(changed) == ["t-0[20,30)", "t-1[20,30)"]
@@ -258,7 +266,7 @@ def test_what_is_lost_behind_the_beginning_is_one_and_its_transaction_says_where
         begin(ledger, spec, Run("dag", "b"), log.offsets, always_active)
     accept_loss(ledger, spec, log.offsets, "for the test", "me")
     event = first_event(ledger)
-    assert event.detail["why"].startswith("records are lost; the line begins by begin=latest: t-0 at 50")
+    assert event.detail["why"].startswith("records are lost; the pipeline starts with begin=latest: t-0 at 50")
     assert event.detail["begins"]["starts"] == {"0": 50, "1": 50}
     assert taken(start(ledger, spec, log, "c")) == ["t-0[53,60)"]
 
@@ -312,6 +320,8 @@ def test_a_line_that_is_dropped_amid_a_begin_begins_by_no_answer_that_lacks_its_
             migrate(ledger_url, [spec])
         return said
 
-    with pytest.raises(Fenced, match="the line was dropped while this run began; nothing was begun"):
+    with pytest.raises(
+        Fenced, match="the pipeline was dropped while this run was starting, so no transaction was started"
+    ):
         begin(ledger, spec, Run("dag", "b"), offsets, always_active)
     assert taken(start(ledger, spec, log, "b")) == ["t-0[7,17)", "t-1[7,17)"]

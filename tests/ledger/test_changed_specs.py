@@ -95,7 +95,7 @@ def change_to(line: Grown, *changes: Change) -> None:
             with line.ledger.begin() as conn:
                 conn.execute(text(change.alters))
     if not all(change.begins for change in changes):
-        with pytest.raises(NotMigrated, match="nothing was begun; `ratchet migrate`"):
+        with pytest.raises(NotMigrated, match="no transaction was started. Run `ratchet migrate`"):
             begin(line.ledger, spec, Run("dag", "early"), line.log.offsets, always_active)
     line.migrated(spec)
     line.is_right()
@@ -108,7 +108,7 @@ def refuse(line: Grown, change: Change) -> None:
         with line.ledger.begin() as conn:
             conn.execute(text(change.alters))
     spec = change.of(line.spec)
-    with pytest.raises(NotMigrated, match="nothing was begun; `ratchet migrate`"):
+    with pytest.raises(NotMigrated, match="no transaction was started. Run `ratchet migrate`"):
         begin(line.ledger, spec, Run("dag", "early"), line.log.offsets, always_active)
     with pytest.raises(NotMigrated, match=change.refused), line.ledger.snapshot() as conn:
         differences(conn, spec)
@@ -217,7 +217,7 @@ def test_a_change_is_taken_back_until_rows_bear_it_out(grown, name, refused):
     line, changed = grown(GROWN), NAMED[name].of(GROWN)
     line.migrated(changed)
     if refused:
-        with pytest.raises(NotMigrated, match=f"{refused}.*; where it was run for a newer spec than this one, deploy"):
+        with pytest.raises(NotMigrated, match=f"{refused}.* If it was already run for a newer spec, deploy"):
             begin(line.ledger, GROWN, Run("dag", "rolled back"), line.log.offsets, always_active)
     line.migrated(GROWN)
     line.is_right()
@@ -247,5 +247,5 @@ def test_a_column_that_a_person_drops_from_a_table_of_their_own_is_told_by_verif
     line.migrated(NAMED["own: column dropped"].of(GROWN))
     with line.ledger.begin() as conn:
         conn.execute(text("alter table mine drop column b"))
-    told = [f"mine: transaction {txid} was written with column b, which is gone" for txid in (1, 2, 4)]
+    told = [f"mine: transaction {txid} was written with column b, which no longer exists" for txid in (1, 2, 4)]
     assert line.faults() == told

@@ -44,7 +44,7 @@ def test_a_halted_line_is_seen_tried_again_and_seen_to_go_on(ledger, log, ratche
     status, out, _ = ratchet("retry", "line")
     assert (status, out) == (
         0,
-        "line: transaction 1 is OPEN and may be tried again; the next run of any kind goes on with it\n",
+        "line: transaction 1 is OPEN and can be retried; the next run of any kind continues it\n",
     )
     begun = start(ledger, SPEC, log, "d")
     prepare(ledger, SPEC, begun)
@@ -61,7 +61,7 @@ def test_void_needs_a_reason_says_what_it_would_do_and_is_kept_in_the_history(le
     status, out, _ = ratchet("void", "line", "1", "--reason", "bad file", "--dry-run")
     assert status == 0 and "nothing was changed" in out and state(ledger, 1) == State.OPEN
     status, out, _ = ratchet("void", "line", "1", "--reason", "bad file")
-    given_up = "gives up 20 records at most, and commits nothing of t-0[0,10), t-1[0,10)"
+    given_up = "skipping up to 20 records in t-0[0,10), t-1[0,10)"
     assert status == 0 and f"transaction 1 is VOIDED, {given_up}" in out
     assert state(ledger, 1) == State.VOIDED
     status, out, _ = ratchet("history", "line", "1")
@@ -105,7 +105,7 @@ def test_the_status_of_a_pipeline_whose_tables_were_never_made_says_so(ledger_ur
     migrate(ledger_url, [])
     (answered,) = [each for each in json.loads(ratchet("status", "--json")[1]) if each["pipeline"] == "line"]
     assert (answered["has_tables"], answered["head"]) == (False, 0)
-    assert "  its tables are missing: `ratchet migrate line` makes them\n" in ratchet("status", "line")[1]
+    assert "  its tables are missing; run `ratchet migrate line` to create them\n" in ratchet("status", "line")[1]
     assert ratchet("migrate", "line")[0] == 0
     assert ratchet("status", "line")[1] == "line: the head is 0 of 0, the last commit was never\n"
 
@@ -151,7 +151,7 @@ def test_abort_begins_nothing_and_the_next_run_does(ledger, log, ratchet):
 
 def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledger, log, ratchet):
     log.stable = {0: 99, 1: 99}
-    assert "the ledger has nothing of pipeline line yet" in ratchet("pause-at", "line", "--reason", "x")[2]
+    assert "pipeline line is not in the ledger yet" in ratchet("pause-at", "line", "--reason", "x")[2]
     committed(ledger, log, "a")
     start(ledger, SPEC, log, "b")
     assert ratchet("pause-at", "line")[0] == 2
@@ -161,8 +161,8 @@ def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledge
     paused, head = out.splitlines()
     assert status == 0 and head == "the head is 1"
     assert re.fullmatch(
-        r"line is paused behind transaction 2 by \S+ by command since 20.+ UTC: audit; "
-        "`ratchet resume line --reason …` lets it go on",
+        r"line is paused after transaction 2 by \S+ by command since 20.+ UTC: audit; "
+        "run `ratchet resume line --reason …` to continue",
         paused,
     )
     assert f"  PAUSED: {paused}" in ratchet("status", "line")[1].splitlines()
@@ -171,8 +171,8 @@ def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledge
     assert paused in ratchet("show", "line", "2")[1] and "pause-at" in ratchet("history", "line", "2")[1]
     assert json.loads(ratchet("show", "line", "2", "--json")[1])["pause"] == line["pause"]
     answer = json.loads(ratchet("resume", "line", "--reason", "done", "--json")[1])
-    assert (answer["pause"], answer["lifted"]["txid"], answer["said"][0]) == (None, 2, "line goes on")
-    assert "line is not paused; nothing was changed" in ratchet("resume", "line", "--reason", "done")[2]
+    assert (answer["pause"], answer["lifted"]["txid"], answer["said"][0]) == (None, 2, "line is resumed")
+    assert "line is not paused, so nothing was changed" in ratchet("resume", "line", "--reason", "done")[2]
 
 
 def test_verify_ends_with_3_and_names_the_fault(ledger, log, ratchet):
@@ -183,7 +183,7 @@ def test_verify_ends_with_3_and_names_the_fault(ledger, log, ratchet):
         conn.execute(text('delete from ratchet_delta."public.rows" where _offset = 3'))
     status, out, _ = ratchet("verify", "line")
     assert status == 3 and "FAULT rows: rows and checksums" in out
-    assert "rows: transaction 1 has 18 rows, its votes say 20" in out
+    assert "rows: transaction 1 has 18 rows, but its votes record 20" in out
     assert any(check["faults"] for check in json.loads(ratchet("verify", "line", "--json")[1]))
 
 
@@ -193,7 +193,7 @@ def test_a_loss_is_looked_for_in_the_topic_itself_which_the_environment_names(le
 
     start(ledger, SPEC, log, "a")
     status, _, err = ratchet("accept-loss", "line", "--reason", "x", RATCHET_KAFKA="")
-    assert status == 1 and "RATCHET_KAFKA names no Kafka" in err
+    assert status == 1 and "RATCHET_KAFKA is missing or invalid" in err
     admin = KafkaAdminClient(bootstrap_servers=kafka_properties["bootstrap.servers"])
     # Another module may have made it in this Kafka.
     admin.create_topics([NewTopic("t", 2, 1)], raise_errors=False)
@@ -215,13 +215,13 @@ def test_the_time_since_which_keys_are_elsewhere_has_a_zone(ledger, log, ratchet
     start(ledger, SPEC, log, "a")
     for said in ("yesterday", "2024-05-01T10:00:00"):
         status, _, err = ratchet("repartitioned", "line", "--reason", "x", "--at", said)
-        assert status == 1 and f"--at {said} is no moment with a time zone" in err
+        assert status == 1 and f"--at {said} is not a timestamp with a time zone" in err
     admin = KafkaAdminClient(bootstrap_servers=kafka_properties["bootstrap.servers"])
     admin.create_topics([NewTopic("t", 2, 1)], raise_errors=False)
     admin.close()
     asked = ("repartitioned", "line", "--reason", "x", "--at", "2024-05-01T10:00:00+02:00", "--dry-run")
     status, _, err = ratchet(*asked, RATCHET_KAFKA=json.dumps(kafka_properties))
-    assert status == 1 and "made again; nothing was planned; `ratchet accept-loss line --reason …`" in err
+    assert status == 1 and "in the ledger; nothing was planned. Run `ratchet accept-loss line --reason …`" in err
 
 
 MISFITS = {
@@ -258,7 +258,7 @@ def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledge
 @pytest.mark.parametrize(
     ("url", "said"),
     [
-        ("", "no ledger is named; set RATCHET_LEDGER_URL"),
+        ("", "no ledger is configured. Set RATCHET_LEDGER_URL"),
         ("postgresql://nobody:canary@127.0.0.1:1/none", "does not answer"),
         ("nonsense", "the ledger's URL cannot be read"),
     ],
@@ -277,24 +277,24 @@ def test_a_range_is_replayed_taken_back_and_refused_in_words(ledger, log, ratche
         "error RAT-406: line: transaction 9 is not committed yet: the head is 3"
     )
     assert (
-        "--to 1 is before --from 2; --to is the last one, so give it 2 or more"
+        "--to 1 is before --from 2. Set --to, the last transaction of the range, to 2 or higher."
         in ratchet("replay", "line", "--from", "2", "--to", "1", "--reason", "x")[2]
     )
     status, out, _ = ratchet("replay", "line", "--from", "1", "--to", "2", "--reason", "corrected", "--json")
     said = json.loads(out)
     assert (status, said["txids"], said["waiting"], said["left_out"]) == (0, [1, 2], 2, [])
-    assert "2 replays are asked for and wait for a run" in ratchet("status", "line")[1]
+    assert "2 replays are queued for the next runs" in ratchet("status", "line")[1]
     status, out, _ = ratchet("replay", "line", "--from", "1", "--cancel", "--reason", "a mistake")
-    assert (status, out) == (0, "line: transaction 1: no revision is asked for any more; 1 wait\n")
+    assert (status, out) == (0, "line: transaction 1: replay cancelled; 1 still queued\n")
     assert start(ledger, SPEC, log, "d").how == "allocated"
     told = ratchet("history", "line", "1")[1]
-    assert ": replay by " in told and "not any more: a mistake" in told
+    assert ": replay by " in told and "cancelled: a mistake" in told
 
 
 def test_dead_letters_are_released_taken_back_and_refused_in_words(whole, ratchet):
     assert ratchet("release", "line")[0] == 2
     assert (
-        "--to 1 is before --from 2; --to is the last one, so give it 2 or more"
+        "--to 1 is before --from 2. Set --to, the last transaction of the range, to 2 or higher."
         in ratchet("release", "line", "--from", "2", "--to", "1", "--reason", "x")[2]
     )
     assert ratchet("release", "line", "--error", "maybe", "--reason", "x")[2].startswith(
@@ -304,10 +304,10 @@ def test_dead_letters_are_released_taken_back_and_refused_in_words(whole, ratche
     said = json.loads(out)
     assert (status, said["letters"], said["waiting"], said["left_out"]) == (0, {"1": 2, "3": 2}, 2, [])
     status, out, _ = ratchet("release", "line", "--from", "1", "--reason", "corrected")
-    assert out.startswith("line: transactions 1, 3: a revision or a release was asked for before, and waits\n")
-    assert "a release of dead letters is asked for by " in ratchet("show", "line", "3")[1]
+    assert out.startswith("line: transactions 1, 3: a revision or release is already queued\n")
+    assert "a release of dead letters was requested by " in ratchet("show", "line", "3")[1]
     status, out, _ = ratchet("replay", "line", "--from", "1", "--cancel", "--reason", "a mistake")
-    assert (status, out) == (0, "line: transaction 1: no revision is asked for any more; 1 wait\n")
+    assert (status, out) == (0, "line: transaction 1: replay cancelled; 1 still queued\n")
     assert ": release by " in ratchet("history", "line", "1")[1]
 
 

@@ -41,7 +41,10 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
     assert status == 0 and "nothing was changed" in out and len(appended(ledger)) == 20
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--yes", "--json")
     answer = json.loads(out)
-    assert answer.pop("said")[0] == "line: rows: 2 rows of transaction 1 are erased; none of these is revised any more"
+    assert (
+        answer.pop("said")[0]
+        == "line: rows: 2 rows of transaction 1 were erased; affected transactions can no longer be revised"
+    )
     assert {copy["kind"] for copy in answer.pop("copies")} == {"sink", "source", "database", "logs"}
     assert answer == {
         "pipeline": "line",
@@ -67,7 +70,7 @@ def test_a_line_is_dropped_when_a_person_has_said_why_and_yes(ledger, log, ratch
     assert status == 0 and "nothing was changed" in out and state(ledger, 1) == State.COMMITTED
     status, out, _ = ratchet("drop", "line", "--reason", "moved", "--yes", "--json")
     answer = json.loads(out)
-    assert status == 0 and "dropped line line: 1 transaction, " in answer.pop("said")[-1]
+    assert status == 0 and "dropped pipeline line: 1 transaction, " in answer.pop("said")[-1]
     assert "ratchet_delta.public.rows" in answer.pop("relations")
     assert answer == {
         "pipeline": "line",
@@ -79,4 +82,4 @@ def test_a_line_is_dropped_when_a_person_has_said_why_and_yes(ledger, log, ratch
         "dry_run": False,
     }
     status, _, err = ratchet("drop", "line", "--reason", "moved", "--yes")
-    assert (status, err) == (1, "error RAT-403: the ledger has nothing of pipeline line\n")
+    assert (status, err) == (1, "error RAT-403: pipeline line is not in the ledger\n")

@@ -140,7 +140,7 @@ def test_of_a_line_that_has_read_the_topic_otherwise_nothing_is_known(ledger, ke
     kept.tombstones = timedelta(days=1)
     begun = start(ledger, SPEC, kept, "third")
     assert begun.how == "adopted"
-    with pytest.raises(TombstonesLost, match="is compacted, and was not when it was planned"):
+    with pytest.raises(TombstonesLost, match="became compacted after it was planned"):
         prepare(ledger, SPEC, begun)
     grow(kept)
     for _ in range(2):
@@ -195,7 +195,7 @@ def test_what_is_voided_is_replayed_while_its_records_are_there_for_certain(ledg
 def test_keys_of_a_compacted_topic_stay_in_their_partitions(ledger, kept):
     do(ledger, SPEC, kept, "first")
     kept.stable, kept.beginning = {**kept.stable, 2: 5}, {**kept.beginning, 2: 0}
-    with pytest.raises(Repartitioned, match="write the keys to a new topic, and read that by a new pipeline"):
+    with pytest.raises(Repartitioned, match="write the keys to a new topic and read it with a new pipeline"):
         begin(ledger, SPEC, Run("dag", "second"), kept.offsets, always_active)
-    with pytest.raises(IllegalMove, match="nothing would tell lost deletions"):
+    with pytest.raises(IllegalMove, match="lost deletions could not be detected"):
         repartitioned(ledger, SPEC, kept.offsets, "there are more", "somebody")

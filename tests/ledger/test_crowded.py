@@ -95,7 +95,7 @@ def test_more_tasks_than_connections_wait_for_their_turn_and_say_so_once(ledger,
         # Each that waits says it in one line, with the limit, however often it asks.
         assert len(said) == WRITERS - CONNECTIONS
         for line in said:
-            assert line.startswith("waits up to 300 s for a connection to the ledger: ")
+            assert line.startswith("Waiting up to 300 s for a connection to the ledger: ")
             assert "too many connections for role" in line
         with Ledger(limited) as driver:
             cast_vote(driver, SPEC, work.token, vote_of(SPEC, work, sinks))

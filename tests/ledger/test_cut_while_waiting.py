@@ -36,10 +36,14 @@ def test_a_loss_that_is_accepted_while_a_source_waits_passes_it_over_and_keys_ar
     log = partial(accept_loss, moving, SPEC, topic.offsets, "the disk was restored", "somebody")
     topic.kept, topic.lineages = {0: 2}, {p: ((0, 0),) for p in topic.records} | {0: ((0, 0), (2, 2))}
     said = lines_of(log())
-    assert "moving: a log was cut: source 3 begins; what was committed of the one before stays" in said
-    assert any("source 2, which waited, never begins; `ratchet repartitioned moving" in line for line in said)
+    assert "moving: a log was truncated: source generation 3 starts, and previously committed rows remain" in said
+    assert any(
+        "pending source generation 2 is cancelled; declare the repartitioning again with `ratchet repartitioned moving"
+        in line
+        for line in said
+    )
     topic.kept = {}
-    with pytest.raises(Repartitioned, match="4 partitions, 2 were there before"):
+    with pytest.raises(Repartitioned, match="4 partitions instead of 2"):
         begin(moving, SPEC, Run("dag", "b"), topic.offsets, always_active)
     say(moving, topic)
     drain(moving, topic, "c")
@@ -154,13 +158,13 @@ def test_a_cut_below_where_the_next_source_begins_is_told_and_keys_are_asked_abo
     said = lines_of(accept_loss(moving, SPEC, topic.offsets, "the disk is gone", "somebody"))
     assert [*said, "this was a dry run: nothing was changed"] == lines_of(tried)
     assert said[:2] == [
-        "moving: a log was cut: source 3 begins; what was committed of the one before stays",
-        "moving: source 2, which waited, never begins; `ratchet repartitioned moving --reason …` says anew where keys "
-        "have moved",
+        "moving: a log was truncated: source generation 3 starts, and previously committed rows remain",
+        "moving: pending source generation 2 is cancelled; declare the repartitioning again with "
+        "`ratchet repartitioned moving --reason …`",
     ]
     with pytest.raises(IllegalMove, match="there is no loss to accept"):
         accept_loss(moving, SPEC, topic.offsets, "again", "somebody")
-    with pytest.raises(Repartitioned, match="4 partitions, 2 were there before"):
+    with pytest.raises(Repartitioned, match="4 partitions instead of 2"):
         begin(moving, SPEC, Run("dag", "c"), topic.offsets, always_active)
     say(moving, topic)
     do(moving, SPEC, begun, topic.make)
@@ -187,13 +191,15 @@ def test_where_keys_moved_among_the_partitions_that_are_there_is_asked_again_whe
     topic.produce(*KEYS[3:])
     accept_loss(moving, SPEC, topic.offsets, "the disk is gone", "somebody")
     for run in ("b", "c"):
-        with pytest.raises(Repartitioned, match="source 2, .*, was passed over .* `ratchet repartitioned moving --at"):
+        with pytest.raises(
+            Repartitioned, match="source generation 2, .*, was skipped .* `ratchet repartitioned moving --at"
+        ):
             begin(moving, SPEC, Run("dag", run), topic.offsets, always_active)
     # Another loss that is accepted says nothing of keys.
     topic.elect(0, 1)
     topic.produce(*KEYS[2:])
     accept_loss(moving, SPEC, topic.offsets, "it is gone once more", "somebody")
-    with pytest.raises(Repartitioned, match="source 2, .*, was passed over"):
+    with pytest.raises(Repartitioned, match="source generation 2, .*, was skipped"):
         begin(moving, SPEC, Run("dag", "d"), topic.offsets, always_active)
     say(moving, topic, since)
     drain(moving, topic, "e")

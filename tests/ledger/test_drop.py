@@ -102,7 +102,7 @@ def test_a_dropped_line_leaves_nothing_but_a_word_of_it_and_its_names_are_free(w
         True,
     )
     assert lines_of(done)[-2:] == [
-        "dropped line line: 3 transactions, the head was 3; 4 dead letters, 4 stages",
+        "dropped pipeline line: 3 transactions, the head was 3; 4 dead letters, 4 staging tables",
         "this was a dry run: nothing was changed",
     ]
 
@@ -116,7 +116,7 @@ def test_a_dropped_line_leaves_nothing_but_a_word_of_it_and_its_names_are_free(w
         *("line", 3, 3, "somebody", "no more needed"),
     )
     assert len(word.last_commit) == 64 and word.relations == list(RELATIONS)
-    with pytest.raises(IllegalMove, match="the ledger has nothing of pipeline line"):
+    with pytest.raises(IllegalMove, match="pipeline line is not in the ledger"):
         drop(ledger, "line", "again", "somebody")
 
     # The names again, by a run of a name that was there before; the old job has no part in it.
@@ -131,13 +131,15 @@ def test_a_dropped_line_leaves_nothing_but_a_word_of_it_and_its_names_are_free(w
 def test_a_line_that_is_worked_on_is_not_dropped_and_neither_is_what_others_use(ledger, log):
     committed(ledger, log, "a")
     start(ledger, SPEC, log, "b")
-    with pytest.raises(IllegalMove, match="run b works on transaction 2, and its lease runs out at"):
+    with pytest.raises(IllegalMove, match="run b is working on transaction 2 with a lease until"):
         drop(ledger, "line", "x", "somebody")
     expire(ledger)
     with ledger.begin() as conn:
         conn.execute(text("create view mine as select a from rows"))
     before = contents(ledger, SPEC)
-    with pytest.raises(IllegalMove, match=r"public.rows: view mine depends on view rows; drop that first"):
+    with pytest.raises(
+        IllegalMove, match=r"public.rows: view mine depends on view rows; nothing was changed. Drop the"
+    ):
         drop(ledger, "line", "x", "somebody")
     assert contents(ledger, SPEC) == before and faults(ledger, SPEC) == []
 
@@ -212,7 +214,7 @@ def test_a_table_of_the_users_own_stays_and_a_name_that_was_only_migrated_goes(l
     commit_one(ledger, mine, "o")
     done = drop(ledger, "other", "x", "somebody")
     assert (done.relations, done.left) == ((), ("public.mine",))
-    assert "left public.mine, a table of your own; before its name is used again" in lines_of(done)[0]
+    assert "kept public.mine, which you created; delete its rows before reusing the name" in lines_of(done)[0]
     with ledger.begin() as conn:
         assert conn.execute(text("select count(*) from mine")).scalar_one() == 20
     assert left_of(ledger, "other") == {}
@@ -256,7 +258,7 @@ def test_who_holds_what_is_to_be_dropped_is_said(ledger, log, monkeypatch):
     said: list[str] = []
     with ledger.begin() as conn:
         conn.execute(text("select count(*) from rows"))
-        with pytest.raises(Locked, match=r"stays locked by session \d+ \(ratchet, idle in transaction"):
+        with pytest.raises(Locked, match=r"is still locked by session \d+ \(ratchet, idle in transaction"):
             drop(ledger, "line", "x", "somebody", said.append)
     assert len(said) == 2 and "a table is locked by session" in said[0]
     assert drop(ledger, "line", "x", "somebody").relations == RELATIONS

@@ -145,7 +145,7 @@ def test_rows_that_are_erased_are_not_brought_back_by_a_revision(line):
         commit(line.ledger, line.spec, begun.claim)
     with pytest.raises(NotRevisable, match="rows of it were erased"):
         begin(line.ledger, line.spec, Run("dag", owners[second], 8), line.log.offsets, always_active)
-    with pytest.raises(NotRevisable, match="nothing is asked for: .*rows of it were erased"):
+    with pytest.raises(NotRevisable, match="nothing was queued: .*rows of it were erased"):
         ask(line.ledger, line.spec, first, first, "for the test", "me")
     assert contents(line.ledger, line.spec) == after and faults(line) == []
 
@@ -153,11 +153,11 @@ def test_rows_that_are_erased_are_not_brought_back_by_a_revision(line):
 @pytest.mark.parametrize(
     "damage, said",
     [
-        ("delete from ratchet.erasures where txid = {txid}", "its votes say"),
-        ("update ratchet.erasures set rows = rows + 1 where txid = {txid}", "its votes say"),
-        ("update ratchet.erasures set checksum = checksum - 1 where txid = {txid}", "other contents than its votes"),
+        ("delete from ratchet.erasures where txid = {txid}", "its votes record"),
+        ("update ratchet.erasures set rows = rows + 1 where txid = {txid}", "its votes record"),
+        ("update ratchet.erasures set checksum = checksum - 1 where txid = {txid}", "does not match the checksum"),
         ('delete from ratchet_delta."public.every" where ctid = (select min(ctid) from ratchet_delta."public.every" '
-         "where _txid = {txid})", "its votes say"),
+         "where _txid = {txid})", "its votes record"),
     ],
 )  # fmt: skip
 def test_a_row_more_or_less_than_was_erased_is_found(line, damage, said):
@@ -167,7 +167,7 @@ def test_a_row_more_or_less_than_was_erased_is_found(line, damage, said):
     with line.ledger.begin() as conn:
         conn.execute(text(damage.format(txid=txid)))
     (fault,) = faults(line)
-    assert f"every: transaction {txid} has" in fault and said in fault
+    assert f"every: transaction {txid} " in fault and said in fault
 
 
 def test_what_is_erased_or_has_expired_is_not_recomputed(line):
@@ -186,10 +186,10 @@ def test_what_is_erased_or_has_expired_is_not_recomputed(line):
 
 CANNOT = [
     ("everything", {"a": "1"}, "there is no sink 'everything'; it has every, others, mine, totals"),
-    ("totals", {"k": "1"}, "totals keeps no rows of their own, but a state for each key"),
+    ("totals", {"k": "1"}, "totals stores one state per key, so it has no individual rows"),
     ("every", {"c": "1"}, "every has no column 'c'; it has a, b"),
-    ("every", {"a": "xyzzy"}, "a value is none of its column's type"),
-    ("every", {"a": "9" * 40}, "a value is none of its column's type"),
+    ("every", {"a": "xyzzy"}, "a value is invalid for its column's type"),
+    ("every", {"a": "9" * 40}, "a value is invalid for its column's type"),
 ]
 
 
@@ -204,7 +204,7 @@ def test_what_cannot_be_erased_is_said_and_nothing_is_changed(line):
 
 @pytest.mark.parametrize("said", [["a"], ["=1"], ["a=1", "a=2"]])
 def test_a_key_is_columns_with_a_value_each(said):
-    with pytest.raises(SettingsError, match="give each column once, with its value"):
+    with pytest.raises(SettingsError, match="Give each column once as COLUMN=VALUE"):
         key_given(said)
     assert key_given(["a=1", "b=x=y", "c="]) == {"a": "1", "b": "x=y", "c": ""}
 
@@ -232,7 +232,10 @@ def test_rows_to_which_others_refer_stay_and_the_refusal_quotes_no_value(line):
     before = contents(line.ledger, line.spec)
     with pytest.raises(SettingsError) as raised:
         erase(line.ledger, line.spec, "mine", {"b": "p"}, "why", "me")
-    said = "spare: mine: constraint notes_p_o_t_fkey of a table that refers to such rows (23503); nothing was erased"
+    said = (
+        "spare: mine: constraint notes_p_o_t_fkey of a referencing table prevents the deletion "
+        "(23503); nothing was erased"
+    )
     assert str(raised.value) == said and raised.value.__cause__ is None
     assert contents(line.ledger, line.spec) == before
 
@@ -257,7 +260,7 @@ def test_of_a_replay_those_are_left_out_of_which_rows_were_erased(line):
 
 def test_of_a_line_that_has_not_begun_nothing_is_erased(ledger):
     migrate(ledger.url, [SPEC])
-    with pytest.raises(IllegalMove, match="has nothing of pipeline line"):
+    with pytest.raises(IllegalMove, match="pipeline line is not in the ledger"):
         erase(ledger, SPEC, "rows", {"a": "1"}, "why", "me")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from datetime import timedelta
 
@@ -80,7 +81,7 @@ def test_rows_older_than_the_sink_keeps_them_go_by_whole_transactions_and_all_is
     assert kept_up(line) == []
     let_pass(line, 4)
     gone = sum(len(rows) for txid, rows in line.deltas["every"].items() if txid <= 4)
-    said = f"kept: every: rows of transactions up to 4 are older than {DAYS} and deleted, {gone:,} rows"
+    said = f"kept: every: deleted {gone:,} rows older than {DAYS}, from transactions up to 4"
     assert kept_up(line) == [said]
     forget(line, 4)
     line.is_right()
@@ -97,7 +98,7 @@ def test_rows_older_than_the_sink_keeps_them_go_by_whole_transactions_and_all_is
     with line.ledger.begin() as conn:
         conn.execute(update(expired).values(at=expired.c.at - timedelta(days=1)))
     let_pass(line, 5)
-    assert "up to 5 are" in kept_up(line)[0]
+    assert kept_up(line)[0].endswith("up to 5")
     with line.ledger.begin() as conn:
         assert conn.execute(select(expired.c.until_txid).order_by(expired.c.until_txid)).scalars().all() == [4, 5]
     forget(line, 5)
@@ -110,7 +111,7 @@ def test_what_is_unfinished_or_young_keeps_the_rows_of_all_that_come_after(line)
     with line.ledger.begin() as conn:
         young = update(transactions).where(c.txid == 2, c.revision == 0)
         conn.execute(young.values(committed_at=func.clock_timestamp() - DAYS + timedelta(hours=1)))
-    assert "up to 1 are" in kept_up(line)[0]
+    assert kept_up(line)[0].endswith("up to 1")
     forget(line, 1)
     line.is_right()
 
@@ -145,15 +146,15 @@ def test_rows_that_have_not_expired_hold_a_prune_up(line, monkeypatch):
     line.spec = spec = KEPT.model_copy(update={"keep_deltas": timedelta(days=30)})
     let_pass(line, 4, spec.keep_deltas)
     compact.compact(line.ledger, spec)
-    with pytest.raises(IllegalMove, match="an Append still keeps their rows for a time"):
+    with pytest.raises(IllegalMove, match="has Append rows that are yet to expire"):
         prune(line.ledger, spec, "old", "me")
     let_pass(line, 2)
-    assert "up to 2 are" in kept_up(line)[0]
+    assert kept_up(line)[0].endswith("up to 2")
     assert prune(line.ledger, spec, "old", "me").last == 2
     forget(line, 2)
     line.is_right()
     let_pass(line, 4)
-    assert "up to 4 are" in kept_up(line)[0]
+    assert kept_up(line)[0].endswith("up to 4")
     forget(line, 4)
     line.is_right()
     assert prune(line.ledger, spec, "old", "me").last == 4
@@ -184,7 +185,7 @@ def test_what_is_pruned_before_its_sink_keeps_rows_for_a_time_alone_expires_when
         with line.ledger.begin() as conn:
             old = update(prunes).where(prunes.c.last_txid == pruned)
             conn.execute(old.values(committed_before=func.clock_timestamp() - DAYS))
-        assert f"every: rows of transactions up to {until} are older" in kept_up(line)[0]
+        assert re.search(f"every: deleted .* from transactions up to {until}$", kept_up(line)[0])
         forget(line, until)
         line.is_right()
 
@@ -196,7 +197,7 @@ def test_what_is_pruned_before_its_sink_keeps_rows_for_a_time_alone_expires_when
         (
             "insert into {0} (a, b, _txid, _writer, _source, _partition, _offset, _n) "
             "select 1, 'p', 1, _writer, _source, _partition, _offset, _n from {0} where _txid = 4 limit 1",
-            "every: transaction 1 has 1 rows, and they have expired",
+            "every: transaction 1 has 1 rows that should have been deleted on expiry",
         ),
     ],
 )

@@ -151,7 +151,7 @@ def test_of_a_revision_whose_stage_is_gone_nothing_is_committed_and_the_next_run
     with ledger.begin() as conn:
         row = read_transaction(conn, SPEC.name, 1, 1)
         stage.drop(conn, stage.relations(conn, sinks_of(SPEC), row)["totals"][1])
-    with pytest.raises(Refused, match="transaction 1, epoch 2: what was staged for totals is gone"):
+    with pytest.raises(Refused, match="transaction 1, epoch 2: the staged rows for totals are missing"):
         commit(ledger, SPEC, again.claim)
     settle(ledger, SPEC, Run("dag", "a", 1), succeeded=False, reason="refused")
     adopted = start(ledger, SPEC, log, "b")

@@ -120,9 +120,9 @@ def test_a_line_goes_on_with_every_new_record_where_a_log_was_cut(ledger, log):
     outcome = accept_loss(ledger, SPEC, log.offsets, "the disk was restored", "somebody", dry_run=True)
     assert lines_of(outcome)[:4] == [
         "line: transaction 2, slice 0: t-0[10,20), 10 offsets, are accepted as lost",
-        "line: a log was cut: source 2 begins; what was committed of the one before stays",
-        "line: t-0 goes on at offset 6; it was planned up to 20",
-        "line: t-1 goes on at offset 14; it was planned up to 20",
+        "line: a log was truncated: source generation 2 starts, and previously committed rows remain",
+        "line: t-0 continues at offset 6; it was planned up to 20",
+        "line: t-1 continues at offset 14; it was planned up to 20",
     ]
     assert replace(outcome, dry_run=False) == accept_loss(
         ledger, SPEC, log.offsets, "the disk was restored", "somebody"
@@ -202,16 +202,16 @@ def test_a_line_goes_on_with_a_topic_that_was_made_again(ledger, log):
     commit(ledger, SPEC, first.claim)
     start(ledger, SPEC, log, "b")
     log.topic_id, log.beginning, log.stable = "second", {0: 2, 1: 0, 2: 0}, {0: 7, 1: 3, 2: 1}
-    with pytest.raises(TopicChanged, match="deleted and made again.*ratchet accept-loss line"):
+    with pytest.raises(TopicChanged, match="deleted and recreated.*ratchet accept-loss line"):
         start(ledger, SPEC, log, "c")
     said = lines_of(accept_loss(ledger, SPEC, log.offsets, "it was made again", "somebody"))
     assert said[:7] == [
         "line: transaction 2, slice 0: t-0[10,20), 10 offsets, are accepted as lost",
         "line: transaction 2, slice 1: t-1[10,20), 10 offsets, are accepted as lost",
         "transaction 3 is VOIDED: t-0[0,2), 2 offsets, are accepted as lost",
-        "line: topic t was made again, with id second: source 2 begins; what was committed of the one before stays",
-        "line: t-0 goes on at offset 0; it was planned up to 20",
-        "line: t-1 goes on at offset 0; it was planned up to 20",
+        "line: topic t was recreated with id second: source generation 2 starts, and previously committed rows remain",
+        "line: t-0 continues at offset 0; it was planned up to 20",
+        "line: t-1 continues at offset 0; it was planned up to 20",
         "the head is 1",
     ]
     second = start(ledger, SPEC, log, "b")
@@ -274,5 +274,7 @@ def test_a_prepared_transaction_is_finished_without_kafka(ledger, log):
 
     again = begin(ledger, SPEC, Run("dag", "b"), gone, always_active)
     assert not isinstance(again, Skipped) and again.how == "adopted"
-    assert again.message.endswith("; no more is due than before, since Kafka was not heard: no broker answers")
+    assert again.message.endswith(
+        "; no new records were marked as due because the Kafka request failed: no broker answers"
+    )
     assert commit(ledger, SPEC, again.claim).txids == (1,)

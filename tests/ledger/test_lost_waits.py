@@ -179,4 +179,4 @@ def test_a_wait_that_can_listen_nowhere_looks_and_says_so_once(ledger, log, monk
     event, said = InLine(ledger.url, log).until(lambda: connected.times > 4)
     assert event == TAKEN_ALONG
     (line,) = said
-    assert line.startswith("is told of no move, and looks every 0 s instead: ") and why in line
+    assert line.startswith("ledger notifications are unavailable, polling every 0 s instead: ") and why in line

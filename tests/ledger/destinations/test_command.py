@@ -46,13 +46,13 @@ def test_a_destination_is_left_out_and_brought_back_with_what_it_lacks(ledger, l
     assert status(ledger, "line").destinations[0].detached_at is not None
     without(ledger, log, "b")
     assert len(elsewhere.rows()) == 20
-    assert f"{ADDRESS}, of rows: DETACHED" in ratchet("status", "line")[1]
+    assert f"{ADDRESS} (sink rows): DETACHED" in ratchet("status", "line")[1]
     back = ["--reason", "it is there again"]
     tried = ratchet("attach", "line", ADDRESS, *back, "--dry-run", "--json")[1]
     assert json.loads(tried)["dry_run"] and len(elsewhere.rows()) == 20
     done = ratchet("attach", "line", ADDRESS, *back)
     assert done[0] == 0 and len(elsewhere.rows()) == 40, done
-    assert f"{ADDRESS}, of rows: has all" in ratchet("status", "line")[1]
+    assert f"{ADDRESS} (sink rows): up to date" in ratchet("status", "line")[1]
     assert "it is there again" in ratchet("history", "line")[1]
 
 
@@ -66,7 +66,7 @@ def test_what_cannot_be_attached_is_said_in_a_line_and_nothing_is_changed(ledger
     assert ratchet("detach", "line", ADDRESS, *why)[0] == 0
     for named, part in (
         ("{}", "connection 'warehouse' is not in RATCHET_CONNECTIONS"),
-        ("[", "what it holds is no JSON"),
+        ("[", "is not valid JSON"),
     ):
         code, _, said = ratchet("attach", "line", ADDRESS, *why, RATCHET_CONNECTIONS=named)
         assert code == 1 and part in said and "Traceback" not in said
@@ -86,7 +86,7 @@ def test_it_is_made_anew_or_begins_here(ledger, log, elsewhere, ratchet, how):
     assert ratchet("attach", "line", ADDRESS, "--reason", "y", how)[0] == 0
     assert len(elsewhere.rows()) == (40 if how == "--anew" else 20)
     without(ledger, log, "c")
-    assert f"{ADDRESS}, of rows: BEHIND" in ratchet("status", "line")[1]
+    assert f"{ADDRESS} (sink rows): BEHIND" in ratchet("status", "line")[1]
     had = len(elsewhere.rows())
     # One that is attached already gets what it lacks.
     assert ratchet("attach", "line", ADDRESS, "--reason", "z")[0] == 0
@@ -109,4 +109,4 @@ def test_a_catalog_is_named_as_a_database_is(in_postgresql):
     assert attached(in_postgresql.properties["uri"])[0] == 0
     assert in_postgresql.rows() == appended(in_postgresql.ledger) and in_postgresql.mark().step == 1
     code, _, said = attached("")
-    assert code == 1 and "connection 'lakehouse': it names no catalog" in said and "Traceback" not in said
+    assert code == 1 and "connection 'lakehouse': no catalog address is set" in said and "Traceback" not in said

@@ -52,27 +52,29 @@ def test_a_line_goes_on_without_a_destination_that_gets_the_rest_when_it_is_back
     prepare(ledger, SENT, waiting)
     with pytest.raises(SettingsError):
         commit(ledger, SENT, waiting.claim)
-    assert "  warehouse:copied, of rows: BEHIND, at step 1 of 2, since " in "\n".join(
+    assert "  warehouse:copied (sink rows): BEHIND, at sequence number 1 of 2, since " in "\n".join(
         status_lines(status(ledger, "line"))
     )
     assert faults(ledger) == ["warehouse:copied has step 1 of 2; the maintenance sends it the rest"]
     tried = detach(ledger, "line", ADDRESS, "moved house", "me", dry_run=True)
     assert lines_of(tried)[1] == "this was a dry run: nothing was changed"
     done = detach(ledger, "line", ADDRESS, "moved house", "me")
-    assert (done.attached, done.step, done.last) == (False, 1, 2) and "it lacks 1 step" in done.said
-    assert "DETACHED since" in said(ledger) and "by me: moved house; it has step 1, and lacks 1 step" in said(ledger)
+    assert (done.attached, done.step, done.last) == (False, 1, 2) and "with 1 undelivered commit" in done.said
+    assert "DETACHED since" in said(
+        ledger
+    ) and "by me: moved house; at sequence number 1, with 1 undelivered commit" in said(ledger)
     with pytest.raises(IllegalMove, match="was detached at .* by me: moved house"):
         detach(ledger, "line", ADDRESS, "again", "me")
     without(ledger, log, "c")
     assert state(ledger, 3) == State.COMMITTED and elsewhere.step == 1 and faults(ledger) == []
     assert (
-        back(ledger, elsewhere).said
-        == "is attached at step 1, on; lacks 2 steps; warehouse:copied is at step 3, 2 further"
+        back(ledger, elsewhere).said == "attached at sequence number 1 (resumed); 2 commits to deliver; "
+        "warehouse:copied advanced by 2 to commit sequence number 3"
     )
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
     sent(ledger, elsewhere, log, "d")
     assert elsewhere.rows() == appended(ledger)
-    assert "warehouse:copied, of rows: has all, step 4" in said(ledger)
+    assert "warehouse:copied (sink rows): up to date at sequence number 4" in said(ledger)
     with ledger.begin() as conn:
         conn.execute(delete(steps).where(steps.c.step == 3))
     assert faults(ledger) == ["transaction 3 is committed, and no step of destinations"]
@@ -98,7 +100,7 @@ def test_rows_that_are_gone_meanwhile_are_missed_and_it_is_made_anew(ledger, log
     detach(ledger, "line", ADDRESS, "for the test", "me")
     without(ledger, log, "b")
     erase(ledger, SENT, "rows", {"_offset": "12"}, "asked for", "me")
-    with pytest.raises(StageMismatch, match="has 18 rows of it, and its votes say 20: rows have expired, were erased"):
+    with pytest.raises(StageMismatch, match="has 18 rows for it, but its votes record 20; .* expired, were erased"):
         back(ledger, elsewhere)
     assert elsewhere.step == 1 and "DETACHED since" in said(ledger)
     done = back(ledger, elsewhere, How.ANEW)
@@ -115,7 +117,7 @@ def test_a_mark_that_somebody_has_moved_is_set_again_by_a_person(ledger, log, el
     elsewhere.ask("delete from copied where _offset < 5")
     elsewhere.ask(mark)
     left = elsewhere.rows()
-    with pytest.raises(MarkMoved, match="so nobody knows which rows it has; `ratchet attach .* --anew --reason …`"):
+    with pytest.raises(MarkMoved, match="contents are unknown. Rebuild it with `ratchet attach .* --anew --reason …`"):
         back(ledger, elsewhere)
     assert back(ledger, elsewhere, how, dry_run=True).dry_run and elsewhere.rows() == left
     back(ledger, elsewhere, how)
@@ -158,7 +160,7 @@ def test_what_is_committed_while_it_is_made_anew_is_not_lost(ledger, log, elsewh
             yield outside
 
     attach(ledger, SENT, ADDRESS, How.ANEW, "it is back", "me", busy, told.append)
-    assert told == [f"{ADDRESS}: something was committed meanwhile; once more"]
+    assert told == [f"{ADDRESS}: the pipeline committed in the meantime; retrying"]
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == status(ledger, "line").head == 2
 
 
@@ -177,7 +179,7 @@ def test_there_must_be_such_a_destination(ledger, log, elsewhere):
 @pytest.mark.invariant("I1")
 def test_rows_are_not_erased_before_a_destination_has_them(ledger, log, elsewhere):
     without(ledger, log, "a")
-    with pytest.raises(IllegalMove, match="a destination has still to get some of the rows"):
+    with pytest.raises(IllegalMove, match="a destination has undelivered rows"):
         erase(ledger, SENT, "rows", {"_offset": "12"}, "asked for", "me")
     follow(ledger, SENT, elsewhere.opens)
     assert erase(ledger, SENT, "rows", {"_offset": "5"}, "asked for", "me").rows and len(elsewhere.rows()) == 20
@@ -237,7 +239,7 @@ def test_a_prune_leaves_the_steps_that_tell_where_destinations_are(ledger, log, 
     assert faults(ledger) == []
     with pytest.raises(Fenced, match="transaction 3 is pruned"):
         back(ledger, elsewhere)
-    assert "DETACHED since" in said(ledger) and "it could not be brought on" in said(ledger)
+    assert "DETACHED since" in said(ledger) and "catch-up delivery failed" in said(ledger)
     back(ledger, elsewhere, How.ANEW)
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 5
     sent(ledger, elsewhere, log, "f")
@@ -270,8 +272,12 @@ def test_each_of_several_that_do_not_know_the_ledger_is_attached_though_others_s
         sent(ledger, elsewhere, log, "b", spec)
     anew = How.ANEW, "for the test", "me", elsewhere.opens
     first = attach(ledger, spec, "warehouse:more.second", *anew)
-    assert first.attached and "another one fails: line: warehouse:copied: its mark is step 1" in first.said
-    assert "fails" not in attach(ledger, spec, ADDRESS, *anew).said
+    assert (
+        first.attached
+        and "another destination failed: line: warehouse:copied: its commit marker is at sequence number 1"
+        in first.said
+    )
+    assert "failed" not in attach(ledger, spec, ADDRESS, *anew).said
     assert elsewhere.rows() == elsewhere.rows("more.second") == appended(ledger) and len(appended(ledger)) > 0
 
 
@@ -282,7 +288,9 @@ def test_a_step_that_is_gone_from_the_ledger_is_told_and_not_waited_for(ledger, 
         conn.execute(delete(steps).where(steps.c.step == 2))
     begun = start(ledger, SENT, log, "c")
     prepare(ledger, SENT, begun)
-    with pytest.raises(StageMismatch, match="warehouse:copied has step 1 of 2, and a later one is gone"):
+    with pytest.raises(
+        StageMismatch, match="warehouse:copied is at commit sequence number 1 of 2, but a later entry is missing"
+    ):
         commit(ledger, SENT, begun.claim, elsewhere.opens)
     assert state(ledger, 3) == State.PREPARED
 
@@ -299,7 +307,7 @@ def test_a_destination_that_is_detached_while_it_is_attached_stays_so(ledger, lo
             without(ledger, log, "c")
         return elsewhere.opens(destination, owner)
 
-    with pytest.raises(IllegalMove, match="was detached by somebody else meanwhile"):
+    with pytest.raises(IllegalMove, match="was detached concurrently by another operator"):
         attach(ledger, SENT, ADDRESS, how, "made anew", "me", opens)
     assert "DETACHED since" in said(ledger) and "by somebody else: let the line go on" in said(ledger)
     back(ledger, elsewhere)

@@ -31,11 +31,19 @@ def one(ledger, opens, spec=SENT) -> tuple[Severity, str | None, str]:
 
 
 def test_a_destination_is_well_before_its_first_step_and_behind_it(ledger, log, elsewhere):
-    assert one(ledger, elsewhere.opens) == (Severity.OK, None, f"{ADDRESS}, of rows, answers, and has nothing yet")
+    assert one(ledger, elsewhere.opens) == (
+        Severity.OK,
+        None,
+        f"{ADDRESS} (sink rows) is reachable and has received no commits yet",
+    )
     assert elsewhere.ask("select to_regnamespace('ratchet_marks')") == [(None,)]
     sent(ledger, elsewhere, log, "a")
     sent(ledger, elsewhere, log, "b")
-    assert one(ledger, elsewhere.opens) == (Severity.OK, None, f"{ADDRESS}, of rows, answers, and is at step 2 of 2")
+    assert one(ledger, elsewhere.opens) == (
+        Severity.OK,
+        None,
+        f"{ADDRESS} (sink rows) is reachable and is at sequence number 2 of 2",
+    )
 
 
 def test_one_that_lacks_a_step_one_that_does_not_answer_and_one_whose_mark_is_moved_are_told_apart(
@@ -43,22 +51,26 @@ def test_one_that_lacks_a_step_one_that_does_not_answer_and_one_whose_mark_is_mo
 ):
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")
-    assert one(ledger, elsewhere.opens) == (Severity.OK, None, f"{ADDRESS}, of rows, answers, and is at step 1 of 2")
+    assert one(ledger, elsewhere.opens) == (
+        Severity.OK,
+        None,
+        f"{ADDRESS} (sink rows) is reachable and is at sequence number 1 of 2",
+    )
     lasted(ledger, 6)
     severity, _, what = one(ledger, elsewhere.opens)
-    assert severity is Severity.FAULT and "BEHIND, at step 1 of 2, since 20" in what
+    assert severity is Severity.FAULT and "BEHIND, at sequence number 1 of 2, since 20" in what
     assert elsewhere.step == 1, "who looks sends nothing"
     with Proxy(elsewhere.url) as proxy:
         proxy.refuse(True)
         severity, error, what = one(ledger, Elsewhere(proxy.url).opens)
-    assert (severity, error) == (Severity.FAULT, "RAT-601") and "; what is committed waits for it" in what
+    assert (severity, error) == (Severity.FAULT, "RAT-601") and ". Committed rows will be delivered" in what
     follow(ledger, SENT, elsewhere.opens)
     elsewhere.ask("update ratchet_marks.marks set step = 1")
     severity, error, what = one(ledger, elsewhere.opens)
-    assert (severity, error) == (Severity.FAULT, "RAT-603") and "its mark is step 1 (" in what
+    assert (severity, error) == (Severity.FAULT, "RAT-603") and "its commit marker is at sequence number 1 (" in what
     elsewhere.ask("delete from ratchet_marks.marks")
     severity, error, what = one(ledger, elsewhere.opens)
-    assert (severity, error) == (Severity.FAULT, "RAT-603") and "its mark is gone" in what
+    assert (severity, error) == (Severity.FAULT, "RAT-603") and "its commit marker is missing" in what
 
 
 def test_one_that_has_a_step_which_nobody_notes_is_a_fault_in_time_as_the_line_waits_for_that(ledger, log, elsewhere):
@@ -68,10 +80,14 @@ def test_one_that_has_a_step_which_nobody_notes_is_a_fault_in_time_as_the_line_w
         conn.exec_driver_sql(
             "update ratchet.destinations d set step = 1, token = s.token from ratchet.steps s where s.step = 1"
         )
-    assert one(ledger, elsewhere.opens) == (Severity.OK, None, f"{ADDRESS}, of rows, answers, and is at step 2 of 2")
+    assert one(ledger, elsewhere.opens) == (
+        Severity.OK,
+        None,
+        f"{ADDRESS} (sink rows) is reachable and is at sequence number 2 of 2",
+    )
     lasted(ledger, 6)
     severity, _, what = one(ledger, elsewhere.opens)
-    assert severity is Severity.FAULT and "nothing more is committed" in what
+    assert severity is Severity.FAULT and "further commits wait" in what
 
 
 def test_one_that_is_sent_to_while_it_is_looked_at_has_no_other_mark_for_that(ledger, log, elsewhere):
@@ -86,7 +102,11 @@ def test_one_that_is_sent_to_while_it_is_looked_at_has_no_other_mark_for_that(le
         return elsewhere.opens(destination, owner)
 
     elsewhere.opened.clear()
-    assert one(ledger, late) == (Severity.OK, None, f"{ADDRESS}, of rows, answers, and is at step 2 of 1")
+    assert one(ledger, late) == (
+        Severity.OK,
+        None,
+        f"{ADDRESS} (sink rows) is reachable and is at sequence number 2 of 1",
+    )
 
 
 def test_one_that_is_detached_is_not_asked(ledger, log, elsewhere):
@@ -109,7 +129,7 @@ def test_without_a_connection_it_is_not_checked_and_what_the_ledger_knows_is_sai
     without(ledger, log, "a")
     lasted(ledger, 6)
     behind, unchecked = found(ledger, nothing)
-    assert behind.severity is Severity.FAULT and "BEHIND, at step 0 of 1" in behind.what
+    assert behind.severity is Severity.FAULT and "BEHIND, at sequence number 0 of 1" in behind.what
     assert unchecked.severity is Severity.WARNING and "not checked" in unchecked.what
 
 
@@ -133,22 +153,30 @@ def test_a_lake_whose_disk_is_not_there_is_told_as_that_may_be(lake):
     away = lake.where.beside("away")
     lake.where.move_to(away)
     severity, error, what = one(lake.ledger, lake.opens, lake.spec)
-    assert (severity, error) == (Severity.FAULT, "RAT-603") and "a disk that is not mounted" in what
+    assert (severity, error) == (Severity.FAULT, "RAT-603") and "an unmounted disk" in what
     away.move_to(lake.where)
     assert one(lake.ledger, lake.opens, lake.spec)[0] is Severity.OK
 
 
 def test_a_catalog_is_looked_at_without_a_change(in_postgresql, elsewhere):
     said = one(in_postgresql.ledger, in_postgresql.opens, in_postgresql.spec)
-    assert said == (Severity.OK, None, f"{in_postgresql.address}, of rows, answers, and has nothing yet")
+    assert said == (
+        Severity.OK,
+        None,
+        f"{in_postgresql.address} (sink rows) is reachable and has received no commits yet",
+    )
     assert elsewhere.ask("select relname from pg_class where starts_with(relname, 'iceberg')") == []
     in_postgresql.run("a")
     said = one(in_postgresql.ledger, in_postgresql.opens, in_postgresql.spec)
-    assert said == (Severity.OK, None, f"{in_postgresql.address}, of rows, answers, and is at step 1 of 1")
+    assert said == (
+        Severity.OK,
+        None,
+        f"{in_postgresql.address} (sink rows) is reachable and is at sequence number 1 of 1",
+    )
     with in_postgresql.catalog() as catalog:
         catalog.drop_table(in_postgresql.name)
     severity, error, what = one(in_postgresql.ledger, in_postgresql.opens, in_postgresql.spec)
-    assert (severity, error) == (Severity.FAULT, "RAT-603") and "there is no such table in the catalog" in what
+    assert (severity, error) == (Severity.FAULT, "RAT-603") and "the table does not exist in the catalog" in what
 
 
 def test_while_somebody_sends_there_it_is_left_alone(ledger, log, elsewhere):
@@ -157,13 +185,13 @@ def test_while_somebody_sends_there_it_is_left_alone(ledger, log, elsewhere):
     def opens(destination, owner):
         raise Undecided
 
-    assert one(ledger, opens) == (Severity.OK, None, f"{ADDRESS}: somebody sends just now")
+    assert one(ledger, opens) == (Severity.OK, None, f"{ADDRESS}: a delivery is in progress")
 
 
 def test_one_that_only_the_ledger_knows_is_a_fault_until_it_is_detached(ledger, elsewhere):
     severity, _, what = one(ledger, elsewhere.opens, SPEC)
     assert severity is Severity.FAULT
-    assert what == f"the ledger knows {ADDRESS} as a destination of rows, and the spec does not"
+    assert what == f"{ADDRESS} is a destination of rows in the ledger, but not in the spec"
     detach(ledger, "line", ADDRESS, "not wanted any more", "me")
     assert found(ledger, elsewhere.opens, SPEC) == []
 

@@ -119,7 +119,7 @@ def test_who_finds_another_mark_when_it_has_written_changes_nothing(files, monke
     monkeypatch.setattr(file_log.FileLog, "add", late)
     begun = start(files.ledger, files.spec, files.log, "a" if replaces else "b", 2 if replaces else 0)
     prepare(files.ledger, files.spec, begun)
-    with pytest.raises(MarkMoved, match="is no step of this ledger"):
+    with pytest.raises(MarkMoved, match="is unknown to this ledger"):
         commit(files.ledger, files.spec, begun.claim, files.opens)
     assert files.rows() == before and files.mark() == Mark(at.step + 1, 77)
     assert files.hidden("incoming") == []
@@ -250,7 +250,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(files):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes say"):
+    with pytest.raises(StageMismatch, match="its votes record"):
         follow(files.ledger, files.spec, files.opens)
     assert files.rows() == before and files.mark().step == 1 and files.hidden("incoming") == []
 
@@ -259,7 +259,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(files):
 def test_a_directory_that_is_gone_is_told_and_made_anew(files):
     files.run("a")
     files.path.rename(files.path.parent / "old")
-    with pytest.raises(MarkMoved, match="there is no such directory here, .*a disk that is not mounted"):
+    with pytest.raises(MarkMoved, match="the directory does not exist here .*an unmounted disk"):
         files.run("b")
     detach(files.ledger, "line", files.address, "for the test", "me")
     attach(files.ledger, files.spec, files.address, How.ANEW, "for the test", "me", files.opens)
@@ -303,7 +303,7 @@ def test_an_older_copy_in_its_place_is_told(files, tmp_path):
     files.run("b")
     files.path.rename(tmp_path / "newer")
     copy.rename(files.path)
-    with pytest.raises(MarkMoved, match="an older copy is in its place"):
+    with pytest.raises(MarkMoved, match="replaced by an older copy"):
         files.run("c")
 
 
@@ -321,7 +321,9 @@ def test_a_file_system_without_links_is_refused(files, monkeypatch):
         raise OSError(1, "Operation not permitted")
 
     monkeypatch.setattr(os, "link", refuses)
-    with pytest.raises(DestinationRefused, match="makes no hard links .Operation not permitted., .*on another one"):
+    with pytest.raises(
+        DestinationRefused, match="does not support hard links .Operation not permitted., .*another file"
+    ):
         files.run("a")
 
 
@@ -353,7 +355,7 @@ def test_names_of_others_in_the_hidden_places_are_left_alone(files):
 def test_a_record_that_is_none_is_told(files):
     files.run("a")
     files.place(1).write_text("{}")
-    with pytest.raises(DestinationRefused, match="0000000001 is no record of a version; put it back"):
+    with pytest.raises(DestinationRefused, match="0000000001 is not a valid version record. Restore it"):
         files.run("b")
 
 

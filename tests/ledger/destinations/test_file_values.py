@@ -105,7 +105,7 @@ def test_text_is_read_back_as_it_was_by_the_format_of_the_same_columns(files, fo
 @pytest.mark.parametrize("form", ["csv", "json"])
 def test_what_a_text_does_not_hold_is_refused(files, form):
     with pytest.raises(
-        DestinationRefused, match=f"column . has a value that {form.upper()} does not hold .NaN, .*Parquet"
+        DestinationRefused, match=f"column . contains a value that {form.upper()} cannot represent .NaN, .*Parquet"
     ):
         typed(files, form, infinite=True)
     assert not list((files.path.parent / "typed").glob("data/*"))
@@ -143,12 +143,12 @@ def test_files_are_divided_by_columns_that_they_then_lack(bare, log, tmp_path, f
     assert first.column_names == ["a", "_source", "_partition", "_offset", "_n", "_txid"]
 
 
-@pytest.mark.parametrize(("text", "said"), [("", "has an empty text"), ("x" * 300, "has a text of 300 characters")])
+@pytest.mark.parametrize(("text", "said"), [("", "an empty string"), ("x" * 300, "a string of 300 characters")])
 @pytest.mark.parametrize("form", ["parquet", "csv"])
 def test_a_text_that_no_directory_is_called_is_refused(bare, log, tmp_path, text, said, form):
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, "a int, b string", {"partition_by": "b", "format": form})
     migrate(bare.url, [files.spec])
-    with pytest.raises(DestinationRefused, match=f"column b, by which the files are divided, {said}"):
+    with pytest.raises(DestinationRefused, match=f"partition column b contains {said}"):
         files.run("a", of=lambda at: {"a": 1, "b": text})
     assert files.seen() == files.hidden("incoming") == [] and files.mark().step == 0
 
@@ -193,7 +193,7 @@ def test_files_that_one_reader_cannot_read_together_are_refused(files):
     files.run("a", of=lambda at: {"a": 1, "b": 2})
     before = files.seen()
     files.more = {"partition_by": "b"}
-    with pytest.raises(DestinationRefused, match="is divided by nothing, not by b"):
+    with pytest.raises(DestinationRefused, match="is partitioned by nothing, not by b"):
         files.run("b", of=lambda at: {"a": 1, "b": 2})
     assert files.seen() == before and files.mark().step == 1
 
@@ -206,7 +206,7 @@ def test_a_column_that_differs_in_case_alone_is_refused(files):
     files.columns = "a bigint, b int"
     migrate(files.ledger.url, [files.spec])
     before = files.seen()
-    with pytest.raises(DestinationRefused, match="has a column B, and b differs from it only in case"):
+    with pytest.raises(DestinationRefused, match="has a column B, which differs from b only in case"):
         files.run("c", of=lambda at: {"a": 1, "b": 2})
     assert files.seen() == before and files.mark().step == 2
 
@@ -215,7 +215,7 @@ def test_a_column_that_differs_in_case_alone_is_refused(files):
 def test_another_format_is_written_anew(files):
     files.run("a")
     files.more = {"format": "csv"}
-    with pytest.raises(DestinationRefused, match=r"has files in parquet, not in csv; .*attach --anew"):
+    with pytest.raises(DestinationRefused, match=r"contains parquet files, not csv. .*attach --anew"):
         files.run("b")
     detach(files.ledger, "line", files.address, "for the test", "me")
     attach(files.ledger, files.spec, files.address, How.ANEW, "for the test", "me", files.opens)
@@ -227,11 +227,11 @@ def test_another_format_is_written_anew(files):
 def test_a_directory_that_has_something_of_somebody_else_is_refused(files):
     files.path.mkdir(parents=True)
     (files.path / "mine.parquet").touch()
-    with pytest.raises(DestinationRefused, match=r"has mine.parquet already, and is no directory of this pipeline"):
+    with pytest.raises(DestinationRefused, match=r"already contains mine.parquet and does not belong to this pipeline"):
         files.run("a")
     # Nor is it touched by an attach.
     detach(files.ledger, "line", files.address, "for the test", "me")
-    with pytest.raises(DestinationRefused, match=r"has mine.parquet already"):
+    with pytest.raises(DestinationRefused, match=r"already contains mine.parquet"):
         attach(files.ledger, files.spec, files.address, How.ANEW, "for the test", "me", files.opens)
     assert [path.name for path in files.path.iterdir()] == ["mine.parquet"]
 
@@ -247,9 +247,9 @@ def test_a_directory_of_another_pipeline_is_refused(files):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        ({"name": "s3://lake/orders"}, "an object store shows files one by one, .* use DeltaLake there"),
-        ({"name": "lake/orders"}, "is no absolute path of a directory"),
-        ({"name": "/lake/a%20b"}, "has no '%'"),
+        ({"name": "s3://lake/orders"}, "an object store publishes files one at a time, .* Use DeltaLake there"),
+        ({"name": "lake/orders"}, "is not an absolute directory path"),
+        ({"name": "/lake/a%20b"}, "must not contain '%'"),
         ({"name": "/lake/a", "format": "orc"}, "Files.format"),
     ],
 )
@@ -262,10 +262,10 @@ def test_what_is_no_directory_of_files_is_refused(given, error):
     ("columns", "more", "error"),
     [
         ("a bigint", {"partition_by": "b"}, "partition_by 'b' is not one of columns: a"),
-        ("a bigint, l array<int>", {"partition_by": "l"}, "does not hold values of type array<int>"),
+        ("a bigint, l array<int>", {"partition_by": "l"}, "values of type array<int> cannot be stored"),
         ("a bigint", {"partition_by": "a"}, "names every column"),
-        ("a bigint, ratchet_txid int", {}, "directories are called so; name the column otherwise"),
-        ("a bigint, l array<timestamp(millis)>", {"format": "csv"}, "declare it a timestamp"),
+        ("a bigint, ratchet_txid int", {}, "the name is reserved for directories. Rename the column"),
+        ("a bigint, l array<timestamp(millis)>", {"format": "csv"}, "declare it as timestamp"),
     ],
 )
 def test_columns_that_files_cannot_be_given_are_refused(columns, more, error):

@@ -43,9 +43,7 @@ def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
     )
     with iceberg.loaded().transaction() as transaction, transaction.update_snapshot().fast_append() as snapshot:
         snapshot.append_data_file(file)
-    with pytest.raises(
-        DestinationRefused, match="rows that give way share the file .* with others, .* by rewrite_data"
-    ):
+    with pytest.raises(DestinationRefused, match="cannot replace some of the rows in .* with rewrite_data"):
         iceberg.run("a", clear_number=1, drop=1)
     assert iceberg.mark().step == 2
     iceberg.loaded().manage_snapshots().set_current_snapshot(without_orc).commit()
@@ -59,20 +57,20 @@ def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
         pytest.param(
             "x date",
             "x = '0001-12-31 BC'::date",
-            "column x has a day outside of the years 1 to 9999",
+            "column x contains a date outside the years 1 to 9999",
             marks=pytest.mark.all,
         ),
-        ("x timestamp", "x = '10000-01-01 00:00:00+00'", "column x has a moment outside of the years 1 to 9999"),
+        ("x timestamp", "x = '10000-01-01 00:00:00+00'", "column x contains a timestamp outside the years 1 to 9999"),
         pytest.param(
             "x timestamp",
             "x = '0001-12-31 23:59:59+00 BC'",
-            "column x has a moment outside of the years 1 to 9999",
+            "column x contains a timestamp outside the years 1 to 9999",
             marks=pytest.mark.all,
         ),
         pytest.param(
             "x array<double>",
             "x = '{1,NaN}'",
-            "column x has a day outside .*, or NaN or an infinity in an array",
+            "column x contains a date outside .*, or NaN or infinity in an array",
             marks=pytest.mark.all,
         ),
     ],
@@ -92,11 +90,11 @@ def test_a_value_that_readers_of_a_table_do_not_know_is_refused(in_postgresql, c
 
 def test_an_iceberg_table_that_has_rows_of_somebody_else_is_refused(iceberg):
     iceberg.made(pa.schema([("a", pa.int64())])).append(pa.table({"a": pa.array([1], pa.int64())}))
-    with pytest.raises(DestinationRefused, match="has rows already, and none is this pipeline's"):
+    with pytest.raises(DestinationRefused, match="already contains rows that this pipeline did not write"):
         iceberg.run("a")
     # Nor are they deleted by an attach.
     detach(iceberg.ledger, "line", iceberg.address, "for the test", "me")
-    with pytest.raises(DestinationRefused, match="has rows already"):
+    with pytest.raises(DestinationRefused, match="already contains rows"):
         attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ANEW, "for the test", "me", iceberg.opens)
     assert iceberg.table().num_rows == 1 and len(iceberg.loaded().snapshots()) == 1
 
@@ -116,13 +114,16 @@ def test_an_iceberg_table_of_another_pipeline_is_refused(in_postgresql, made):
 @pytest.mark.parametrize(
     ("held", "error"),
     [
-        later([("A", pa.int64())], "has a column A, and a differs from it only in case"),
-        ([("a", pa.string())], "column a is string, and is written as long"),
-        later([("a", pa.int32())], "column a is int, and is written as long"),
-        ([pa.field("mine", pa.int64(), nullable=False)], "column mine is required there, and rows may lack it"),
+        later([("A", pa.int64())], "has a column A, which differs from a only in case"),
+        ([("a", pa.string())], "column a is string, but the sink writes long"),
+        later([("a", pa.int32())], "column a is int, but the sink writes long"),
+        (
+            [pa.field("mine", pa.int64(), nullable=False)],
+            "column mine is required in the destination, but rows may have no value",
+        ),
         pytest.param(
             [pa.field("a", pa.int64(), nullable=False)],
-            "column a is required there, and rows may lack it",
+            "column a is required in the destination, but rows may have no value",
             marks=pytest.mark.all,
         ),
     ],
@@ -137,7 +138,7 @@ def test_a_table_whose_columns_do_not_fit_is_refused(in_postgresql, held, error)
 @pytest.mark.all
 def test_a_table_of_another_version_of_the_format_is_refused(in_postgresql):
     in_postgresql.made(pa.schema([("a", pa.int64())]), properties={"format-version": "1"})
-    with pytest.raises(DestinationRefused, match="has version 1 of Iceberg's format, and 2 is supported"):
+    with pytest.raises(DestinationRefused, match="uses Iceberg format version 1, but only version 2 is supported"):
         in_postgresql.run("a")
 
 
@@ -147,6 +148,6 @@ def test_a_table_that_is_divided_by_a_number_that_is_not_like_itself_is_refused(
     iceberg.columns = "a double"
     migrate(iceberg.ledger.url, [iceberg.spec])
     iceberg.made(pa.schema([("a", pa.float64())])).update_spec().add_identity("a").commit()
-    with pytest.raises(DestinationRefused, match="is divided by a, a double, of which not every value is like itself"):
+    with pytest.raises(DestinationRefused, match="is partitioned by a of type double, whose values cannot be compared"):
         iceberg.run("a", of=lambda at: {"a": math.nan})
     assert iceberg.table().num_rows == 0

@@ -16,17 +16,21 @@ from ratchet.spec.types import BIGINT
 @pytest.mark.parametrize(
     ("columns", "given", "error"),
     [
-        ("a bigint", {"name": "orders"}, "is no table in a namespace; give both, as sales.orders"),
-        ("a bigint", {"name": "sales..orders"}, "is no table in a namespace"),
-        ("a bigint", {"catalog": ""}, "name the Airflow connection to the catalog"),
+        ("a bigint", {"name": "orders"}, "is not a qualified table name. Include the namespace, as in sales.orders"),
+        ("a bigint", {"name": "sales..orders"}, "is not a qualified table name"),
+        ("a bigint", {"catalog": ""}, "the catalog's Airflow connection ID is required"),
         ("a bigint", {"partition_by": "b"}, "partition_by 'b' is not one of columns: a"),
-        ("a bigint", {"partition_by": "week(a)"}, r"'week\(a\)' divides no table; give a column, or year"),
-        ("a bigint", {"partition_by": "bucket(a)"}, r"'bucket\(a\)' divides no table"),
-        ("a bigint", {"partition_by": "bucket(0, a)"}, "divides no table"),
-        ("a bigint", {"partition_by": "day(a)"}, "Iceberg has no day of a bigint"),
-        ("a double", {"partition_by": "a"}, "Iceberg has no identity of a double"),
+        (
+            "a bigint",
+            {"partition_by": "week(a)"},
+            r"'week\(a\)' is not a valid partition expression. Use a column name",
+        ),
+        ("a bigint", {"partition_by": "bucket(a)"}, r"'bucket\(a\)' is not a valid partition expression"),
+        ("a bigint", {"partition_by": "bucket(0, a)"}, "is not a valid partition expression"),
+        ("a bigint", {"partition_by": "day(a)"}, "does not support the day transform for type bigint"),
+        ("a double", {"partition_by": "a"}, "does not support the identity transform for type double"),
         ("a timestamp", {"partition_by": ("day(a)", "hour(a)")}, "partition_by names a column twice"),
-        ("a timestamp, a_day int", {"partition_by": "day(a)"}, "Iceberg calls its day a_day, and a column has that"),
+        ("a timestamp, a_day int", {"partition_by": "day(a)"}, "the day partition field a_day, which conflicts with"),
     ],
 )
 def test_a_table_that_iceberg_does_not_have_is_refused(columns, given, error):
@@ -36,7 +40,7 @@ def test_a_table_that_iceberg_does_not_have_is_refused(columns, given, error):
 
 @pytest.mark.parametrize(
     ("names", "error"),
-    [("_FILE", "readers of Iceberg have a column _FILE of their own"), ("Aa", "A and a differ only in case")],
+    [("_FILE", "column name _FILE is reserved by Iceberg readers"), ("Aa", "A and a differ only in case")],
 )
 def test_names_that_readers_do_not_tell_apart_are_refused(names, error):
     fields = [Column(name, BIGINT) for name in ([names] if names.startswith("_") else names)]
@@ -46,11 +50,11 @@ def test_names_that_readers_do_not_tell_apart_are_refused(names, error):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        (("https://host/", "me", None, {}), "it has one of login and password; a REST catalog wants both, or none"),
-        (("https://host/", None, None, {"type": "glue"}), "those of the types rest and sql are supported"),
-        (("https://host/", None, None, {"py-catalog-impl": "x.Y"}), "those of the types rest and sql are supported"),
-        (("", None, None, {"warehouse": "s3://x"}), "it names no catalog"),
-        (("https://host/", None, None, {"s3.region": {}}), "'s3.region' in its extra is no text"),
+        (("https://host/", "me", None, {}), "only one of login and password is set. A REST catalog needs both"),
+        (("https://host/", None, None, {"type": "glue"}), "catalogs of type rest and sql are supported"),
+        (("https://host/", None, None, {"py-catalog-impl": "x.Y"}), "catalogs of type rest and sql are supported"),
+        (("", None, None, {"warehouse": "s3://x"}), "no catalog address is set"),
+        (("https://host/", None, None, {"s3.region": {}}), "'s3.region' in its extra must be a string"),
     ],
 )
 def test_a_connection_that_is_no_catalog_is_told_without_its_values(given, error):
@@ -80,9 +84,9 @@ def test_what_a_connection_says_is_what_airflows_own_provider_makes_of_it():
 @pytest.mark.parametrize(
     ("properties", "error", "said"),
     [
-        ({"type": "sql", "uri": "canary"}, SettingsError, "the catalog's uri cannot be read"),
-        ({"type": "sql", "uri": "postgresql://me:canary@127.0.0.1:1/x"}, DestinationUnreachable, "what is committed"),
-        ({"type": "rest", "uri": "http://127.0.0.1:1", "credential": "me:canary"}, DestinationUnreachable, "what is"),
+        ({"type": "sql", "uri": "canary"}, SettingsError, "the catalog's uri is invalid"),
+        ({"type": "sql", "uri": "postgresql://me:canary@127.0.0.1:1/x"}, DestinationUnreachable, "Committed rows"),
+        ({"type": "rest", "uri": "http://127.0.0.1:1", "credential": "me:canary"}, DestinationUnreachable, "Committed"),
     ],
 )
 def test_a_catalog_that_cannot_be_had_is_told_without_its_secrets(in_postgresql, properties, error, said):

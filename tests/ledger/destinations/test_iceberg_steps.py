@@ -204,7 +204,7 @@ def test_an_answer_of_the_catalog_that_is_lost_is_told_by_the_mark(in_postgresql
         in_postgresql.properties["uri"] = proxy.url
         sent = []
         proxy.lose(how, lambda _, text: bool(sent) and is_commit(text) or bool(b"UPDATE" in text and sent.append(1)))
-        with pytest.raises(DestinationUnreachable, match="its mark tells what it has taken"):
+        with pytest.raises(DestinationUnreachable, match="Committed rows will be delivered"):
             follow(in_postgresql.ledger, in_postgresql.spec, in_postgresql.opens)
     in_postgresql.properties["uri"] = straight
     assert in_postgresql.mark().step == comes
@@ -222,7 +222,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(iceberg):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes say"):
+    with pytest.raises(StageMismatch, match="its votes record"):
         follow(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == before and iceberg.mark().step == 1
 

@@ -207,7 +207,7 @@ def test_a_table_that_others_change_while_a_step_is_committed_takes_it_once(iceb
     assert iceberg.rows() == appended(iceberg.ledger)
     assert iceberg.table()["a"].to_pylist().count(7) == 3 and iceberg.mark().step == 2
     changes = iter(range(100))
-    with pytest.raises(DestinationUnreachable, match="somebody else has changed the table meanwhile"):
+    with pytest.raises(DestinationUnreachable, match="another writer changed the table concurrently"):
         iceberg.run("b")
     monkeypatch.undo()
     follow(iceberg.ledger, iceberg.spec, iceberg.opens)
@@ -221,7 +221,7 @@ def test_a_table_that_is_rolled_back_is_told_and_gets_what_it_lacks(iceberg):
     iceberg.run("b")
     iceberg.loaded().manage_snapshots().set_current_snapshot(earlier).commit()
     assert iceberg.mark().step == 1
-    with pytest.raises(MarkMoved, match="an older copy is in its place"):
+    with pytest.raises(MarkMoved, match="replaced by an older copy"):
         iceberg.run("c")
     detach(iceberg.ledger, "line", iceberg.address, "for the test", "me")
     attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ON, "for the test", "me", iceberg.opens)
@@ -238,7 +238,7 @@ def test_a_table_whose_rows_rest_on_nothing_of_ours_has_no_mark(in_postgresql):
     # As a table has it that somebody has replaced.
     iceberg.loaded().manage_snapshots().set_current_snapshot(of_somebody).commit()
     assert iceberg.mark() is None
-    with pytest.raises(MarkMoved, match="or it has no mark any more, since somebody has replaced its rows"):
+    with pytest.raises(MarkMoved, match="or lost its commit marker when it was overwritten"):
         iceberg.run("b")
     detach(iceberg.ledger, "line", iceberg.address, "for the test", "me")
     attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ANEW, "for the test", "me", iceberg.opens)
@@ -251,7 +251,7 @@ def test_an_iceberg_table_that_is_gone_is_told_and_made_anew(iceberg):
     iceberg.run("a")
     with iceberg.catalog() as catalog:
         catalog.drop_table(iceberg.name)
-    with pytest.raises(MarkMoved, match="there is no such table in the catalog"):
+    with pytest.raises(MarkMoved, match="the table does not exist in the catalog"):
         iceberg.run("b")
     detach(iceberg.ledger, "line", iceberg.address, "for the test", "me")
     attach(iceberg.ledger, iceberg.spec, iceberg.address, How.ANEW, "for the test", "me", iceberg.opens)
@@ -302,7 +302,7 @@ def test_a_column_is_renamed_there_too(in_postgresql):
     iceberg.columns = "b bigint"
     type(iceberg).spec, before = property(lambda _: spec), type(iceberg).spec
     try:
-        with pytest.raises(DestinationRefused, match="has no column b, which was a; rename it there too"):
+        with pytest.raises(DestinationRefused, match="has no column b .renamed from a.. Rename it in the destination"):
             iceberg.run("b", of=lambda at: {"b": 1})
         iceberg.loaded().update_schema().rename_column("a", "b").commit()
         follow(iceberg.ledger, spec, iceberg.opens)

@@ -111,7 +111,7 @@ def test_of_deltas_that_are_compacted_no_key_is_guessed_and_anew_brings_the_stat
     assert compact(keyed.ledger, keyed.spec) is not None
     with keyed.ledger.begin() as conn:
         assert conn.execute(text("select count(*) from ratchet.exchanged")).scalar_one() == 0
-    with pytest.raises(StageMismatch, match="which keys transaction 1 has touched nobody knows any more: .*--anew"):
+    with pytest.raises(StageMismatch, match="the keys changed by transaction 1 are no longer known .*--anew"):
         attach(keyed.ledger, keyed.spec, keyed.address, How.ON, "for the test", "me", keyed.opens)
     assert keyed.there() == [("x", 1, 1), ("y", 1, 1)]
     attach(keyed.ledger, keyed.spec, keyed.address, How.ANEW, "for the test", "me", keyed.opens)
@@ -126,7 +126,7 @@ def test_where_rows_of_a_delta_are_missing_nothing_is_put(in_table):
     in_table.decided("b", {0: row("x", 2), 1: row("y", 2)})
     with in_table.ledger.begin() as conn:
         conn.execute(text("""delete from ratchet_delta."public.latest" where k = 'y'"""))
-    with pytest.raises(StageMismatch, match="has 1 row of what it lacks, and votes say 2, as `ratchet verify` tells"):
+    with pytest.raises(StageMismatch, match="has 1 row for the undelivered .* votes record 2 .see `ratchet verify`"):
         follow(in_table.ledger, in_table.spec, in_table.opens)
     assert in_table.there() == [("x", 1, 1)]
 
@@ -142,7 +142,9 @@ def test_where_a_step_is_gone_nothing_is_put(in_table):
         conn.execute(
             text("update ratchet.destinations set detached_at = null, detached_by = null, detached_why = null")
         )
-    with pytest.raises(StageMismatch, match="has step 1 of 4, and a later one is gone from ratchet.steps"):
+    with pytest.raises(
+        StageMismatch, match="is at commit sequence number 1 of 4, but a later entry is missing from ratchet.steps"
+    ):
         follow(in_table.ledger, in_table.spec, in_table.opens)
     assert in_table.there() == [("x", 1, 1)]
 
@@ -171,7 +173,7 @@ def test_a_first_destination_that_comes_while_a_revision_exchanges_rows_hears_of
         return done
 
     monkeypatch.setattr(Upsert, "replace", beside)
-    with pytest.raises(SettingsError, match="the ledger knows warehouse:latest_there as a destination of latest, and"):
+    with pytest.raises(SettingsError, match="the ledger lists warehouse:latest_there as a destination of latest, but"):
         commit(bare, alone, again.claim)
     follow(bare, spec, keyed.opens)
     assert times == [None, 1]

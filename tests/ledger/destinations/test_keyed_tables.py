@@ -34,28 +34,28 @@ def keyed(request, bare, elsewhere, log, tmp_path) -> Keyed:
 @pytest.mark.parametrize(
     ("there", "said"),
     [
-        ("", "has no unique index of k alone; nothing was sent"),
-        ("create unique index on latest_there (k, a)", "has no unique index of k alone"),
-        ("create unique index on latest_there (k) where a > 0", "has no unique index of k alone"),
-        ("create unique index on latest_there (lower(k))", "has no unique index of k alone"),
-        ("alter table latest_there add unique (k) deferrable", "has no unique index of k alone"),
+        ("", "has no unique index on exactly .k.; nothing was sent"),
+        ("create unique index on latest_there (k, a)", "has no unique index on exactly .k."),
+        ("create unique index on latest_there (k) where a > 0", "has no unique index on exactly .k."),
+        ("create unique index on latest_there (lower(k))", "has no unique index on exactly .k."),
+        ("alter table latest_there add unique (k) deferrable", "has no unique index on exactly .k."),
         (
             # The server of the tests has no ICU, by which such a collation would be made.
             'create collation unlike from "C"; update pg_collation set collisdeterministic = false where collname = '
             "'unlike'; create unique index on latest_there (k);"
             "update pg_attribute set attcollation = 'unlike'::regcollation where attrelid = 'latest_there'::regclass "
             "and attname = 'k'",
-            "column k has a collation by which unlike texts are the same key",
+            "key column k has a nondeterministic collation",
         ),
         (
             "create unique index on latest_there (k); create function nothing() returns trigger language plpgsql as "
             "'begin return null; end'; create trigger nothing before insert on latest_there for each row execute "
             "function nothing()",
-            "PostgreSQL has kept 0 of 2 rows; a trigger on the table must leave them alone, and a row of your own",
+            "PostgreSQL stored 0 of 2 rows; .* no trigger .* skips them, and that none of your own",
         ),
         (
             "create unique index on latest_there (k); insert into latest_there values ('y', 7)",
-            "PostgreSQL has kept 1 of 2 rows; .* a row of your own, without a _txid, must not have a key of theirs",
+            "PostgreSQL stored 1 of 2 rows; .* none of your own rows .without a _txid. has one of their keys",
         ),
     ],
 )
@@ -110,7 +110,7 @@ def test_a_lake_with_what_is_not_tried_for_keys_is_refused(bare, elsewhere, log,
     DeltaTable(keyed.place.to.name).alter.add_feature(
         TableFeatures.DeletionVectors, allow_protocol_versions_increase=True
     )
-    with pytest.raises(DestinationRefused, match="has deletionVectors, with which it is not tried whether rows"):
+    with pytest.raises(DestinationRefused, match="has deletionVectors, with which replacing rows by key is untested"):
         keyed.run("b", {0: row("x", 2)})
 
 

@@ -121,7 +121,7 @@ def test_who_finds_another_mark_while_it_writes_changes_nothing(lake, monkeypatc
     spec = lake.spec
     begun = start(lake.ledger, spec, lake.log, "a" if replaces else "b", 2 if replaces else 0)
     prepare(lake.ledger, spec, begun)
-    with pytest.raises(MarkMoved, match="is no step of this ledger"):
+    with pytest.raises(MarkMoved, match="is unknown to this ledger"):
         commit(lake.ledger, spec, begun.claim, lake.opens)
     assert lake.rows() == before and lake.mark() == Mark(at.step + 1, 77)
 
@@ -144,7 +144,7 @@ def test_a_step_is_written_once_more_behind_what_somebody_else_has_changed(lake,
     if times < 5:
         commit(lake.ledger, lake.spec, begun.claim, lake.opens)
     else:
-        with pytest.raises(DestinationUnreachable, match="somebody else has changed the table meanwhile"):
+        with pytest.raises(DestinationUnreachable, match="another writer changed the table concurrently"):
             commit(lake.ledger, lake.spec, begun.claim, lake.opens)
         assert lake.mark().step == 1
         commit(lake.ledger, lake.spec, begun.claim, lake.opens)
@@ -207,7 +207,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(lake):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes say"):
+    with pytest.raises(StageMismatch, match="its votes record"):
         follow(lake.ledger, spec, lake.opens)
     assert lake.rows() == before and lake.mark().step == 1
 
@@ -249,7 +249,7 @@ def test_a_step_of_many_batches_arrives_wholly(bare, log, where):
 def test_a_table_that_is_gone_is_told_and_made_anew(lake):
     lake.run("a")
     lake.where.move_to(lake.where.beside("old"))
-    with pytest.raises(MarkMoved, match="there is no such table here, .*a disk that is not mounted"):
+    with pytest.raises(MarkMoved, match="the table does not exist here .*an unmounted disk"):
         lake.run("b")
     detach(lake.ledger, "line", lake.address, "for the test", "me")
     attach(lake.ledger, lake.spec, lake.address, How.ANEW, "for the test", "me", lake.opens)
@@ -279,7 +279,7 @@ def test_an_older_copy_in_its_place_is_told(lake):
     lake.run("b")
     lake.where.move_to(lake.where.beside("newer"))
     lake.where.beside("copy").move_to(lake.where)
-    with pytest.raises(MarkMoved, match="an older copy is in its place"):
+    with pytest.raises(MarkMoved, match="replaced by an older copy"):
         lake.run("c")
 
 

@@ -185,7 +185,7 @@ def test_a_commit_whose_answer_is_lost_neither_doubles_nor_loses_a_step(in_store
                 follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
             told = False
         except DestinationUnreachable as error:
-            assert "its mark tells what it has taken" in str(error)
+            assert "Committed rows will be delivered" in str(error)
             told = True
         plan.go_on.set()
         assert len(plan.met) == 1

@@ -42,10 +42,10 @@ def elsewhere(lake: LakeOf, **options: str) -> LakeOf:
 @pytest.mark.parametrize(
     ("options", "said"),
     [
-        ({"aws_secret_access_key": "wrong-canary"}, "the object store answers 403 Forbidden: SignatureDoesNotMatch"),
+        ({"aws_secret_access_key": "wrong-canary"}, "the object store returned 403 Forbidden: SignatureDoesNotMatch"),
         pytest.param(
             {"aws_access_key_id": "nobody"},
-            "the object store answers 403 Forbidden: InvalidAccessKeyId",
+            "the object store returned 403 Forbidden: InvalidAccessKeyId",
             marks=pytest.mark.all,
         ),
     ],
@@ -65,7 +65,9 @@ def test_a_bucket_that_is_missing_is_told_and_the_table_is_made_when_it_is_there
     missing = Bucket(bucket.endpoint, "not-there-yet")
     lake = LakeOf(bare, Where.within(missing), log)
     migrate(bare.url, [lake.spec])
-    with pytest.raises(DestinationRefused, match="the object store answers 404 Not Found: NoSuchBucket: The specified"):
+    with pytest.raises(
+        DestinationRefused, match="the object store returned 404 Not Found: NoSuchBucket: The specified"
+    ):
         lake.run("a")
     missing.ask("PUT")
     follow(lake.ledger, lake.spec, lake.opens)
@@ -75,11 +77,11 @@ def test_a_bucket_that_is_missing_is_told_and_the_table_is_made_when_it_is_there
 @pytest.mark.parametrize(
     ("how", "error", "said"),
     [
-        (Loss.FORBIDDEN, DestinationRefused, "403 Forbidden: AccessDenied: Access Denied; its mark tells"),
+        (Loss.FORBIDDEN, DestinationRefused, "403 Forbidden: AccessDenied: Access Denied. Delivery will resume"),
         pytest.param(
             Loss.FULL,
             DestinationUnreachable,
-            "507 Insufficient Storage: StorageFull: The store is full; what is committed waits",
+            "507 Insufficient Storage: StorageFull: The store is full. Committed rows will be delivered",
             marks=pytest.mark.all,
         ),
     ],
@@ -93,7 +95,7 @@ def test_a_store_that_cannot_be_written_has_nothing_of_the_step(in_store, bucket
     with Between(bucket.endpoint) as between:
         between.lose(how, path, times=100)
         by_proxy = replace(in_store, where=Where.within(bucket, between.url))
-        with pytest.raises(error, match=f"the object store answers {said}"):
+        with pytest.raises(error, match=f"the object store returned {said}"):
             follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
     assert in_store.rows() == before and in_store.steps() == [(1, True)]
     follow(in_store.ledger, in_store.spec, in_store.opens)
@@ -105,7 +107,9 @@ def test_a_store_that_is_away_is_waited_for(in_store):
     in_store.run("a")
     in_store.decide("b")
     away = elsewhere(in_store, aws_endpoint="http://127.0.0.1:1", aws_endpoint_url_s3="http://127.0.0.1:1")
-    with pytest.raises(DestinationUnreachable, match="Connection refused .*; what is committed waits for it") as raised:
+    with pytest.raises(
+        DestinationUnreachable, match="Connection refused .*. Committed rows will be delivered"
+    ) as raised:
         follow(away.ledger, away.spec, away.opens)
     assert PASSWORD not in str(raised.value)
     follow(in_store.ledger, in_store.spec, in_store.opens)
@@ -121,7 +125,7 @@ def test_a_store_that_says_nothing_holds_nobody_up_for_long(in_store, silent, mo
     in_store.decide("b")
     away = elsewhere(in_store, aws_endpoint=silent, aws_endpoint_url_s3=silent)
     began = time.monotonic()
-    with pytest.raises(DestinationUnreachable, match="operation timed out; what is committed waits for it"):
+    with pytest.raises(DestinationUnreachable, match="operation timed out. Committed rows will be delivered"):
         follow(away.ledger, away.spec, away.opens)
     assert time.monotonic() - began < 30
 
@@ -133,7 +137,9 @@ def test_of_a_private_pipeline_a_store_says_no_place_and_no_message(in_store):
     wrong = elsewhere(in_store, aws_secret_access_key="wrong")
     with wrong.open() as outside:
         outside._owner = replace(outside._owner, private=True)
-        with pytest.raises(DestinationRefused, match="the object store answers 403 Forbidden: SignatureDoesNotMatch; "):
+        with pytest.raises(
+            DestinationRefused, match="the object store returned 403 Forbidden: SignatureDoesNotMatch[.] "
+        ):
             outside.mark()
     away = elsewhere(in_store, aws_endpoint="http://127.0.0.1:1", aws_endpoint_url_s3="http://127.0.0.1:1")
     with away.open() as outside:
@@ -145,7 +151,7 @@ def test_of_a_private_pipeline_a_store_says_no_place_and_no_message(in_store):
 @pytest.mark.parametrize("name", ["AWS_SESSION_TOKEN", "TOKEN"])
 def test_a_token_of_the_environment_that_would_be_added_to_a_login_is_refused(in_store, monkeypatch, name):
     monkeypatch.setenv(name, "canary-token")
-    with pytest.raises(SettingsError, match=f"environment variable {name} would be added to it") as raised:
+    with pytest.raises(SettingsError, match=f"environment variable {name} would be used with it") as raised:
         in_store.run("a")
     assert "canary" not in str(raised.value)
 
@@ -158,7 +164,7 @@ def test_where_neither_the_connection_nor_the_machine_has_keys_that_is_said(in_s
     # Where a machine in a cloud would ask.
     options["aws_metadata_endpoint"] = "http://127.0.0.1:1"
     nobody = replace(in_store, where=replace(in_store.where, options=options))
-    with pytest.raises(DestinationUnreachable, match="no keys and no role were found, neither in the connection nor"):
+    with pytest.raises(DestinationUnreachable, match="no access keys or role were found in the connection or"):
         nobody.mark()
 
 
@@ -168,7 +174,7 @@ def test_a_store_that_does_not_ask_whether_an_object_is_there_is_refused(in_stor
     with Between(bucket.endpoint) as between:
         between.forgets = lambda path: bucket.ask("DELETE", path.split("/", 2)[2])
         by_proxy = replace(in_store, where=Where.within(bucket, between.url))
-        with pytest.raises(DestinationRefused, match="the store does not honour If-None-Match: .*"):
+        with pytest.raises(DestinationRefused, match="the store ignores If-None-Match .*"):
             follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
     assert bucket.keys() == []
     follow(in_store.ledger, in_store.spec, in_store.opens)
@@ -188,9 +194,17 @@ def test_the_doctor_looks_at_it_and_says_what_it_finds(in_store):
         (finding,) = examine(destinations.checks(lake.ledger, [lake.spec], lambda _: lake.opens))
         return finding.severity, finding.error, finding.what
 
-    assert one(in_store) == (Severity.OK, None, f"{in_store.address}, of rows, answers, and has nothing yet")
+    assert one(in_store) == (
+        Severity.OK,
+        None,
+        f"{in_store.address} (sink rows) is reachable and has received no commits yet",
+    )
     in_store.run("a")
-    assert one(in_store) == (Severity.OK, None, f"{in_store.address}, of rows, answers, and is at step 1 of 1")
+    assert one(in_store) == (
+        Severity.OK,
+        None,
+        f"{in_store.address} (sink rows) is reachable and is at sequence number 1 of 1",
+    )
     severity, error, what = one(elsewhere(in_store, aws_secret_access_key="wrong"))
     assert (severity, error) == (Severity.FAULT, "RAT-602") and "SignatureDoesNotMatch" in what
     other = elsewhere(in_store, aws_endpoint="http://127.0.0.1:1", aws_endpoint_url_s3="http://127.0.0.1:1")
@@ -219,11 +233,11 @@ def test_the_command_finds_a_store_by_its_connection_and_says_what_that_lacks(in
     for connection, part in (
         (
             {"url": "storage.example:9000"},
-            "its endpoint 'storage.example:9000' is no address; write it as https://HOST",
+            "its endpoint 'storage.example:9000' is not a valid URL. Use https://HOST",
         ),
         ({"password": None}, "has only one of login and password"),
         ({"extra": {"role_arn": "canary"}}, "'role_arn' in its extra is not supported for object stores"),
-        ({"password": "canary"}, "the object store answers 403 Forbidden: SignatureDoesNotMatch"),
+        ({"password": "canary"}, "the object store returned 403 Forbidden: SignatureDoesNotMatch"),
     ):
         code, _, said = attach(**connection)
         assert code == 1 and part in " ".join(said.split()) and "canary" not in said, said

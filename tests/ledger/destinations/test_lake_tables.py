@@ -93,7 +93,7 @@ def prepared(lake: LakeOf, columns: str, row: dict) -> tuple[Pipeline, Begun]:
 
 def test_what_an_array_cannot_hold_is_refused(lake):
     spec, begun = prepared(lake, "l array<double>", {"l": [1.0, math.nan]})
-    said = "other: delta:.*: column l has a day outside .*, or NaN or an infinity in an array"
+    said = "other: delta:.*: column l contains a date outside .*, or NaN or infinity in an array"
     with pytest.raises(DestinationRefused, match=said):
         commit(lake.ledger, spec, begun.claim, lake.opens)
     assert lake.where.beside("other").delta().to_pyarrow_table().num_rows == 0
@@ -105,7 +105,7 @@ def test_a_day_that_readers_of_a_lake_do_not_know_is_refused(lake, cell):
     # Python has no such day.
     with psycopg.connect(lake.ledger.url) as conn:
         conn.execute('update ratchet_delta."public.other" set d = %s::date where _offset = 3', [cell])
-    with pytest.raises(DestinationRefused, match="column d has a day outside of the years 1 to 9999"):
+    with pytest.raises(DestinationRefused, match="column d contains a date outside the years 1 to 9999"):
         commit(lake.ledger, spec, begun.claim, lake.opens)
     assert lake.where.beside("other").delta().to_pyarrow_table().num_rows == 0
 
@@ -124,14 +124,14 @@ def test_a_version_that_the_table_does_not_take_is_no_matter_of_waiting(lake):
     lake.run("a")
     before = lake.rows()
     lake.delta().alter.set_table_properties({"delta.appendOnly": "true"})
-    with pytest.raises(DestinationRefused, match="its mark tells what it has taken"):
+    with pytest.raises(DestinationRefused, match="Delivery will resume from the commit marker"):
         lake.run("a", clear_number=1, drop=1)
     assert lake.rows() == before and lake.mark().step == 1
 
 
 def test_a_column_that_differs_in_case_alone_is_refused(lake):
     lake.where.create(("A", pa.int64()))
-    with pytest.raises(DestinationRefused, match="has a column A, and a differs from it only in case"):
+    with pytest.raises(DestinationRefused, match="has a column A, which differs from a only in case"):
         lake.run("a")
     assert lake.delta().version() == 0
 
@@ -139,7 +139,7 @@ def test_a_column_that_differs_in_case_alone_is_refused(lake):
 def test_a_table_that_is_divided_by_what_no_name_holds_is_refused(lake):
     kinds = [("_txid", pa.int64()), ("a", pa.int64()), ("mine", pa.decimal128(5, 2))]
     lake.where.create(*kinds, partition_by=["mine"])
-    with pytest.raises(DestinationRefused, match="is divided by mine, a decimal"):
+    with pytest.raises(DestinationRefused, match="is partitioned by mine of type decimal"):
         lake.run("a")
     assert lake.table().num_rows == 0
 
@@ -155,19 +155,19 @@ def test_the_texts_by_which_a_table_is_divided_are_kept_or_refused(bare, log, wh
     assert [(row["b"], row["d"]) for row in found] == [(texts[r["_offset"] % 7], days[r["_offset"] % 3]) for r in found]
     assert lake.rows() == appended(lake.ledger)
     assert lake.delta().metadata().partition_columns == ["b", "d"]
-    with pytest.raises(DestinationRefused, match="column b, by which the table is divided, has an empty text"):
+    with pytest.raises(DestinationRefused, match="partition column b contains an empty string"):
         lake.run("b", of=lambda at: {"a": 1, "b": "", "d": None})
     assert lake.mark().step == 1
 
 
 def test_a_table_that_has_rows_of_somebody_else_is_refused(lake):
     lake.where.write(pa.table({"a": pa.array([1], pa.int64())}))
-    with pytest.raises(DestinationRefused, match="has rows already, and none is this pipeline's"):
+    with pytest.raises(DestinationRefused, match="already contains rows that this pipeline did not write"):
         lake.run("a")
     assert lake.table().num_rows == 1
     # Nor are they deleted by an attach.
     detach(lake.ledger, "line", lake.address, "for the test", "me")
-    with pytest.raises(DestinationRefused, match="has rows already"):
+    with pytest.raises(DestinationRefused, match="already contains rows"):
         attach(lake.ledger, lake.spec, lake.address, How.ANEW, "for the test", "me", lake.opens)
     assert lake.table().num_rows == 1
 
@@ -196,7 +196,7 @@ def test_an_empty_table_that_was_made_by_hand_is_taken_as_it_is(lake):
 
 def test_a_column_of_another_type_is_refused(lake):
     lake.where.create(("a", pa.string()))
-    with pytest.raises(DestinationRefused, match="column a is string, and is written as int64"):
+    with pytest.raises(DestinationRefused, match="column a is string, but the sink writes int64"):
         lake.run("a")
     assert lake.table().num_rows == 0
 
@@ -204,11 +204,11 @@ def test_a_column_of_another_type_is_refused(lake):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        ({"name": "lake/orders"}, "is no absolute path of a directory"),
-        ({"name": "/lake/../orders"}, "is no absolute path of a directory"),
-        ({"name": "/"}, "is no absolute path of a directory"),
-        ({"name": "/lake/a%20b"}, "has no '%'"),
-        ({"name": "/lake/a\\b"}, "no backslash"),
+        ({"name": "lake/orders"}, "is not an absolute directory path"),
+        ({"name": "/lake/../orders"}, "is not an absolute directory path"),
+        ({"name": "/"}, "is not an absolute directory path"),
+        ({"name": "/lake/a%20b"}, "must not contain '%'"),
+        ({"name": "/lake/a\\b"}, "must not contain .*backslashes"),
     ],
 )
 def test_what_is_no_directory_is_refused(given, error):
@@ -220,10 +220,10 @@ def test_what_is_no_directory_is_refused(given, error):
     ("columns", "by", "error"),
     [
         ("a bigint", "b", "partition_by 'b' is not one of columns: a"),
-        ("a bigint, l array<int>", "l", "does not hold values of type array<int>"),
-        ("a bigint, l decimal(5,2)", "l", "does not hold values of type decimal"),
-        ("a bigint, l binary", "l", "does not hold values of type binary"),
-        ("a bigint, l double", "l", "does not hold values of type double"),
+        ("a bigint, l array<int>", "l", "values of type array<int> cannot be stored"),
+        ("a bigint, l decimal(5,2)", "l", "values of type decimal.* cannot be stored"),
+        ("a bigint, l binary", "l", "values of type binary cannot be stored"),
+        ("a bigint, l double", "l", "values of type double cannot be stored"),
         ("a bigint, l int", ("l", "l"), "names a column twice"),
         ("a bigint", "a", "names every column"),
     ],
@@ -236,22 +236,22 @@ def test_columns_that_a_lake_cannot_be_given_are_refused(columns, by, error):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        ({"name": "s3://lake/orders"}, "store: name the Airflow connection, of type aws"),
-        ({"name": "/lake/orders", "store": "a"}, "store: /lake/orders is a directory, which has none"),
-        ({"name": "gs://lake/orders", "store": "a"}, "other stores are not tried yet"),
-        ({"name": "abfss://lake@account/orders", "store": "a"}, "other stores are not tried yet"),
+        ({"name": "s3://lake/orders"}, "store: .* requires the ID of an Airflow connection of type aws"),
+        ({"name": "/lake/orders", "store": "a"}, "store: /lake/orders is a directory and needs no connection"),
+        ({"name": "gs://lake/orders", "store": "a"}, "other stores are not supported yet"),
+        ({"name": "abfss://lake@account/orders", "store": "a"}, "other stores are not supported yet"),
         ({"name": "s3a://lake/orders", "store": "a"}, "write s3://lake/orders"),
         ({"name": "S3://lake/orders", "store": "a"}, "write s3://lake/orders"),
         ({"name": "s3://lake", "store": "a"}, "is a whole bucket"),
         ({"name": "s3://lake/", "store": "a"}, "is a whole bucket"),
-        ({"name": "s3:///orders", "store": "a"}, "'' is no name of a bucket"),
-        ({"name": "s3://Lake/orders", "store": "a"}, "'Lake' is no name of a bucket"),
-        ({"name": "s3://key:canary@lake/orders", "store": "a"}, "has no login in it"),
+        ({"name": "s3:///orders", "store": "a"}, "'' is not a valid bucket name"),
+        ({"name": "s3://Lake/orders", "store": "a"}, "'Lake' is not a valid bucket name"),
+        ({"name": "s3://key:canary@lake/orders", "store": "a"}, "must not contain credentials"),
         ({"name": "s3://lake/a//orders", "store": "a"}, "between single slashes"),
-        ({"name": "s3://lake/../orders", "store": "a"}, "neither '.' nor '..' alone"),
-        ({"name": "s3://lake/a%20b", "store": "a"}, "letters without accents, digits"),
-        ({"name": "s3://lake/orders?versionId=1", "store": "a"}, "letters without accents, digits"),
-        ({"name": "s3://lake/" + "a" * 701, "store": "a"}, "at most 700 characters, and this one has 701"),
+        ({"name": "s3://lake/../orders", "store": "a"}, "no '.' or '..' segment"),
+        ({"name": "s3://lake/a%20b", "store": "a"}, "only ASCII letters, digits"),
+        ({"name": "s3://lake/orders?versionId=1", "store": "a"}, "only ASCII letters, digits"),
+        ({"name": "s3://lake/" + "a" * 701, "store": "a"}, "has 701 characters, but the limit is 700"),
     ],
 )
 def test_what_is_no_place_in_an_object_store_is_refused(given, error):

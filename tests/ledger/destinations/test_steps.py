@@ -46,7 +46,7 @@ def test_a_group_is_sent_in_the_order_of_the_line_and_voids_are_no_steps(ledger,
         prepare(ledger, SENT, each)
     outcome = commit(ledger, SENT, begun[0].claim, elsewhere.opens)
     assert isinstance(outcome, Committed) and outcome.txids == (1, 3, 4)
-    assert outcome.message.endswith("; warehouse:copied is at step 3, 3 further")
+    assert outcome.message.endswith("; warehouse:copied advanced by 3 to commit sequence number 3")
     assert elsewhere.rows() == appended(ledger) and {row[3] for row in elsewhere.rows()} == {1, 3, 4}
     with ledger.begin() as conn:
         found = [steps.step_of(conn, "line", number) for number in (1, 2, 3, 4)]
@@ -78,7 +78,7 @@ def test_while_a_destination_does_not_answer_one_group_is_committed_and_no_more(
         second, third = start(ledger, SENT, log, "b"), start(ledger, SENT, log, "c")
         prepare(ledger, SENT, second)
         with pytest.raises(
-            DestinationUnreachable, match="line: rows: warehouse:copied: .*; what is committed waits for"
+            DestinationUnreachable, match="line: rows: warehouse:copied: .*. Committed rows will be delivered"
         ):
             commit(ledger, SENT, second.claim, away.opens)
         assert state(ledger, 2) == State.COMMITTED and elsewhere.step == 1
@@ -86,7 +86,7 @@ def test_while_a_destination_does_not_answer_one_group_is_committed_and_no_more(
         for _ in range(2):
             with pytest.raises(DestinationUnreachable):
                 commit(ledger, SENT, third.claim, away.opens)
-        with pytest.raises(SettingsError, match="no connection to it is known here"):
+        with pytest.raises(SettingsError, match="no connection to it is available here"):
             commit(ledger, SENT, third.claim)
         assert move_on(ledger, SENT).committed == ()
         assert state(ledger, 3) == State.PREPARED
@@ -166,11 +166,14 @@ def test_many_that_go_on_at_once_send_each_row_once(ledger, log, elsewhere):
 @pytest.mark.parametrize(
     ("moved", "said"),
     [
-        ("update ratchet_marks.marks set step = 7", "its mark is step 7 .*no step of this ledger; the ledger has it"),
-        ("update ratchet_marks.marks set token = token + 1", "no step of this ledger"),
-        ("update ratchet_marks.marks set step = 1", "no step of this ledger"),
-        ("delete from ratchet_marks.marks", "its mark is gone"),
-        ("drop schema ratchet_marks cascade", "its mark is gone"),
+        (
+            "update ratchet_marks.marks set step = 7",
+            "its commit marker is at sequence number 7 .*unknown to this ledger; the ledger expects",
+        ),
+        ("update ratchet_marks.marks set token = token + 1", "unknown to this ledger"),
+        ("update ratchet_marks.marks set step = 1", "unknown to this ledger"),
+        ("delete from ratchet_marks.marks", "its commit marker is missing"),
+        ("drop schema ratchet_marks cascade", "its commit marker is missing"),
     ],
 )
 @pytest.mark.invariant("I1")
@@ -193,7 +196,7 @@ def test_an_older_copy_of_a_destination_is_told(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "b")
     elsewhere.ask("delete from copied where _txid = 2")
     elsewhere.ask("update ratchet_marks.marks set step = %s, token = %s", *mark)
-    with pytest.raises(MarkMoved, match="it was at step 2 .* before: an older copy is in its place"):
+    with pytest.raises(MarkMoved, match="went back from sequence number 2 .* replaced by an older copy"):
         sent(ledger, elsewhere, log, "c")
 
 
@@ -202,10 +205,14 @@ def test_a_process_with_an_older_spec_commits_and_the_rows_are_sent_all_the_same
     assert SPEC.code_hash == SENT.code_hash
     begun = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, begun)
-    with pytest.raises(SettingsError, match="the spec does not; deploy the spec that declares it, or `ratchet detach"):
+    with pytest.raises(
+        SettingsError, match="the spec does not. Deploy the spec that declares it, or run `ratchet detach"
+    ):
         commit(ledger, SPEC, begun.claim, elsewhere.opens)
     assert state(ledger, 1) == State.COMMITTED
-    assert "warehouse:copied is at step 1, 1 further" in [*upkeep(ledger, SENT, always_active, elsewhere.opens)]
+    assert "warehouse:copied advanced by 1 to commit sequence number 1" in [
+        *upkeep(ledger, SENT, always_active, elsewhere.opens)
+    ]
     assert elsewhere.rows() == appended(ledger) and elsewhere.rows()
 
 
@@ -215,7 +222,7 @@ def test_a_destination_that_comes_later_gets_what_is_committed_from_then_on(ledg
     with Ledger(ledger_url) as ledger:
         begun = start(ledger, SPEC, log, "a")
         prepare(ledger, SPEC, begun)
-        with pytest.raises(NotMigrated, match="the ledger does not know its destination warehouse:copied"):
+        with pytest.raises(NotMigrated, match="destination warehouse:copied is not registered in the ledger"):
             begin(ledger, SENT, Run("dag", "b"), log.offsets, always_active)
         made = [str(made) for made in migrate(ledger_url, [SENT]).sinks]
         assert "line: rows: warehouse:copied gets what is committed from now on" in made

@@ -29,7 +29,7 @@ def test_two_pipelines_do_not_share_a_table(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     other = SENT.model_copy(update={"name": "other", "sinks": [Append("others", columns="a bigint", to=TO)]})
     migrate(ledger.url, [other])
-    with pytest.raises(DestinationRefused, match="is the destination warehouse:copied of line: rows already; name"):
+    with pytest.raises(DestinationRefused, match="is already the destination warehouse:copied of line: rows. Use"):
         begun = start(ledger, other, log, "x")
         for part in begun.slices:
             work = a_try(ledger, begun, part.number, other)
@@ -43,12 +43,12 @@ def test_two_pipelines_do_not_share_a_table(ledger, log, elsewhere):
 @pytest.mark.parametrize(
     ("there", "said"),
     [
-        ("create table copied (a bigint, _txid bigint); insert into copied values (1, 1)", "has rows already"),
+        ("create table copied (a bigint, _txid bigint); insert into copied values (1, 1)", "already contains rows"),
         (
             "create table copied (a text, _source smallint, _partition int, _offset bigint, _n int, _txid bigint)",
-            "column a is text, and is written as bigint; alter it there",
+            "column a is text, but the sink writes bigint. Change its type",
         ),
-        ("create view copied as select 1 as a", "is there already, and is no table"),
+        ("create view copied as select 1 as a", "already exists and is not a table"),
     ],
 )
 def test_a_table_that_does_not_fit_is_refused(ledger, log, elsewhere, there, said):
@@ -61,8 +61,8 @@ def test_a_table_that_does_not_fit_is_refused(ledger, log, elsewhere, there, sai
 @pytest.mark.parametrize(
     ("there", "said"),
     [
-        ("drop table copied", "does not exist; its mark does, so somebody has dropped it"),
-        ("alter table copied alter a type numeric", "column a is numeric, and is written as bigint"),
+        ("drop table copied", "has a commit marker but does not exist; the table was dropped"),
+        ("alter table copied alter a type numeric", "column a is numeric, but the sink writes bigint"),
         ("alter table copied add constraint small check (a < 15)", 'violates check constraint "small"'),
         (
             "alter table copied add b int not null default 1; alter table copied alter b drop default",
@@ -107,7 +107,7 @@ def test_a_column_that_the_spec_gains_is_added_there(ledger, log, elsewhere):
         work = a_try(ledger, begun, part.number, spec)
         votes = write_all(ledger, spec, work, {"rows": [], "totals": [], "latest": []})
         cast_vote(ledger, spec, work.token, vote_of(spec, work, votes))
-    with pytest.raises(DestinationRefused, match="no column c, which was a; rename it there too"):
+    with pytest.raises(DestinationRefused, match="no column c .renamed from a.. Rename it in the destination"):
         commit(ledger, spec, begun.claim, elsewhere.opens)
     elsewhere.ask("alter table copied rename a to c")
     commit(ledger, spec, begun.claim, elsewhere.opens)
@@ -146,7 +146,7 @@ def test_two_sinks_do_not_share_a_table_by_two_connections(ledger, log, elsewher
         made = {"rows": [], "more": [{"a": 1, "_partition": 0, "_offset": work.ranges[0].from_offset, "_n": 0}]}
         made["more"] = made["more"] if work.ranges[0].partition == 0 else []
         cast_vote(ledger, spec, work.token, vote_of(spec, work, write_all(ledger, spec, work, made)))
-    with pytest.raises(DestinationRefused, match="is the destination warehouse:copied of line: rows already"):
+    with pytest.raises(DestinationRefused, match="is already the destination warehouse:copied of line: rows"):
         commit(ledger, spec, begun.claim, elsewhere.opens)
     with ledger.begin() as conn:
         assert [of.step for of in steps.destinations_of(conn, "line")] == [1, 0]
@@ -165,7 +165,7 @@ def test_a_process_with_an_older_spec_sends_the_columns_that_were_written(ledger
         cast_vote(ledger, wider, work.token, vote_of(wider, work, votes))
     with pytest.raises(SettingsError):
         commit(ledger, wider, begun.claim)
-    assert follow(ledger, SENT, elsewhere.opens) == ["warehouse:copied is at step 2, 1 further"]
+    assert follow(ledger, SENT, elsewhere.opens) == ["warehouse:copied advanced by 1 to commit sequence number 2"]
     assert elsewhere.ask("select b = 'b' || a from copied where _txid = 2 group by 1") == [(True,)]
 
 

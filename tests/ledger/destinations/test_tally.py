@@ -33,8 +33,8 @@ def test_rows_that_somebody_took_away_or_added_are_told(ledger, log, elsewhere):
     elsewhere.ask("insert into copied (a, _partition, _offset, _n) values (1, 0, 0, 0)")
     gone = 20 - len(elsewhere.ask("select 1 from copied where _txid = 1"))
     faults = [
-        f"{ADDRESS} has {20 - gone} rows of transaction 1, and 20 are committed",
-        f"{ADDRESS} has 1 row of transaction 9, and 0 are committed",
+        f"{ADDRESS} has {20 - gone} rows of transaction 1, but the ledger has 20 committed",
+        f"{ADDRESS} has 1 row of transaction 9, but the ledger has 0 committed",
     ]
     assert gone and counted(ledger, SENT, elsewhere.opens) == {ALL: (40, faults)}
     left_out = f"{ADDRESS}: rows of transactions 2 to 2; 1 to 1 are left out"
@@ -130,7 +130,9 @@ def test_files_of_each_kind_are_counted(kept):
         case _:
             kept.loaded().delete("_txid = 2")
     (check,) = tally(kept.ledger, kept.spec, kept.opens)
-    assert [fault.split(" has ")[1] for fault in check.faults] == ["0 rows of transaction 2, and 20 are committed"]
+    assert [fault.split(" has ", 1)[1] for fault in check.faults] == [
+        "0 rows of transaction 2, but the ledger has 20 committed"
+    ]
 
 
 def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere: Elsewhere):
@@ -145,4 +147,4 @@ def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere:
     assert ADDRESS not in here(["verify", "line"], env)[1]
     elsewhere.ask("delete from copied")
     done = here(["verify", "line", "--destinations"], env)
-    assert done[0] == 3 and f"{ADDRESS} has 0 rows of transaction 1, and 20 are committed" in done[1]
+    assert done[0] == 3 and f"{ADDRESS} has 0 rows of transaction 1, but the ledger has 20 committed" in done[1]
