@@ -1,5 +1,6 @@
 """Users' CHECK constraints are evaluated before the vote, with the verdicts of the real table."""
 
+import json
 import math
 from decimal import Decimal
 
@@ -25,6 +26,8 @@ UUID = "00000000-0000-0000-0000-00000000000"
         ("bigint", "100 / v > 1 and v * v > 0", [5, 0, 99, None, 0, 2, -(2**63)]),
         ("string", "v like '%$1%' or v in ('NULL', 'a\"b', '{,}')", ["x$1", "NULL", None, 'a"b', "{,}", "", "'); --"]),
         ("string", "v < 'a' and v::int > 0", ["1", "B", "b", "-1", "ä"]),
+        ("string", "v::jsonb is not null and v::jsonpath is not null", ["1", "[" * 100_000, "[1]"]),
+        ("string", "v::numeric::int > 0", ["1", "NaN"]),
         ("decimal(38,18)", "v > 0.00000001", [Decimal("1E-8"), Decimal("0.000000010000000001"), Decimal(0)]),
         ("float", "v <= 0.1::real", [0.1, 0.10000001, math.nan, -math.inf]),
         ("double", "v <= 0.1", [0.1, math.nextafter(0.1, 1), math.inf, -0.0]),
@@ -69,6 +72,14 @@ def test_the_error_names_the_constraint_and_survives_a_rename(ledger_url):
     errors = inspect(spec, renamed, values, url=ledger_url)[1]
     assert errors == {1: "sink 's' cannot hold the row: it violates check constraint 'in order'"}
     assert inspect(spec, renamed, values, deletions=True, url=ledger_url)[1] == {}
+
+
+def test_a_constraint_that_the_ledgers_server_cannot_evaluate_rejects_nothing(ledger_url):
+    spec = pipeline(Upsert("s", key="k int", columns="o int", order="o"))
+    stored = json.dumps(limits_after(ledger_url, spec, "alter table s add check (abs(k) > 1)").to_json())
+    for function, expected in ("abs", [0]), ("from_a_newer_release", []):
+        limits = RowLimits.from_json(json.loads(stored.replace("abs", function)))
+        assert list(inspect(spec, limits, {"k": [1, 2], "o": [1, 1]}, url=ledger_url)[1]) == expected
 
 
 def test_a_total_is_not_judged_by_one_row(ledger_url):

@@ -63,7 +63,7 @@ def is_refused(conn, sink, row):
             statement = sql.SQL("copy {} from stdin (format binary)").format(sql.Identifier(table.schema, table.name))
             with conn.cursor().copy(statement) as copy:
                 copy.write(encoder.write_header() + encoder.write_batch(wired) + encoder.finish())
-    except (psycopg.DataError, psycopg.IntegrityError, psycopg.errors.ProgramLimitExceeded, OverflowError):
+    except (psycopg.DatabaseError, OverflowError):
         return True
     finally:
         conn.rollback()

@@ -13,11 +13,14 @@ import sqlalchemy as sa
 from psycopg import sql
 from psycopg.adapt import PyFormat, Transformer
 from pydantic import Field
+from sqlalchemy.exc import OperationalError
 
 from ratchet.checks.constraints import Constraint, Constraints, Evaluate, EvaluationFailed
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.logs import get_logger
 
+_SERVER_FAILURES = ("08", "25", "40", "53", "55", "57", "58")
+"""The SQLSTATE classes that say nothing about a row, such as a lost connection or a cancelled statement."""
 _LOCALE = """(
     select concat_ws(' ', encoding, datcollate, datctype, to_jsonb(d) ->> 'datlocprovider',
         to_jsonb(d) ->> 'daticulocale', to_jsonb(d) ->> 'datlocale')
@@ -99,20 +102,29 @@ def _evaluate(conn: sa.Connection, locale: str, constraint: Constraint, rows: pa
     assert isinstance(constraint, PostgresConstraint)
     if constraint.locale not in (None, locale):
         return []
-    query = _query(constraint, rows.schema)
-    # A raw cursor leaves the percent signs in the expression alone.
     try:
+        return _execute(conn, constraint, rows)
+    except EvaluationFailed:
+        try:
+            _execute(conn, constraint, rows[:0])
+        except EvaluationFailed:
+            # The table's server has a function or collation that this one lacks.
+            get_logger().warning(f"The ledger's server cannot evaluate constraint {constraint.name!r}.")
+            return []
+        raise
+
+
+def _execute(conn: sa.Connection, constraint: PostgresConstraint, rows: pa.Table) -> list[int]:
+    query = _query(constraint, rows.schema)
+    try:
+        # A raw cursor leaves the percent signs in the expression alone.
         with conn.begin_nested(), psycopg.RawCursor(driver_of(conn)) as cursor:
             return [index for (index,) in cursor.execute(query, [_texts(cursor, values) for values in rows.columns])]
-    except psycopg.DataError:
+    except psycopg.Error as error:
+        if error.sqlstate is None or error.sqlstate.startswith(_SERVER_FAILURES):
+            raise OperationalError(None, None, error) from None
         # The error may quote a value.
         raise EvaluationFailed from None
-    except psycopg.ProgrammingError as error:
-        # The table's server may have a function or collation that this one lacks.
-        get_logger().warning(f"The ledger's server cannot evaluate constraint {constraint.name!r}: {error.sqlstate}")
-        return []
-    except psycopg.OperationalError as error:
-        raise sa.exc.OperationalError(None, None, error) from None
 
 
 def _query(constraint: PostgresConstraint, schema: pa.Schema) -> sql.Composed:

@@ -50,7 +50,7 @@ def test_snapshot_expiry_does_not_hide_a_rollback(iceberg, release):
     iceberg.loaded().manage_snapshots().set_current_snapshot(compaction).commit()
     assert iceberg.mark() is None
     expire_history(iceberg)
-    with pytest.raises(MarkMoved, match="rolled it back"):
+    with pytest.raises(MarkMoved, match="rolled back"):
         iceberg.run("c")
     assert {txid for *_, txid in iceberg.rows()} == {1}
     detach(iceberg.ledger, "line", iceberg.address, "rollback", "me")

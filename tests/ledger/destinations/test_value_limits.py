@@ -14,10 +14,12 @@ from deltalake import DeltaTable, QueryBuilder
 from pyiceberg.expressions import EqualTo, LessThan
 
 from ratchet import Csv, DeltaLake, Files, Iceberg, Json
+from ratchet.destinations.delta_lake.constraints import constraint_rules
 from ratchet.destinations.output_values import OutputValues
 from ratchet.errors import DestinationUnreachable
 from ratchet.formats.port import Use
 from ratchet.spec.columns import parse_columns
+from ratchet.values.arrow import arrow_schema
 
 from .icebergs import IcebergOf, on_postgresql
 from .lakes import Where
@@ -196,3 +198,11 @@ def test_delta_lake_accepts_exactly_the_rows_that_pass_its_constraints(bare, tmp
     DeltaTable(to.name).delete()
     DeltaTable(to.name).alter.add_constraint({**constraints, "not_the_sinks": "_offset < 100"})
     assert set() != candidates.rejected(to) == candidates.refused(to, range(len(rows))) != set(range(len(rows)))
+
+
+def test_a_delta_lake_constraint_that_reads_the_clock_is_left_to_the_table():
+    columns = parse_columns("t timestamp, current_stock int")
+    expressions = {"recent": "t > current_timestamp() - interval '1 day'", "stocked": "current_stock > 0"}
+    properties = {f"delta.constraints.{name}": expression for name, expression in expressions.items()}
+    (rule,) = constraint_rules(properties, columns, arrow_schema(columns))
+    assert [constraint.name for constraint in rule.constraints] == ["stocked"]

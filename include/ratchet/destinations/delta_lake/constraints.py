@@ -18,6 +18,8 @@ from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Map, Struct
 
 _PREFIX = "delta.constraints."
+_VOLATILE = re.compile(r"now|today|current_\w+|curdate|localtimestamp|unix_timestamp|rand|randn|random|uuid")
+"""Functions with which a replay could reach another verdict."""
 _STRING = re.compile(r"'[^']*'")
 
 
@@ -34,7 +36,7 @@ class DeltaConstraints(Constraints, frozen=True):
 
 
 def constraint_rules(properties: Mapping[str, str], fields: Sequence[Column], schema: pa.Schema) -> list[Constraints]:
-    """Return the rule for the constraints that read only scalar columns of the sink, if any.
+    """Return the rule for the constraints that depend only on scalar columns of the sink, if any.
 
     `schema` is that of the table.
     """
@@ -46,7 +48,8 @@ def constraint_rules(properties: Mapping[str, str], fields: Sequence[Column], sc
         words = set(re.findall(r"\w+", _STRING.sub(" ", expression).casefold()))
         columns = {name: number for number, name in enumerate(scalars) if name.casefold() in words}
         constraint = Constraint(name=key.removeprefix(_PREFIX), expression=expression, columns=columns)
-        if columns and _can_evaluate(constraint, schema):
+        is_volatile = any(map(_VOLATILE.fullmatch, words - {name.casefold() for name in columns}))
+        if columns and not is_volatile and _can_evaluate(constraint, schema):
             constraints.append(constraint)
     return [DeltaConstraints(columns=tuple(scalars), constraints=tuple(constraints))] if constraints else []
 
