@@ -144,7 +144,7 @@ def test_of_a_private_pipeline_a_store_says_no_place_and_no_message(in_store):
     away = elsewhere(in_store, aws_endpoint="http://127.0.0.1:1", aws_endpoint_url_s3="http://127.0.0.1:1")
     with away.open() as outside:
         outside._owner = replace(outside._owner, private=True)
-        with pytest.raises(DestinationUnreachable, match=f"{to.address}: OSError; "):
+        with pytest.raises(DestinationUnreachable, match=f"{to.address}: OSError[.] "):
             outside.mark()
 
 
