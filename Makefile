@@ -23,14 +23,14 @@ help:  ## this list
 
 install: .venv/.installed .jars/.installed  ## install everything into this checkout
 
-demo: install  ## the whole line on real flights; stays until Ctrl-C
+demo: install  ## load real flight data through Airflow; runs until Ctrl-C
 	@$(PY) -m ratchet.dev.demo
 
-down:  ## end the demo's servers from another terminal
+down:  ## stop the demo's servers from another terminal
 	@if [ -x $(PY) ]; then $(PY) -m ratchet stack down; else echo "nothing is installed, nothing runs"; fi
 
-clean: down  ## forget the demo's data
-	@rm -rf .state/demo && echo "forgotten"
+clean: down  ## delete the demo's data
+	@rm -rf .state/demo && echo "deleted .state/demo"
 
 test: install .jars/store/.installed  ## the default selection of tests, on embedded servers
 	@$(PY) -m pytest tests $(PARALLEL) --quick
@@ -79,7 +79,7 @@ campaign: install  ## a thousand random faults over ten million records, in part
 soak: install  ## half an hour of steady load, and whether anything grows that should not; MINUTES=30
 	@$(PY) -m tests.proof.soak
 
-planted: install  ## wrong versions of the protocol, and which tests see them; PART=1/2, or PLANT=… for one
+planted: install  ## inject known bugs and check that tests find them; PART=1/2, or PLANT=… for one
 	@$(PY) -m tests.proof.planted
 
 mutants: install  ## random changes of the protocol's code, and whether tests notice; MUTANTS=200 SEED=1 PART=1/4
@@ -103,7 +103,7 @@ types: install  ## types, by pyright
 screenshot: install  ## the pictures of the docs, from a demo that runs (needs chromium); PICTURES="pipelines halted letters"
 	@$(PY) docs/screenshot.py $(PICTURES)
 
-page: install  ## the Transactions page anew from include/ratchet/page/web (Node.js 20 or later)
+page: install  ## rebuild the Transactions page from include/ratchet/page/web (Node.js 20 or later)
 	@cd include/ratchet/page/web && npm ci --no-audit --no-fund && npm run build
 
 reference: install  ## regenerate the reference pages: commands, JSON schemas, spec, errors, metrics, tests by invariant

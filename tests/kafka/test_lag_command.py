@@ -59,7 +59,7 @@ def test_how_far_each_line_is_behind_is_one_row_of_80_columns(ledger_url, specs,
     rows = {line.split()[0]: line.split()[1:] for line in said.splitlines() if line.strip()}
     # Of what is not committed, so many are not planned either.
     assert rows["first"][:2] == ["100", "60"]
-    assert "second has not run yet. `ratchet plan second` shows what its first run would read.\n" in said
+    assert "second has not run yet. `ratchet plan second` shows what its first run reads.\n" in said
     status, said, _ = here(["lag", "first", "--json"], env)
     (found,) = answer("lag", said)
     assert status == 0 and (found["records"], found["waiting"], found["in_flight"]) == (100, 60, 40)

@@ -42,7 +42,7 @@ def lag(
     else:
         # A pipeline that has never run has no offsets to measure lag from.
         not_started = [
-            f"{spec.name} has not run yet. `ratchet plan {spec.name}` shows what its first run would read."
+            f"{spec.name} has not run yet. `ratchet plan {spec.name}` shows what its first run reads."
             for spec in specs
             if spec.name not in by_pipeline
         ]
