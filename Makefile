@@ -85,7 +85,7 @@ planted: install  ## wrong versions of the protocol, and which tests see them; P
 mutants: install  ## random changes of the protocol's code, and whether tests notice; MUTANTS=200 SEED=1 PART=1/4
 	@$(PY) -m tests.proof.mutants
 
-fuzz: install  ## mutated input for the parsers, with bounds checks; TARGET=batches|avro|protobuf|csv|sql MINUTES=10 SEED=1
+fuzz: install  ## mutated input for the parsers, with bounds checks; TARGET=batches|avro|protobuf|json|csv|sql MINUTES=10 SEED=1
 	@$(PY) -m tests.fuzz $(if $(TARGET),--target $(TARGET)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
 bench: install  ## how fast it is beside others, and the aims; WORKS=append,commit RUNS=3 RECORDS=4000000
@@ -137,7 +137,7 @@ lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 	@printf '%s\n' "$$PWD/include" "$$PWD" > "$$($(PY) -c 'import site; print(site.getsitepackages()[0])')/ratchet-checkout.pth"
 	@$(UV) check
 	@$(PY) -m compileall -q -x node_modules include
-	@$(PY) -m ratchet.source.compile && $(PY) -c 'import ratchet.sinks.xxh64, ratchet.formats.avro.scanner, ratchet.formats.protobuf.scanner'
+	@$(PY) -m ratchet.source.compile && $(PY) -c 'import ratchet.sinks.xxh64, ratchet.formats.avro.scanner, ratchet.formats.protobuf.scanner, ratchet.formats.json.scanner'
 	@touch $@
 
 .jars/.installed: include/ratchet/dev/stack/ivy.xml .venv/.installed

@@ -5,17 +5,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import re
+from collections.abc import Container, Iterable, Mapping
 from difflib import SequenceMatcher
 from functools import cache, partial
-from typing import Any
 
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import elements_of, members_of
-from ratchet.formats.json.structs import RowsOf, StructParser, join_values, path_of, raw_field
+from ratchet.formats.json.paths import RowsOf, path_of, raw_field
 from ratchet.formats.port import Decoded
 from ratchet.spec.columns import Column
 from ratchet.values.unfit import Unfit
@@ -25,56 +25,40 @@ _SAMPLE_SIZE = 50
 _NAMES = 100
 """Maximum number of field names reported."""
 _NEAR = 0.6
+_NEEDS_ESCAPE = re.compile(r'[\\"\x00-\x1f]')
+"""No field is reported as missing while an all-null column has such a character in its path."""
 
 
-class Missing:
-    """Checks whether the fields of all-null columns exist in the JSON values."""
+def found_and_beside(
+    columns: tuple[Column, ...], rows: RowsOf, present: Container[str], decoded: Decoded, values: pa.BinaryArray
+) -> tuple[frozenset[str], Mapping[str, frozenset[str]]]:
+    """Return `Decoded.found` and `Decoded.beside` for JSON values. Both are empty if there are no rows.
 
-    def __init__(self, columns: tuple[Column, ...], rows: RowsOf):
-        self._columns = columns
-        self._rows_of: RowsOf = rows
-        self._parsers: dict[tuple[int, ...], StructParser] = {}
+    `present` names at least the all-null columns whose field occurred in a valid value.
+    """
+    count = decoded.columns.num_rows
+    if not count:
+        return frozenset(), {}
+    empty = [c for c, array in zip(columns, decoded.columns.columns, strict=True) if array.null_count == count]
+    absent = [column for column in empty if column.name not in present]
+    beside: dict[str, frozenset[str]] = {}
+    if absent and not any(_NEEDS_ESCAPE.search(name) for column in empty for name in path_of(column)):
+        valid = pc.indices_nonzero(decoded.errors.is_null()).slice(0, _SAMPLE_SIZE)
+        names = cache(partial(_names, rows=rows, values=values.take(valid).to_pylist()))
+        beside = {column.name: names(path_of(column)[:-1]) for column in absent}
+    return frozenset(c.name for c in columns if c.name not in beside), beside
 
-    def of(self, decoded: Decoded, values: pa.BinaryArray) -> tuple[frozenset[str], Mapping[str, frozenset[str]]]:
-        """Return `Decoded.found` and `Decoded.beside`. Both are empty if there are no rows."""
-        rows = decoded.columns
-        if not rows.num_rows:
-            return frozenset(), {}
-        empty = [i for i in range(len(self._columns)) if rows.column(i).null_count == rows.num_rows]
-        absent: dict[str, frozenset[str]] = {}
-        if empty:
-            good = values.filter(pc.is_null(decoded.errors))
-            parser = self._parser(tuple(empty))
-            objects = self._read(parser, good)
-            names = cache(partial(self._names, values=good.slice(0, _SAMPLE_SIZE).to_pylist()))
-            for place, number in enumerate(empty):
-                if parser.usable and not parser.has(place, objects):
-                    column = self._columns[number]
-                    absent[column.name] = names(path_of(column)[:-1])
-        return frozenset(c.name for c in self._columns if c.name not in absent), absent
 
-    def _parser(self, empty: tuple[int, ...]) -> StructParser:
-        if empty not in self._parsers:
-            self._parsers[empty] = StructParser(tuple(self._columns[i] for i in empty), self._rows_of, "raw")
-        return self._parsers[empty]
-
-    def _read(self, parser: StructParser, good: pa.BinaryArray) -> list[Any]:
-        read = parser.read(join_values(good), len(good))
-        if read is None:
-            assert not parser.usable, "a value that was decoded can be read as it was sent"
-            return []
-        return [row for value in read for row in value] if self._rows_of == "array" else read
-
-    def _names(self, outer: tuple[str, ...], values: list[bytes]) -> frozenset[str]:
-        found: dict[str, None] = {}
-        for value in values:
-            for raw in [bytes(r) for r in elements_of(value)] if self._rows_of == "array" else [value]:
-                try:
-                    inner = raw_field(raw.strip(), outer)
-                    found |= dict.fromkeys(members_of(inner)) if inner is not None else {}
-                except (Unfit, msgspec.MsgspecError):
-                    continue
-        return frozenset(list(found)[:_NAMES])
+def _names(outer: tuple[str, ...], rows: RowsOf, values: list[bytes]) -> frozenset[str]:
+    found: dict[str, None] = {}
+    for value in values:
+        for raw in [bytes(r) for r in elements_of(value)] if rows == "array" else [value]:
+            try:
+                inner = raw_field(raw.strip(), outer)
+                found |= dict.fromkeys(members_of(inner)) if inner is not None else {}
+            except (Unfit, msgspec.MsgspecError):
+                continue
+    return frozenset(list(found)[:_NAMES])
 
 
 def nearest(name: str, names: Iterable[str]) -> tuple[str, ...]:

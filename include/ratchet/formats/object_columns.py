@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from ratchet.formats.cells import Cell
 from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, within_years
 from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column

@@ -28,7 +28,13 @@ from ratchet.spec.pipeline import Pipeline
 
 _FROM_SPARK = frozenset({"pyspark", "pyspark-client", "py4j"})
 """Spark gives its Python workers these itself, but not their dependencies."""
-_COMPILED = ("source.records", "sinks.xxh64", "formats.avro.scanner", "formats.protobuf.scanner")
+_COMPILED = (
+    "source.records",
+    "sinks.xxh64",
+    "formats.avro.scanner",
+    "formats.protobuf.scanner",
+    "formats.json.scanner",
+)
 """Modules that numba compiles on import. Its cache goes into the archive, so executors need not compile them."""
 _TEST_SUITES = ("pandas/tests/", "numba/tests/", "pyarrow/tests/")
 PYTHON = f"python{sys.version_info.major}.{sys.version_info.minor}"

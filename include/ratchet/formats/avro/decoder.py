@@ -26,7 +26,7 @@ from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import Batch, ScanningDecoder, ScanResult, Schemas, ValueReader
 from ratchet.formats.connect import schema as connect
 from ratchet.formats.connect.columns import ConnectColumns, Record
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId

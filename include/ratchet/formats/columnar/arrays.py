@@ -1,4 +1,4 @@
-"""Vectorized conversion of msgspec values to Arrow. Uncertain rows are declined and left to `Cells`."""
+"""Vectorized conversion of parsed values to Arrow. Uncertain rows are declined and left to `Cells`."""
 
 # pyarrow generates its compute functions at import time.
 # pyright: reportAttributeAccessIssue=false
@@ -7,37 +7,24 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from datetime import date
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-from msgspec import Raw
 
-from ratchet.formats.cells import NULL, Cell, Cells, ties
+from ratchet.formats.cells import NULL, Cell, Cells
 from ratchet.spec.types import (
-    Binary,
-    Boolean,
-    Date,
     Decimal,
-    Floating,
-    Integer,
-    String,
-    Time,
     Timestamp,
     Type,
-    Uuid,
 )
 from ratchet.values import moments
 from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import Unfit
-from ratchet.values.uuids import uuid_of
 
 Rows = np.ndarray[Any, np.dtype[np.int64]]
 _NONE: Rows = np.empty(0, np.int64)
-ABSENT = Raw(NULL)
-"""Represents a missing field among raw JSON fields."""
 _MAX_DIGITS = 38
 _DAY = 86_400_000_000
 
@@ -49,115 +36,6 @@ class Vector:
     array: pa.Array
     declined: Rows
     cut: Rows
-
-
-def wire_type(kind: Type, lenient: bool) -> Any:
-    """Return the type that msgspec decodes a field to. Lenient mode leaves more fields raw and is slower."""
-    match kind:
-        case String() if not lenient:
-            return str | None
-        case Boolean():
-            return bool | None
-        case Integer():
-            return int | None
-        case Floating():
-            return float | None
-        case Date():
-            return date | None
-        case Timestamp(None, _) | Time() | Uuid():
-            return str | None
-        case Binary():
-            return bytes | None
-        case Timestamp() if not lenient:
-            return int | None
-        case _:
-            return Raw
-
-
-def vector(kind: Type, cells: list[Any], lenient: bool, escapes: bool) -> Vector:
-    """Convert cells of `wire_type` to a column. `escapes` means that strings may contain U+0000."""
-    match kind:
-        case String() if not lenient:
-            return _strings(cells, escapes)
-        case Integer():
-            return _integers(kind, cells)
-        case Floating():
-            return _floats(kind, cells)
-        case Decimal():
-            return _decimals(kind, cells)
-        case Boolean() | Date() | Binary():
-            return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
-        case Timestamp(None, strict):
-            return parse_timestamps(pa.array(cells, pa.string()), strict)
-        case Timestamp() if not lenient:
-            return epoch_timestamps(kind, cells)
-        case Uuid():
-            return convert_each(kind, cells, lambda _, text: _uuid(kind, text))
-        case Time():
-            return convert_each(kind, cells, lambda reader, text: reader.of_text(kind, text.encode()))
-        case String():
-            return _raw_strings(cells)
-        case _:
-            return convert_each(kind, raw_bytes(cells), lambda reader, raw: reader.of_json(kind, raw))
-
-
-def raw_bytes(cells: list[Raw]) -> list[bytes | None]:
-    """Return the raw bytes of each field, or None for a missing field."""
-    return [None if cell is ABSENT else bytes(cell) for cell in cells]
-
-
-def _strings(cells: list[str | None], escapes: bool) -> Vector:
-    declined = [i for i, cell in enumerate(cells) if cell is not None and "\x00" in cell] if escapes else []
-    return Vector(pa.array(cells, pa.string()), _rows(declined), _NONE)
-
-
-def _raw_strings(cells: list[Raw]) -> Vector:
-    """Build a string column from the content of JSON strings and the raw text of other values."""
-    reader, kind = Cells(), String()
-    result: list[Any] = []
-    declined: list[int] = []
-    for i, raw in enumerate(raw_bytes(cells)):
-        if raw is None or raw == NULL:
-            result.append(None)
-        elif raw[0] != 0x22:
-            result.append(raw)
-        elif b"\\" not in raw:
-            result.append(raw[1:-1])
-        else:
-            try:
-                result.append(reader.of_json(kind, raw))
-            except Unfit:
-                result.append(None)
-                declined.append(i)
-    return Vector(pa.array(result, pa.string()), _rows(declined), _NONE)
-
-
-def _integers(kind: Integer, cells: list[int | None]) -> Vector:
-    try:
-        return Vector(pa.array(cells, arrow_type(kind)), _NONE, _NONE)
-    except (pa.ArrowInvalid, OverflowError):
-        declined = [i for i, cell in enumerate(cells) if cell is not None and cell not in kind]
-        fitting = [cell if cell is None or cell in kind else None for cell in cells]
-        return Vector(pa.array(fitting, arrow_type(kind)), _rows(declined), _NONE)
-
-
-def _floats(kind: Floating, cells: list[float | None]) -> Vector:
-    doubles = pa.array(cells, pa.float64())
-    if kind.bits == 64:
-        return Vector(doubles, _NONE, _NONE)
-    doubtful = ties(doubles.fill_null(0.0).to_numpy())
-    return Vector(doubles.cast(pa.float32(), safe=False), np.flatnonzero(doubtful), _NONE)
-
-
-def _decimals(kind: Decimal, cells: list[Raw]) -> Vector:
-    texts = [None if cell is ABSENT or (raw := bytes(cell)) == NULL else raw for cell in cells]
-    present = [raw for raw in texts if raw is not None]
-    longest = max(map(len, present), default=0)
-    if not b"".join(present).translate(None, b"0123456789.-"):
-        result = plain_decimals(kind, pa.array(texts, pa.string()), longest)
-        if result is not None:
-            return result
-    return convert_each(kind, texts, lambda reader, raw: reader.of_json(kind, raw))
 
 
 def plain_decimals(kind: Decimal, texts: pa.Array, longest: int) -> Vector | None:
@@ -268,13 +146,6 @@ def convert_each(kind: Type, cells: Iterable[Any], read: Callable[[Cells, Any], 
             cut += [i] * (reader.cut - before)
         result.append(value)
     return Vector(pa.array(result, arrow_type(kind)), _rows(declined), _rows(cut))
-
-
-def _uuid(kind: Type, text: str) -> str:
-    result = uuid_of(text)
-    if result is None:
-        raise Unfit(text, kind)
-    return result
 
 
 def _rows(numbers: list[int]) -> Rows:

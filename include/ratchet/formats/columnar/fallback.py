@@ -38,6 +38,10 @@ def merge_with_fallback(
 
     `parents` holds the value index of each vector row. `read` raises NoRow for an invalid value.
     """
+    if not doubtful:
+        rows = pa.RecordBatch.from_arrays([v.array for v in vectors], schema=schema)
+        cut = sum(len(v.cut) for v in vectors)
+        return Decoded(rows, pa.array(parents.astype(np.int32)), pa.nulls(count, pa.string()), cut=cut)
     errors: list[str | None] = [None] * count
     cells: list[Row] = []
     fallback_parents: list[int] = []
@@ -51,15 +55,13 @@ def merge_with_fallback(
         cells += result.rows
         fallback_parents += [number] * len(result.rows)
         cut += result.cut
-    kept = ~np.isin(parents, list(doubtful)) if doubtful else np.ones(len(parents), bool)
+    kept = ~np.isin(parents, list(doubtful))
     cut += sum(int(kept[v.cut].sum()) for v in vectors)
-    arrays = [v.array for v in vectors]
-    if doubtful:
-        mask, parents = pa.array(kept), np.concatenate([parents[kept], np.array(fallback_parents, np.int64)])
-        order = np.argsort(parents, kind="stable")
-        slow = [pa.array([row[i] for row in cells], t.type) for i, t in enumerate(schema)]
-        both = [pa.concat_arrays([fast.filter(mask), other]) for fast, other in zip(arrays, slow, strict=True)]
-        arrays, parents = [array.take(pa.array(order)) for array in both], parents[order]
+    mask, parents = pa.array(kept), np.concatenate([parents[kept], np.array(fallback_parents, np.int64)])
+    order = np.argsort(parents, kind="stable")
+    slow = [pa.array([row[i] for row in cells], t.type) for i, t in enumerate(schema)]
+    both = [pa.concat_arrays([v.array.filter(mask), other]) for v, other in zip(vectors, slow, strict=True)]
+    arrays, parents = [array.take(pa.array(order)) for array in both], parents[order]
     rows = pa.RecordBatch.from_arrays(arrays, schema=schema)
     return Decoded(rows, pa.array(parents, pa.int32()), pa.array(errors, pa.string()), cut=cut)
 

@@ -109,7 +109,7 @@ class Batch(Generic[Reader]):
         for i, entry in enumerate(framings):
             if not isinstance(entry, NoRow):
                 self.groups.setdefault(entry[0], []).append(i)
-        self.data, starts, ends = _buffers(values)
+        self.data, starts, ends = buffers_of(values)
         # Do not add in place: `starts` and `ends` are overlapping views of one array.
         starts = starts + np.array([0 if isinstance(entry, NoRow) else entry[1] for entry in framings], np.int64)
         self.faults: dict[int, NoRow] = {i: entry for i, entry in enumerate(framings) if isinstance(entry, NoRow)}
@@ -175,7 +175,7 @@ def _merge_groups(parts: list[list[Vector]], members: list[Rows]) -> tuple[list[
     return columns, numbers[order]
 
 
-def _buffers(values: pa.BinaryArray) -> tuple[Data, Rows, Rows]:
+def buffers_of(values: pa.BinaryArray) -> tuple[Data, Rows, Rows]:
     """Return the data buffer, and the start and end offset of each value."""
     _, offsets, data = values.buffers()
     if offsets is None or data is None:

@@ -14,7 +14,7 @@ import pyarrow as pa
 from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.logical_types import Converter
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.object_columns import ABSENT, ObjectColumns, field_at
 from ratchet.formats.objects import Objects
 from ratchet.formats.port import Decoded, NoRow

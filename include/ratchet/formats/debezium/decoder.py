@@ -13,7 +13,7 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import other_producer
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.spec.columns import Column, FieldPath

@@ -1,7 +1,7 @@
-"""The JSON decoder, based on msgspec.
+"""The JSON decoder.
 
-`JsonDecoder.read` is the reference implementation for one value. `decode` parses many values in one call and falls back
-to `read` for uncertain ones.
+`JsonDecoder.read` is the reference implementation for one value, based on msgspec. `decode` builds Arrow buffers with a
+compiled scanner and falls back to `read` for uncertain values.
 
 - Keys are matched exactly, the last duplicate wins, and undeclared keys are skipped.
 - Numbers must fit their type and are never rounded, except to the nearest float. Decimals may also be strings.
@@ -16,7 +16,9 @@ to `read` for uncertain ones.
 from __future__ import annotations
 
 import re
-from typing import Any
+import sys
+from functools import cached_property
+from typing import TYPE_CHECKING
 
 import msgspec
 import numpy as np
@@ -25,20 +27,30 @@ import pyarrow.compute as pc
 from msgspec import Raw
 
 from ratchet.formats.cells import Cell, Cells, elements_of, members_of, raw_of
-from ratchet.formats.columnar.arrays import Rows
-from ratchet.formats.columnar.fallback import Row, ValueRows, fallback_indexes, merge_with_fallback
-from ratchet.formats.json.structs import RowsOf, StructParser, join_values, path_of, raw_field
-from ratchet.formats.missing import Missing
+from ratchet.formats.columnar.arrays import Rows, Vector
+from ratchet.formats.columnar.fallback import Row, ValueRows, merge_with_fallback
+from ratchet.formats.json.paths import RowsOf, path_of, raw_field
+from ratchet.formats.missing import found_and_beside
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Floating, Integer, Timestamp, Type
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
+if TYPE_CHECKING:
+    from ratchet.formats.json.program import Program
+
 MAX_DEPTH = 500
 """Maximum nesting of arrays and objects."""
-CHUNK = 2048
-"""Number of values parsed in one call. If one is invalid, the chunk is parsed value by value."""
+CHUNK = 4096
+"""Number of values scanned in one call."""
+SCAN_AFTER_BYTES = 2**20
+"""A process decodes this much with `read` before it loads the scanner, so that a little input does not pay for that.
+
+The limit is a quarter of this if numba is already imported, which is most of the cost.
+"""
+_NONE: Rows = np.empty(0, np.int64)
+_bytes_read = 0
 
 _UNPAIRED_SURROGATE = re.compile(
     rb"\\u[dD][89abAB][0-9a-fA-F]{2}(?!\\u[dD][c-fC-F][0-9a-fA-F]{2})"
@@ -59,24 +71,29 @@ class JsonDecoder:
         self._rows: RowsOf = rows
         self._paths = [path_of(column) for column in columns]
         self._schema = arrow_schema(columns)
-        self._exact, self._lenient = StructParser(columns, rows, "exact"), StructParser(columns, rows, "lenient")
-        self._missing = Missing(columns, rows)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         """Decode a batch, with the same result for each value as `read`."""
-        parts = [self._part(values.slice(begin, CHUNK)) for begin in range(0, max(len(values), 1), CHUNK)]
+        decode_chunk = self._scan_chunk if _is_worth_scanning(values) else self._read_chunk
+        present: set[str] = set()
+        parts = [decode_chunk(values.slice(begin, CHUNK), present) for begin in range(0, max(len(values), 1), CHUNK)]
         decoded = parts[0] if len(parts) == 1 else _concatenate(parts)
-        found, beside = self._missing.of(decoded, values)
+        found, beside = found_and_beside(self.columns, self._rows, present, decoded, values)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
     def read(self, value: bytes) -> ValueRows:
         """Decode one value. Raises NoRow if it is invalid."""
+        return self._read(value, set())
+
+    def _read(self, value: bytes, present: set[str]) -> ValueRows:
+        """Like `read`. If the value is valid, add the columns whose field is an explicit null to `present`."""
         reader = _JsonCells(self._quoted_numbers)
         rows: list[Row] = []
         for number, raw in enumerate(self._objects(value)):
             where = f"row {number}, column" if self._rows == "array" else "column"
             members = members_of(raw)
             rows.append([_cell(reader, c, p, members, where) for c, p in zip(self.columns, self._paths, strict=True)])
+        present.update(reader.nulls)
         return ValueRows(rows, reader.cut)
 
     def _objects(self, value: bytes) -> list[bytes]:
@@ -107,41 +124,39 @@ class JsonDecoder:
                 raise NoRow(f"{where}: found {excerpt(parsed)}, wanted one JSON object")
         return objects
 
-    def _part(self, values: pa.BinaryArray) -> Decoded:
-        buffer = join_values(values)
-        doubtful = _suspects(values, buffer)
-        parser, objects, parents = self._parse(values, buffer, doubtful)
-        vectors = parser.vectors(objects, escapes=b"\\u0000" in buffer)
-        doubtful |= fallback_indexes(vectors, [c.nullable for c in self.columns], parents)
+    @cached_property
+    def _program(self) -> Program:
+        from ratchet.formats.json.program import Program
+
+        return Program(self.columns, self._rows, self._quoted_numbers, MAX_DEPTH)
+
+    def _scan_chunk(self, values: pa.BinaryArray, present: set[str]) -> Decoded:
+        scan = self._program.scan(values)
+        present |= scan.present
         return merge_with_fallback(
-            len(values), self._schema, vectors, parents, doubtful, lambda i: self.read(values[i].as_py())
+            len(values),
+            self._schema,
+            scan.vectors,
+            scan.parents,
+            scan.doubtful,
+            lambda i: self._read(values[i].as_py(), present),
         )
 
-    def _parse(self, values: pa.BinaryArray, buffer: bytes, doubtful: set[int]) -> tuple[StructParser, list[Any], Rows]:
-        """Parse the values not in `doubtful`, and add those that fail to it.
+    def _read_chunk(self, values: pa.BinaryArray, present: set[str]) -> Decoded:
+        vectors = [Vector(pa.array([], kind), _NONE, _NONE) for kind in self._schema.types]
+        each, count = values.to_pylist(), len(values)
+        return merge_with_fallback(
+            count, self._schema, vectors, _NONE, set(range(count)), lambda i: self._read(each[i], present)
+        )
 
-        `buffer` is `join_values(values)`. Returns the parser used, the objects and each object's value index.
-        """
-        numbers = [i for i in range(len(values)) if i not in doubtful]
-        part = values
-        if doubtful:
-            part = values.take(pa.array(numbers, pa.int64()))
-            buffer = join_values(part)
-        parser = self._exact
-        parsed = parser.read(buffer, len(part))
-        if parsed is None:
-            parser = self._lenient
-            parsed = parser.read(buffer, len(part))
-        if parsed is None:
-            each: list[Any] = [parser.read_one(value) for value in part.to_pylist()]
-            doubtful.update(n for n, value in zip(numbers, each, strict=True) if value is None)
-            numbers = [n for n, value in zip(numbers, each, strict=True) if value is not None]
-            parsed = [value for value in each if value is not None]
-        parents = np.array(numbers, np.int64)
-        if self._rows == "array":
-            parents = np.repeat(parents, [len(value) for value in parsed])
-            parsed = [row for value in parsed for row in value]
-        return parser, parsed, parents
+
+def _is_worth_scanning(values: pa.BinaryArray) -> bool:
+    """Count the batch toward SCAN_AFTER_BYTES, and return whether to use the scanner for it."""
+    global _bytes_read
+    if "ratchet.formats.json.scanner" in sys.modules:
+        return True
+    _bytes_read += values.nbytes
+    return _bytes_read > SCAN_AFTER_BYTES // (4 if "numba" in sys.modules else 1)
 
 
 class _JsonCells(Cells):
@@ -150,6 +165,8 @@ class _JsonCells(Cells):
     def __init__(self, quoted_numbers: bool):
         super().__init__()
         self._quoted_numbers = quoted_numbers
+        self.nulls: list[str] = []
+        """The columns whose field was an explicit null."""
 
     def of_json(self, kind: Type, raw: bytes) -> Cell:
         if isinstance(kind, Timestamp) and kind.unit is None:
@@ -176,32 +193,7 @@ def is_too_deep(value: bytes) -> bool:
     return False
 
 
-def _suspects(values: pa.BinaryArray, buffer: bytes) -> set[int]:
-    """Find invalid UTF-8 and excessive nesting, which msgspec does not check everywhere."""
-    indexes: set[int] = set()
-    if not buffer.isascii():
-        try:
-            buffer.decode()
-        except UnicodeDecodeError:
-            indexes |= {i for i, value in enumerate(values.to_pylist()) if not _is_utf8(value)}
-    if (
-        len(values)
-        and pc.max(pc.binary_length(values)).as_py() > MAX_DEPTH
-        and buffer.count(b"[") + buffer.count(b"{") > MAX_DEPTH
-    ):
-        indexes |= {i for i, value in enumerate(values.to_pylist()) if is_too_deep(value)}
-    return indexes
-
-
-def _is_utf8(value: bytes) -> bool:
-    try:
-        value.decode()
-    except UnicodeDecodeError:
-        return False
-    return True
-
-
-def _cell(reader: Cells, column: Column, path: tuple[str, ...], members: dict[str, Raw], where: str) -> Cell:
+def _cell(reader: _JsonCells, column: Column, path: tuple[str, ...], members: dict[str, Raw], where: str) -> Cell:
     """Read one column from an object. Raises NoRow if the field does not fit."""
     try:
         parsed = raw_field(bytes(members[path[0]]), path[1:]) if path[0] in members else None
@@ -211,6 +203,8 @@ def _cell(reader: Cells, column: Column, path: tuple[str, ...], members: dict[st
     if cell is None and not column.nullable:
         parsed = "nothing" if parsed is None else "null"
         raise NoRow(f"{where} {column.name}: found {parsed}, wanted {column.type} not null")
+    if cell is None and parsed is not None:
+        reader.nulls.append(column.name)
     return cell
 
 

@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from ratchet.formats.connect.columns import Record
 from ratchet.formats.connect.records import json_record, split_embedded
 from ratchet.formats.connect.schema import UNKNOWN, Schema
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.object_columns import ABSENT, field_at
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import ScanningDecoder, ScanResult, Schemas, ValueReader
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.protobuf.columns import column_builder, null_column

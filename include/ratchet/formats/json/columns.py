@@ -1,0 +1,178 @@
+"""Conversion of scanned JSON fields to Arrow columns, with the same results as `Cells.of_json`.
+
+Importing this module loads or compiles machine code.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+from numpy.typing import NDArray
+
+from ratchet.formats.cells import Cells, ties
+from ratchet.formats.columnar.arrays import Rows, Vector, convert_each
+from ratchet.formats.columnar.scan import Data, gather_binary
+from ratchet.formats.json import scalars, scanner
+from ratchet.formats.json.scalars import DECLINED, LONG, TRUNCATED, VALID
+from ratchet.spec.types import (
+    Array,
+    Binary,
+    Boolean,
+    Date,
+    Decimal,
+    Floating,
+    Integer,
+    Json,
+    Map,
+    String,
+    Struct,
+    Time,
+    Timestamp,
+    Type,
+    Uuid,
+)
+from ratchet.values.arrow import arrow_type
+from ratchet.values.unfit import Unfit
+from ratchet.values.uuids import uuid_of
+
+Spans = NDArray[np.int32]
+"""One row per cell, with the offsets at which its JSON value starts and ends. They are equal for a missing field."""
+States = NDArray[np.uint8]
+Offsets = NDArray[np.int32]
+
+_NONE: Rows = np.empty(0, np.int64)
+_SCALES = {"seconds": 6, "millis": 3, "micros": 0, "nanos": -3}
+_INTEGERS = {16: np.int16, 32: np.int32, 64: np.int64}
+
+
+def is_compiled(kind: Type) -> bool:
+    """Return whether the type is converted without a Python object for each cell."""
+    if isinstance(kind, Array):
+        return is_compiled(kind.element)
+    return not isinstance(kind, Json | Map | Struct | Time | Uuid)
+
+
+def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vector:
+    """Convert the valid JSON values in `spans` to a column, declining those that may not fit the type."""
+    match kind:
+        case Integer() | Floating() | Timestamp(str()):
+            if quoted_numbers:
+                # Another column may read the same field.
+                spans = spans.copy()
+                scanner.unquote_numbers(data, spans)
+            return _numbers(kind, data, spans)
+        case String() | Decimal() | Timestamp() | Date() | Binary() | Uuid() | Time():
+            return _texts(kind, data, spans)
+        case Boolean():
+            states, values = np.zeros(len(spans), np.uint8), np.zeros(len(spans), np.uint8)
+            valid = scalars.booleans(data, spans, states, values)
+            return _vector(kind, states, valid, np.packbits(values, bitorder="little"))
+        case Array(element) if is_compiled(element):
+            return _arrays(kind, data, spans, quoted_numbers)
+        case _:
+            cells = _raw(data, spans).to_pylist()
+            return convert_each(kind, cells, lambda reader, raw: reader.of_json(kind, raw))
+
+
+def split(data: Data, spans: Spans, *, of_rows: bool) -> tuple[States, Offsets, Spans, int]:
+    """Return the arrays' states, their list offsets, the spans of their elements and the number of valid arrays."""
+    states, offsets = np.zeros(len(spans), np.uint8), np.zeros(len(spans) + 1, np.int32)
+    elements = np.empty((scanner.max_elements(data, spans), 2), np.int32)
+    valid = scanner.split_arrays(data, spans, states, offsets, elements, of_rows)
+    return states, offsets, elements[: offsets[-1]], valid
+
+
+def _numbers(kind: Integer | Floating | Timestamp, data: Data, spans: Spans) -> Vector:
+    states = np.zeros(len(spans), np.uint8)
+    if isinstance(kind, Floating):
+        return _floats(kind, data, spans, states)
+    values = np.zeros(len(spans), np.int64)
+    if isinstance(kind, Integer):
+        valid = scalars.integers(data, spans, states, values, 2 ** (kind.bits - 1) - 1)
+        return _vector(kind, states, valid, values.astype(_INTEGERS[kind.bits], copy=False))
+    assert kind.unit is not None
+    return _vector(kind, states, scalars.epochs(data, spans, states, values, _SCALES[kind.unit]), values)
+
+
+def _floats(kind: Floating, data: Data, spans: Spans, states: States) -> Vector:
+    values = np.zeros(len(spans), np.float64)
+    valid = scalars.doubles(data, spans, states, values)
+    if valid < len(spans) and len(long := (states == LONG).nonzero()[0]):
+        try:
+            values[long] = _raw(data, spans[long]).view(pa.string()).cast(pa.float64()).to_numpy()
+            states[long] = np.where(np.isinf(values[long]), DECLINED, VALID)
+        except pa.ArrowInvalid:
+            states[long] = DECLINED
+    if kind.bits == 32:
+        doubtful = ties(values)
+        states[doubtful], values[doubtful] = DECLINED, 0
+        values = values.astype(np.float32)
+    return _vector(kind, states, int(np.count_nonzero(states == VALID)), values)
+
+
+def _texts(kind: Type, data: Data, spans: Spans) -> Vector:
+    """Convert a type that is sent as a JSON string."""
+    count = len(spans)
+    states, offsets = np.zeros(count, np.uint8), np.zeros(count + 1, np.int32)
+    text = np.empty(scanner.total_length(spans), np.uint8)
+    valid = scanner.unescape(data, spans, states, offsets, text, not isinstance(kind, String | Decimal))
+    match kind:
+        case String():
+            return _vector(kind, states, valid, offsets, text[: offsets[-1]])
+        case Decimal(precision, scale):
+            values = np.zeros((count, 2), np.uint64)
+            return _vector(kind, states, scalars.decimals(text, offsets, states, values, precision, scale), values)
+        case Timestamp():
+            values = np.zeros(count, np.int64)
+            return _vector(kind, states, scalars.timestamps(text, offsets, states, values), values)
+        case Date():
+            values = np.zeros(count, np.int32)
+            return _vector(kind, states, scalars.dates(text, offsets, states, values), values)
+        case Binary():
+            valid = scalars.binaries(text, offsets, states)
+            return _vector(kind, states, valid, offsets, text[: offsets[-1]])
+        case _:
+            strings = _vector(String(), states, valid, offsets, text[: offsets[-1]])
+            read = _uuid if isinstance(kind, Uuid) else lambda reader, cell: reader.of_text(kind, cell.encode())
+            result = convert_each(kind, strings.array.to_pylist(), read)
+            return Vector(result.array, np.concatenate([strings.declined, result.declined]), result.cut)
+
+
+def _uuid(_: Cells, text: str) -> str:
+    result = uuid_of(text)
+    if result is None:
+        raise Unfit(text, Uuid())
+    return result
+
+
+def _arrays(kind: Array, data: Data, spans: Spans, quoted_numbers: bool) -> Vector:
+    states, offsets, element_spans, valid = split(data, spans, of_rows=False)
+    elements = convert(kind.element, data, element_spans, quoted_numbers)
+    lists = _vector(kind, states, valid, offsets, children=[elements.array])
+    declined, cut = (offsets.searchsorted(rows, "right") - 1 for rows in (elements.declined, elements.cut))
+    return Vector(lists.array, np.concatenate([lists.declined, declined]), cut)
+
+
+def _raw(data: Data, spans: Spans) -> pa.Array:
+    """Return the bytes in each span, or null for a missing field."""
+    starts = spans[:, 0].astype(np.int64)
+    lengths = spans[:, 1] - starts
+    return gather_binary(starts, lengths, lengths == 0, data)
+
+
+def _vector(
+    kind: Type, states: States, valid: int, *buffers: NDArray[Any], children: list[pa.Array] | None = None
+) -> Vector:
+    """Wrap a converter's buffers as a column. `valid` is the number of cells in the state VALID."""
+    validity, declined, cut = None, _NONE, _NONE
+    if valid < len(states):
+        declined = (states == DECLINED).nonzero()[0]
+        if isinstance(kind, Timestamp):
+            cut = (states == TRUNCATED).nonzero()[0]
+            declined = np.concatenate([declined, cut]) if kind.strict else declined
+        validity = pa.py_buffer(np.packbits(states >= VALID, bitorder="little"))
+    nulls = len(states) - valid - len(cut)
+    wrapped = [validity, *map(pa.py_buffer, buffers)]
+    return Vector(pa.Array.from_buffers(arrow_type(kind), len(states), wrapped, nulls, 0, children), declined, cut)

@@ -1,0 +1,31 @@
+"""Field paths of columns, and their lookup in raw JSON."""
+
+from __future__ import annotations
+
+from typing import Literal
+
+from ratchet.formats.cells import NULL, members_of
+from ratchet.spec.columns import Column, FieldPath
+from ratchet.values.unfit import Unfit, excerpt
+
+RowsOf = Literal["object", "array"]
+
+
+def path_of(column: Column) -> tuple[str, ...]:
+    """Return the path of a column's field."""
+    assert isinstance(column.source, FieldPath), f"{column} is not a field of the message"
+    return column.source.names
+
+
+def raw_field(raw: bytes, names: tuple[str, ...]) -> bytes | None:
+    """Return the raw JSON at a path, or None if a key is missing or a parent is null."""
+    for depth, name in enumerate(names):
+        if raw == NULL:
+            return None
+        if raw[0] != 0x7B:
+            raise Unfit(excerpt(raw), f"an object with {'.'.join(names[depth:])}")
+        parsed = members_of(raw).get(name)
+        if parsed is None:
+            return None
+        raw = bytes(parsed)
+    return raw
