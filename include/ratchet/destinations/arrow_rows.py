@@ -16,7 +16,7 @@ from ratchet.destinations import sql_encoding
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import Content
 from ratchet.errors import DestinationRefused, StageMismatch
-from ratchet.formats.json.decoder import JsonDecoder
+from ratchet.formats.json.rendered import RenderedDecoder
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Binary, Date, Map, Struct, Time, Timestamp, Type
@@ -42,7 +42,7 @@ def arrow_rows(content: Content, columns: Sequence[Column], where: str) -> Gener
             [*names, _UNFIT],
             [*types, pa.string()],
         )
-    decoder = JsonDecoder(nested) if nested else None
+    decoder = RenderedDecoder(nested) if nested else None
     if nested:
         expressions, names, types = (
             [*expressions, sql_encoding.json_of(nested)],
@@ -123,7 +123,7 @@ def _check(unfit: pa.Array, where: str) -> None:
         )
 
 
-def _decode_nested(decoder: JsonDecoder, values: pa.Array, where: str) -> dict[str, pa.Array]:
+def _decode_nested(decoder: RenderedDecoder, values: pa.Array, where: str) -> dict[str, pa.Array]:
     decoded = decoder.decode(values)
     if decoded.errors.null_count < len(values):
         raise StageMismatch(f"{where}: a row of the ledger cannot be read; nothing was sent")

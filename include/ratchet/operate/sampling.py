@@ -16,7 +16,7 @@ from ratchet.formats.connect.inference import column_type
 from ratchet.formats.connect.producers import is_change_event, other_producer
 from ratchet.formats.connect.records import json_record
 from ratchet.formats.connect.schema import UNKNOWN
-from ratchet.formats.json.structs import path_of
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.port import NoRow
 from ratchet.formats.wrappers import detect, unwrap
 from ratchet.operate.scaffold import infer_columns

@@ -18,7 +18,7 @@ from ratchet.destinations import sql_encoding
 from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.content import TrialEnded
 from ratchet.destinations.kafka.serializers import Record, Refused, Row, Serializer
-from ratchet.formats.json.decoder import JsonDecoder
+from ratchet.formats.json.rendered import RenderedDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
 
@@ -39,7 +39,7 @@ class AvroSerializer(Serializer):
         nested = [column for column in fields if _is_nested(column.type)]
         self._plain, self._nested = [column.name for column in plain], [column.name for column in nested]
         # Nulls are allowed here, as in all other columns.
-        self._decoder = JsonDecoder(tuple(map(as_rendered, nested)))
+        self._decoder = RenderedDecoder(tuple(map(as_rendered, nested)))
         # Readers support only the years 1 to 9999, whatever the declared unit.
         timestamps = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
         self.expressions = [
