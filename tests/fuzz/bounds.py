@@ -22,6 +22,8 @@ def unchecked() -> list[str]:
     from ratchet.formats.avro import program as avro_program
     from ratchet.formats.avro import schema as avro_schema
     from ratchet.formats.columnar import utf8 as compiled_texts
+    from ratchet.formats.json import scalars as json_scalars
+    from ratchet.formats.json import scanner as json_scanner
     from ratchet.formats.protobuf import program as protobuf_program
     from ratchet.formats.protobuf import schema as protobuf_schema
     from ratchet.source import records
@@ -33,10 +35,13 @@ def unchecked() -> list[str]:
     record = np.frombuffer(written(Record(0, headers=((b"name", None),))), np.uint8)
     table = np.array([[0, 0, len(record), 1, 0, 0, 0, 0]])
     ends, room = np.zeros(2, np.int32), np.zeros(8, np.uint8)
+    cell = np.array([[0, 1]], np.int32)
     overruns: dict[str, Callable[[], object]] = {
         "texts": lambda: compiled_texts.is_utf8(empty, 0, 1),
         "avro": lambda: avro_program.Program(avro_schema.schema_of('"long"')).scan(empty, *span),
         "protobuf": lambda: protobuf_program.Program(message).scan(empty, *span),
+        "json": lambda: json_scanner.unquote_numbers(empty, cell),
+        "json scalars": lambda: json_scalars.booleans(empty, cell, room, room),
         "batches": lambda: records.headers_of(record[:1], empty, table, 0, 1, ends, room, ends, room, room),
         "memcpy": lambda: records.headers_of(record, empty, table, 0, 1, ends, room[:3], ends, room, room),
     }
