@@ -70,6 +70,11 @@ def test_the_depth_limit_counts_an_array_of_rows(rows: RowsOf) -> None:
     assert check("a int", values, rows) == 3 - len(doubtful("a int", values, rows)) == (2 if rows == "object" else 1)
 
 
+def test_a_huge_exponent_that_the_digits_cancel_is_read_exactly() -> None:
+    zeros = b"0" * 100_000
+    check("d double", [b'{"d":0.%s1e100001}' % zeros, b'{"d":1%se-100000}' % zeros, b'{"d":1e0001}'])
+
+
 def test_a_wide_nested_object_is_read_in_any_order() -> None:
     row = {f"c{number}": number for number in range(2000)}
     members = [*row.items(), *((f"other_{name}", "x") for name in row)]

@@ -34,6 +34,8 @@ _SPACE, _EQUALS, _OPEN, _CLOSE, _T, _Z, _LOWER_E, _LOWER_F, _LOWER_N, _LOWER_T =
 _LOWER_CASE = 0x20
 _POWERS = np.array([float(10**n) for n in range(23)])
 """The powers of ten that a double holds exactly."""
+_LONG_NUMBER_BYTES = 400
+"""Arrow and msgspec cap huge exponents differently, which shows only if a number has about as many digits."""
 _NO_DAY = -(2**31)
 _MONTH_DAYS = np.array([0, 31, 28, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31])
 _DAYS_BEFORE = np.cumsum(_MONTH_DAYS) - _MONTH_DAYS
@@ -170,6 +172,8 @@ def doubles(data: Any, spans: Any, states: Any, values: Any) -> int:
                 mantissa = mantissa * 10 + byte - ZERO
             at += 1
         is_short, power = _exponent(data, at, end)
+        if not is_short and end - begin > _LONG_NUMBER_BYTES:
+            continue
         if point >= 0:
             power -= at - point - 1
         if not is_short or mantissa > 2**53 or abs(power) >= len(_POWERS):
