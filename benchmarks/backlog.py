@@ -10,12 +10,15 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import chain, cycle
 from typing import Literal
 
 import numpy as np
+import pyarrow as pa
 from confluent_kafka import Producer
 from fastavro import parse_schema, schemaless_writer
 
+from benchmarks import wide
 from ratchet import Avro, Json
 from ratchet.errors import StackError, UnknownTopic
 from ratchet.formats.port import Format
@@ -24,7 +27,7 @@ from ratchet.protocol.plan import plan
 from ratchet.source.kafka import Kafka
 
 COLUMNS = "id bigint, account string, amount double, score int, kind string"
-Form = Literal["json", "avro"]
+Form = Literal["json", "avro", "wide"]
 SCHEMA = json.dumps(
     {
         "type": "record",
@@ -40,8 +43,6 @@ SCHEMA = json.dumps(
 )
 """Of values in Avro, which have no frame."""
 _PARSED = parse_schema(json.loads(SCHEMA))
-BYTES = 77
-"""Of a value in JSON."""
 PARTITIONS = 4
 ACCOUNTS = 1_000
 KINDS = ("card", "cash", "wire")
@@ -49,6 +50,8 @@ CAP = 500_000
 """The most records of a transaction, and of a micro-batch."""
 _FIRST_ID = 1_000_000
 _PRODUCER = {"compression.type": "lz4", "linger.ms": 100, "batch.size": 1_000_000, "acks": 1}
+_CHUNK = 50_000
+"""The number of values generated at once."""
 _WAITING = 1_000_000
 """The most records that the producer keeps."""
 
@@ -62,15 +65,18 @@ class Backlog:
     times: int = 1
     partitions: int = PARTITIONS
     form: Form = "json"
+    max_records: int = CAP
 
     @property
     def topic(self) -> str:
         divided = f"_{self.partitions}" if self.partitions != PARTITIONS else ""
-        return f"bench_{self.records}_{self.times}{divided}" + ("_avro" if self.form == "avro" else "")
+        return f"bench_{self.records}_{self.times}{divided}" + ("" if self.form == "json" else f"_{self.form}")
 
     @property
     def format(self) -> Format:
         """The format of its values, as a spec has it."""
+        if self.form == "wide":
+            return Json(wide.COLUMNS)
         return Json(COLUMNS) if self.form == "json" else Avro(COLUMNS, schema=SCHEMA)
 
     @property
@@ -81,7 +87,7 @@ class Backlog:
     @property
     def cap(self) -> int:
         """The most records of a transaction, which never reaches from one part into the next."""
-        return min(CAP, self.part)
+        return min(self.max_records, self.part)
 
     def fill(self) -> None:
         """Make the topic; StackError if there is one with other records."""
@@ -93,7 +99,8 @@ class Backlog:
             try:
                 client.offsets(self.topic)
             except UnknownTopic:
-                made = ((n % self.partitions, self._value(n)) for n in range(self.records))
+                values = chain.from_iterable(map(self._values, range(0, self.records, _CHUNK)))
+                made = zip(cycle(range(self.partitions)), values)
                 produce(self.kafka, self.topic, made, self.partitions)
             held = sum(client.offsets(self.topic).stable.values())
         if held != self.records:
@@ -131,24 +138,28 @@ class Backlog:
         """The number of each record's account."""
         return self.ids * 919 % ACCOUNTS
 
-    def _value(self, n: int) -> bytes:
+    def _values(self, start: int) -> list[bytes]:
+        """Return the values of the chunk of records that begins at `start`."""
+        numbers = np.arange(start, min(start + _CHUNK, self.records))
+        if self.form == "wide":
+            return wide.Orders(numbers).to_json().cast(pa.binary()).to_pylist()
+        if self.form == "avro":
+            return [self._avro_value(n) for n in numbers.tolist()]
+        ids, accounts, cents, scores = (of[numbers] for of in (self.ids, self.accounts, self.cents, self.scores))
+        digits = (ids, 10_000 + accounts, cents // 100, cents // 10 % 10, cents % 10, scores)
+        labels = ('{"id":', ',"account":"a-', '","amount":', ".", "", ',"score":')
+        parts = chain.from_iterable(zip(labels, (pa.array(of).cast(pa.string()) for of in digits), strict=True))
+        kinds = pa.array(KINDS).take(ids % len(KINDS))
+        return wide.concat(*parts, ',"kind":"', kinds, '"}').cast(pa.binary()).to_pylist()
+
+    def _avro_value(self, n: int) -> bytes:
         number = _FIRST_ID + n % self.part
         cents = 100_000 + n * 31 % 900_000
-        if self.form == "avro":
-            written = io.BytesIO()
-            words = f"a-{10_000 + number * 919 % ACCOUNTS}", KINDS[number % len(KINDS)]
-            cells = {"id": number, "account": words[0], "amount": cents / 100, "kind": words[1]}
-            schemaless_writer(written, _PARSED, {**cells, "score": 100 + number % 900})
-            return written.getvalue()
-        value = b'{"id":%d,"account":"a-%d","amount":%d.%02d,"score":%d,"kind":"%s"}' % (
-            number,
-            10_000 + number * 919 % ACCOUNTS,
-            *divmod(cents, 100),
-            100 + number % 900,
-            KINDS[number % len(KINDS)].encode(),
-        )
-        assert len(value) == BYTES, value
-        return value
+        written = io.BytesIO()
+        words = f"a-{10_000 + number * 919 % ACCOUNTS}", KINDS[number % len(KINDS)]
+        cells = {"id": number, "account": words[0], "amount": cents / 100, "kind": words[1]}
+        schemaless_writer(written, _PARSED, {**cells, "score": 100 + number % 900})
+        return written.getvalue()
 
 
 def account(number: int) -> str:
