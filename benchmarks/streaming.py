@@ -24,10 +24,12 @@ import pyarrow as pa
 from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
+from benchmarks import wide
 from benchmarks.backlog import COLUMNS, SCHEMA, Backlog, Form
 from benchmarks.copying import copy_rows
 from benchmarks.table import PLAIN_COLUMNS, make
 from ratchet.dev.stack import CHECKOUT
+from ratchet.dev.stack.machine import LASTING
 
 APPENDED, TOTALS, LATEST = "bench_stream", "bench_stream_totals", "bench_stream_latest"
 STAGING, CONTROL = "bench_staging", "bench_control"
@@ -79,9 +81,18 @@ class Streaming:
             self._process.kill()
         self._out.close()
 
+    @property
+    def pid(self) -> int:
+        """The driver's process id."""
+        return self._process.pid
+
     def append(self, backlog: Backlog, writer: Writer, batch_size: int) -> list[float]:
         """Every record into an empty table APPENDED."""
         make(self._url, {APPENDED: PLAIN_COLUMNS, STAGING: PLAIN_COLUMNS})
+        return self.load(backlog, writer, batch_size)
+
+    def load(self, backlog: Backlog, writer: Writer, batch_size: int) -> list[float]:
+        """Append every record to APPENDED through STAGING. The caller creates both tables."""
         insert = f"insert into {APPENDED} select * from {STAGING}"  # noqa: S608
         return self._run(backlog, writer, batch_size, insert)
 
@@ -168,10 +179,16 @@ def _records(spark: Any, request: _Request | _Sent) -> Any:
     from pyspark.sql import functions as F
     from pyspark.sql.avro.functions import from_avro
 
-    names = [part.split()[0] for part in COLUMNS.split(",")]
+    is_wide = request.form == "wide"
+    columns = wide.COLUMNS if is_wide else COLUMNS
+    names = wide.TYPES if is_wide else [part.split()[0] for part in COLUMNS.split(",")]
+    fields = {name: F.col("_parsed").getField(name) for name in names}
+    if is_wide:
+        # JDBC has no nested types, so these columns go to jsonb as text.
+        fields |= {name: F.to_json(fields[name]) for name in wide.NESTED}
     options = {f"kafka.{name}": value for name, value in request.kafka.items()}
     value = F.col("value")
-    parsed = from_avro(value, SCHEMA) if request.form == "avro" else F.from_json(value.cast("string"), COLUMNS)
+    parsed = from_avro(value, SCHEMA) if request.form == "avro" else F.from_json(value.cast("string"), columns)
     return (
         spark.readStream.format("kafka")
         .options(**options)
@@ -184,7 +201,7 @@ def _records(spark: Any, request: _Request | _Sent) -> Any:
         .load()
         .withColumn("_parsed", parsed)
         .select(
-            *(F.col("_parsed").getField(name).alias(name) for name in names),
+            *(field.alias(name) for name, field in fields.items()),
             F.col("partition").alias("_partition"),
             F.col("offset").alias("_offset"),
         )
@@ -200,6 +217,7 @@ def _send(spark: Any, request: _Sent) -> list[float]:
         value = F.to_json(F.struct(*[part.split()[0] for part in COLUMNS.split(",")]))
         writing = records.select(F.col("account").alias("key"), value.alias("value")).writeStream.format("kafka")
         options = {f"kafka.{name}": value for name, value in request.kafka.items()}
+        options |= {"kafka.linger.ms": "20", "kafka.batch.size": str(2**18)}
         writing = writing.options(**options, **{"topic": request.target, "kafka.compression.type": "lz4"})
     else:
         writing = records.writeStream.format(request.sink).option("path", request.target)
@@ -225,6 +243,8 @@ def _stream(spark: Any, request: _Request) -> list[float]:
             batch = grouped.agg(F.sum("score").alias("score_sum"), F.count(F.lit(1)).alias("n"))
         if request.writer == "jdbc":
             jdbc = batch.write.format("jdbc").options(**_jdbc(request.ledger_url)).option("dbtable", STAGING)
+            if request.form == "wide":
+                jdbc = jdbc.option("stringtype", "unspecified")
             jdbc.option("truncate", "true").option("batchsize", request.batch_size).mode("overwrite").save()
         else:
             conn.execute(sql.SQL("truncate {}").format(sql.Identifier(STAGING)))
@@ -298,6 +318,7 @@ def main() -> None:
         # The JDBC driver is looked for by DriverManager, which does not see jars that were added later.
         .config("spark.driver.extraClassPath", jars.replace(",", os.pathsep))
         .config("spark.driver.memory", "1536m")
+        .config("spark.driver.extraJavaOptions", " ".join(LASTING))
         .config("spark.driver.host", "127.0.0.1")
         .config("spark.ui.enabled", "false")
         .config("spark.ui.showConsoleProgress", "false")
