@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Long work is also followed through a pipe.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants fuzz bench curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -88,7 +88,10 @@ mutants: install  ## random changes of the protocol's code, and whether tests no
 fuzz: install  ## mutated input for the parsers, with bounds checks; TARGET=batches|avro|protobuf|csv|sql MINUTES=10 SEED=1
 	@$(PY) -m tests.fuzz $(if $(TARGET),--target $(TARGET)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-bench: install  ## how fast it is beside others, and the aims; WORKS=append,commit RUNS=3 RECORDS=4000000
+bench: install  ## throughput through Airflow, beside Flink and Structured Streaming; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
+	@$(PY) -m benchmarks.end_to_end $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(CONTESTANTS),--contestants $(CONTESTANTS))
+
+bench-threads: install  ## throughput with threads in place of Airflow, for profiling; WORKS=append,commit RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.throughput $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))
 
 curves: install  ## how the cost grows: slices, partitions, sizes, history; CURVES=slices,messages RUNS=3 RECORDS=4000000

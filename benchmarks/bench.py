@@ -123,12 +123,12 @@ class Bench:
             self.notes[f"batch size, {writer}"] = self._sizes[writer]
         return self._sizes[writer]
 
-    def alternate(self, backlog: Backlog, contestants: Sequence[Contestant]) -> Figures:
-        """Every contestant in turn, as often as there are runs, after a turn each over a small backlog.
+    def alternate(self, backlog: Backlog, contestants: Sequence[Contestant], warm: Backlog | None = None) -> Figures:
+        """Every contestant in turn, as often as there are runs, after a turn each over a small backlog, or `warm`.
 
         Each second round goes backwards, so that nobody has always the same one's dirty pages before it.
         """
-        warm = self.backlog(min(WARM_RECORDS, backlog.part), backlog.times, backlog.form)
+        warm = warm or self.backlog(min(WARM_RECORDS, backlog.part), backlog.times, backlog.form)
         for contestant in contestants:
             contestant(warm)
         seconds: Figures = {}

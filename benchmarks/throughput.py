@@ -1,4 +1,4 @@
-"""`make bench`: how fast ratchet works beside others, and whether that is what is wanted; see docs/performance.md."""
+"""`make bench-threads`: throughput with threads in place of Airflow, for profiling; see docs/performance.md."""
 
 from __future__ import annotations
 

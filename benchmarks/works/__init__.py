@@ -18,4 +18,4 @@ WORKS: dict[str, Work] = {
     "delta": sent.DELTA,
     "iceberg": sent.ICEBERG,
 }
-"""By the name that `make bench WORKS=…` knows, in the order in which they are measured."""
+"""By the name that `make bench-threads WORKS=…` knows, in the order in which they are measured."""

@@ -9,6 +9,7 @@ import sys
 import pytest
 
 from benchmarks.curves import CURVES
+from benchmarks.end_to_end.workloads import WORKLOADS
 from benchmarks.works import WORKS
 from ratchet.dev.stack import CHECKOUT
 
@@ -47,3 +48,19 @@ def test_every_contestant_is_measured_and_every_aim_is_judged(works):
     for name in names:
         assert all(figures for figures in found[name]["figures"].values())
         assert [aim["said"] for aim in found[name]["aims"]] == [str(aim) for aim in WORKS[name].aims]
+
+
+@pytest.mark.all
+def test_every_workload_is_measured_through_airflow_beside_its_peers() -> None:
+    command = [sys.executable, "-m", "benchmarks.end_to_end", "--records", "32000", "--runs", "1"]
+    process = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, timeout=SECONDS)
+    assert process.returncode == 0, process.stdout + process.stderr
+    results = json.loads((CHECKOUT / ".state" / "bench-airflow" / "result.json").read_text())["works"]
+    assert list(results) == list(WORKLOADS)
+    for name, workload in WORKLOADS.items():
+        runs = results[name]["runs"]
+        assert list(runs) == list(workload.contestants)
+        assert all(run["seconds"] > 0 and run["cpu"]["machine"] > 0 for (run,) in runs.values())
+        assert runs["ratchet"][0]["counts"]["tasks"] >= 3
+        assert runs["ratchet"][0]["cpu"]["scheduler"] > 0
+        assert [aim["aim"] for aim in results[name]["aims"]] == [str(aim) for aim in workload.aims]

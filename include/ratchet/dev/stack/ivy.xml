@@ -6,6 +6,7 @@
     <conf name="broker" description="the embedded Kafka broker and its command-line tools"/>
     <conf name="connect" description="Debezium's connectors and a worker for them, 53 MB, which only test-all runs"/>
     <conf name="bench" description="only for the benchmarks beside Structured Streaming: over JDBC, into Delta Lake, from Avro"/>
+    <conf name="flink" description="Apache Flink and its Kafka and JDBC connectors, only for `make bench`"/>
     <!-- 3.x needs Java 21, and 17 is enough for all the rest. -->
     <conf name="registry" description="a registry of schemas with all it needs, 139 MB, for `make test-all`"/>
     <!-- Before 4.0 it looked for the object and then wrote it: of several conditional PUTs at once several succeeded. -->
@@ -27,7 +28,14 @@
     <dependency org="io.delta" name="delta-spark_4.2_2.13" rev="4.4.0" conf="bench->default" transitive="false"/>
     <dependency org="io.delta" name="delta-storage" rev="4.4.0" conf="bench->default" transitive="false"/>
     <dependency org="org.apache.spark" name="spark-avro_2.13" rev="4.2.0" conf="bench->default" transitive="false"/>
-    <dependency org="org.postgresql" name="postgresql" rev="42.7.8" conf="bench->default;iceberg->default" transitive="false"/>
+    <dependency org="org.postgresql" name="postgresql" rev="42.7.8" conf="bench->default;flink->default;iceberg->default" transitive="false"/>
+    <dependency org="org.apache.flink" name="flink-clients" rev="2.2.1" conf="flink->default"/>
+    <dependency org="org.apache.flink" name="flink-streaming-java" rev="2.2.1" conf="flink->default"/>
+    <dependency org="org.apache.flink" name="flink-connector-base" rev="2.2.1" conf="flink->default"/>
+    <dependency org="org.apache.flink" name="flink-connector-kafka" rev="5.0.0-2.2" conf="flink->default"/>
+    <dependency org="org.apache.flink" name="flink-connector-jdbc-core" rev="4.0.0-2.0" conf="flink->default"/>
+    <dependency org="org.apache.flink" name="flink-connector-jdbc-postgres" rev="4.0.0-2.0" conf="flink->default"/>
+    <dependency org="org.slf4j" name="slf4j-simple" rev="1.7.36" conf="flink->default"/>
     <dependency org="io.apicurio" name="apicurio-registry-app" rev="2.6.13.Final" conf="registry->default" transitive="false">
       <artifact name="apicurio-registry-app" type="tar.gz" ext="tar.gz" m:classifier="all"/>
     </dependency>

@@ -1,0 +1,108 @@
+"""Measures throughput through Airflow with default settings, beside Flink and Structured Streaming.
+
+The results are saved in .state/bench-airflow/result.json, and the input topics are kept for the next run.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import platform
+import time
+from typing import Any
+
+import psycopg
+
+from benchmarks.backlog import PARTITIONS
+from benchmarks.command import console
+from benchmarks.end_to_end import airflow_runs, flink, report
+from benchmarks.end_to_end.contestants import Contest
+from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, RATCHET, THREADS, WORKLOADS
+from benchmarks.works import WORKS as THREADED_WORKLOADS
+from ratchet.dev.stack import CHECKOUT, CORES, Stack
+
+HOME = CHECKOUT / ".state" / "bench-airflow"
+_MIN_RECORDS = PARTITIONS * max(workload.divisor for workload in WORKLOADS.values())
+
+
+def main() -> None:
+    """Measure the selected workloads, then print and save the results."""
+    options = _parse_arguments()
+    if not set(options.works) <= WORKLOADS.keys():
+        from benchmarks import throughput
+
+        print("Only the threaded harness has all of these workloads, so this run is `make bench-threads`.")
+        return throughput.main()
+    entrants = {
+        name: selected
+        for name in options.works
+        if (selected := [each for each in WORKLOADS[name].contestants if each in options.contestants])
+    }
+    if not entrants:
+        raise SystemExit("The selected contestants run none of the selected workloads. Change WORKS or CONTESTANTS.")
+    needed = set().union(*entrants.values())
+    servers = {"postgres", "kafka"}
+    if needed & {RATCHET, THREADS}:
+        servers.add("connect")
+    if RATCHET in needed:
+        servers.add("airflow")
+
+    output, started = console(), time.monotonic()
+    result: dict[str, Any] = {
+        "records": options.records,
+        "runs": options.runs,
+        "machine": {"cores": CORES, "system": platform.platform(), "python": platform.python_version()},
+        "works": {},
+    }
+    if FLINK in needed:
+        flink.build(HOME / "flink")
+    env = airflow_runs.write_project(HOME / "project", (WORKLOADS[name] for name in entrants), options.records)
+    with (
+        Stack(
+            HOME, servers, env=env, lasting=True, before_airflow=_reset, alter=flink.allow_prepared_transactions
+        ) as stack,
+        Contest(stack, options.records, options.runs, lambda line: output.print(line, markup=False)) as contest,
+    ):
+        for name, contestants in entrants.items():
+            workload = WORKLOADS[name]
+            records = workload.backlog(stack.kafka, options.records, is_warmup=False).records
+            result["works"][name] = report.summarize(workload, records, contest.measure(workload, contestants))
+            result |= {"minutes": round((time.monotonic() - started) / 60, 1), "peak_memory": stack.peak_memory()}
+            # Saving after each workload keeps its results if a later one fails.
+            (HOME / "result.json").write_text(json.dumps(result, indent=2))
+    report.show(output, result)
+
+
+def _parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--records", type=int, default=8_000_000)
+    parser.add_argument("--runs", type=int, default=3)
+    for option, names in (("--works", WORKLOADS), ("--contestants", CONTESTANTS)):
+        parser.add_argument(
+            option, type=lambda text: text.split(","), default=list(names), help=f"any of {','.join(names)}"
+        )
+    options = parser.parse_args()
+    if options.runs < 1 or options.records < _MIN_RECORDS:
+        parser.error(f"--runs must be at least 1, and --records at least {_MIN_RECORDS}.")
+    if not set(options.contestants) <= set(CONTESTANTS):
+        parser.error(f"Unknown contestant. Choose from {', '.join(CONTESTANTS)}.")
+    if not any(set(options.works) <= known.keys() for known in (WORKLOADS, THREADED_WORKLOADS)):
+        parser.error(
+            f"Unknown workload. Choose from {', '.join(WORKLOADS)}, "
+            f"or from those of `make bench-threads`: {', '.join(THREADED_WORKLOADS)}."
+        )
+    return options
+
+
+def _reset(stack: Stack) -> None:
+    """Remove an earlier benchmark's ledger, tables and DAGs, which may be unfinished or from another commit."""
+    flink.roll_back_leftovers(stack.ledger_url)
+    with psycopg.connect(stack.database_url("postgres"), autocommit=True) as conn:
+        conn.execute("drop database ratchet with (force)")
+        conn.execute("create database ratchet")
+    if "airflow" in stack.servers:
+        airflow_runs.forget_dags(stack)
+
+
+if __name__ == "__main__":
+    main()

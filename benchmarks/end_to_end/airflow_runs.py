@@ -1,0 +1,120 @@
+"""Deploys the measured pipelines to the embedded Airflow, and times one from its trigger to its last commit."""
+
+from __future__ import annotations
+
+import shutil
+import time
+from collections.abc import Iterable
+from datetime import datetime
+from pathlib import Path
+
+import psycopg
+
+from benchmarks.backlog import Backlog
+from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.end_to_end.specs import build_spec
+from benchmarks.end_to_end.workloads import Workload
+from benchmarks.latency import Runs
+from ratchet import Pipeline
+from ratchet.dev.stack import CHECKOUT, Stack
+
+_PACKAGE = "bench_pipelines"
+_POLL_SECONDS = 0.25
+_TIMEOUT_SECONDS = 1_800
+_COMMITTED = """
+    select (select coalesce(sum(until_offset - from_offset), 0) from ratchet.ranges join ratchet.heads h
+            using (pipeline) where pipeline = %(pipeline)s and ranges.txid between 1 and h.txid),
+           (select count(*) from ratchet.destinations d join ratchet.steps s using (pipeline)
+            where pipeline = %(pipeline)s and s.step > d.step),
+           greatest((select max(committed_at) from ratchet.transactions where pipeline = %(pipeline)s),
+                    (select max(reached_at) from ratchet.destinations where pipeline = %(pipeline)s))
+"""
+"""The committed records, the undelivered commits, and the time of the last commit or delivery."""
+
+
+def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, str, str, str]:
+    """Return the arguments of `build_spec`."""
+    return workload.pipeline_name(is_warmup), workload.name, backlog.topic, workload.columns
+
+
+def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> dict[str, str]:
+    """Write a DAG folder with the workloads' pipelines, and return the environment in which Airflow uses it.
+
+    Runs reuse these pipelines, so no run waits for the DAG processor. The maintenance DAG is left out, because it
+    would also run during the peers' turns.
+    """
+    shutil.rmtree(folder, ignore_errors=True)
+    package, dags = folder / _PACKAGE, folder / "dags"
+    package.mkdir(parents=True)
+    dags.mkdir()
+    shutil.copy(CHECKOUT / "dags" / "pipeline_dags.py", dags)
+    (package / "__init__.py").touch()
+    for workload in workloads:
+        for is_warmup in (True, False):
+            arguments = spec_arguments(workload, workload.backlog({}, records, is_warmup), is_warmup)
+            source = f"from {build_spec.__module__} import build_spec\n\nPIPELINE = build_spec{arguments!r}\n"
+            (package / f"{arguments[0]}.py").write_text(source)
+    return {
+        "PYTHONPATH": str(folder),
+        "RATCHET_PIPELINES": _PACKAGE,
+        "AIRFLOW__CORE__DAGS_FOLDER": str(dags),
+        "AIRFLOW__CORE__EXECUTOR": "LocalExecutor",
+    }
+
+
+def forget_dags(stack: Stack) -> None:
+    """Delete an earlier benchmark's DAGs, runs and task logs. Call this before the scheduler starts."""
+    with psycopg.connect(stack.database_url("airflow")) as conn:
+        conn.execute("truncate dag, dag_run cascade")
+    shutil.rmtree(stack.home / "airflow" / "logs", ignore_errors=True)
+
+
+def drain(stack: Stack, spec: Pipeline, records: int) -> tuple[float, dict[str, float], dict[str, int]]:
+    """Trigger the pipeline once, and wait until all of its runs have ended.
+
+    Returns:
+        The seconds and CPU seconds until the last commit or delivery, and the numbers of tasks, runs, transactions
+        and slices.
+    """
+    runs = Runs(spec.name, stack)
+    runs.appear()
+    with (
+        psycopg.connect(stack.ledger_url, autocommit=True) as ledger,
+        psycopg.connect(stack.database_url("airflow"), autocommit=True) as airflow,
+    ):
+        with CpuMeter(stack.pids()) as cpu:
+            _, triggered_at = runs.trigger()
+            committed_at = _await_last_commit(stack, ledger, airflow, spec.name, records)
+        runs.rest()
+        parameters = {"pipeline": spec.name, "since": triggered_at}
+        # Tasks that the scheduler skips never get a process.
+        [(tasks, dag_runs)] = airflow.execute(
+            "select count(*), count(distinct run_id) from task_instance "
+            "where dag_id = %(pipeline)s and start_date >= %(since)s and pid is not null",
+            parameters,
+        ).fetchall()
+        [(slices, transactions)] = ledger.execute(
+            "select count(*), count(distinct txid) from ratchet.slices where pipeline = %(pipeline)s", parameters
+        ).fetchall()
+    counts = {"tasks": tasks, "DAG runs": dag_runs, "transactions": transactions, "slices": slices}
+    return (committed_at - triggered_at).total_seconds(), cpu.seconds, counts
+
+
+def _await_last_commit(
+    stack: Stack, ledger: psycopg.Connection, airflow: psycopg.Connection, pipeline: str, records: int
+) -> datetime:
+    deadline = time.monotonic() + _TIMEOUT_SECONDS
+    while True:
+        # Airflow is read first, so a run that ends between the two queries is not taken for a stall.
+        is_active = airflow.execute(
+            "select from dag_run where dag_id = %s and state in ('queued', 'running')", [pipeline]
+        ).rowcount
+        [(committed, undelivered, committed_at)] = ledger.execute(_COMMITTED, {"pipeline": pipeline}).fetchall()
+        if committed >= records and not undelivered:
+            return committed_at
+        if not is_active or time.monotonic() > deadline:
+            raise RuntimeError(
+                f"Pipeline {pipeline} stopped at {committed:,} of {records:,} records, with {undelivered} commits "
+                f"undelivered. See the task logs in {stack.home / 'airflow' / 'logs'}."
+            )
+        time.sleep(_POLL_SECONDS)

@@ -1,0 +1,102 @@
+"""Checks a contestant's output against the generated records.
+
+The check is one scan without a sort. It compares the row count and the sum of `id * content % PRIME`, where `content`
+combines the row's other values, so a lost, repeated or altered row changes the result.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+import psycopg
+import pyarrow as pa
+import pyarrow.compute as pc
+from psycopg import sql
+
+from benchmarks import wide
+from benchmarks.backlog import ACCOUNTS, COLUMNS, KINDS, Backlog, account
+from ratchet import Json
+from ratchet.formats.port import Use
+from ratchet.formats.unwrapping import decoder_of
+from ratchet.ledger.work import OffsetRange
+from ratchet.source.columnar import ColumnarSource
+from ratchet.source.kafka import Kafka
+
+PRIME = 2**31 - 1
+_SAMPLE = 1_000
+"""The number of wide records that are also compared field by field."""
+_ACCOUNT_NAMES = pa.array([account(number) for number in range(ACCOUNTS)])
+_NARROW_CONTENT = sql.SQL(
+    "(amount * 100)::bigint + 1009 * score + 7919 * (substr(account, 3)::int - 10000)"
+    " + 104729 * case kind when {} then 0 when {} then 1 when {} then 2 end"
+).format(*KINDS)
+_WIDE_CONTENT = sql.SQL(
+    "(total * 100)::bigint + 1009 * (customer ->> 'id')::bigint + 7919 * jsonb_array_length(items)"
+    " + mod((extract(epoch from created_at) * 1000)::bigint, 1000000007)"
+)
+
+
+class WrongOutput(Exception):
+    """A contestant's output does not match its input."""
+
+
+def check_table(url: str, table: str, backlog: Backlog) -> None:
+    """Raise WrongOutput unless the table holds each record of the backlog once."""
+    is_wide = backlog.form == "wide"
+    query = sql.SQL("select count(*), sum(mod(id * ({}), {}))::bigint from {}").format(
+        _WIDE_CONTENT if is_wide else _NARROW_CONTENT, PRIME, sql.Identifier(table)
+    )
+    with psycopg.connect(url) as conn:
+        _compare(table, conn.execute(query).fetchone(), backlog)
+        if is_wide:
+            _check_sample(conn, table, backlog)
+
+
+def check_topic(topic: str, backlog: Backlog) -> None:
+    """Raise WrongOutput unless the topic's committed records are each record of the backlog once."""
+    with Kafka(backlog.kafka) as client:
+        ranges = [OffsetRange(topic, p, 0, until) for p, until in client.offsets(topic).stable.items() if until]
+    decoder = decoder_of(Json(COLUMNS), Use())
+    count = checksum = 0
+    for batch in ColumnarSource(backlog.kafka).read(ranges):
+        rows = decoder.decode(batch.column("_value")).columns
+        columns = (
+            rows["id"],
+            pc.round(pc.multiply(rows["amount"], 100)),
+            rows["score"],
+            pc.index_in(rows["account"], _ACCOUNT_NAMES),
+            pc.index_in(rows["kind"], pa.array(KINDS)),
+        )
+        count += batch.num_rows
+        checksum += _narrow_checksum(*(column.cast(pa.int64()).fill_null(-1).to_numpy() for column in columns))
+    _compare(topic, (count, checksum), backlog)
+
+
+def _compare(output: str, actual: tuple[int, int] | None, backlog: Backlog) -> None:
+    if backlog.form == "wide":
+        orders = wide.Orders(np.arange(backlog.records))
+        content = orders.total_cents + 1009 * orders.customer_ids + 7919 * orders.item_counts
+        checksum = int((orders.ids * (content + orders.created_millis % 1_000_000_007) % PRIME).sum())
+    else:
+        kinds = backlog.ids % len(KINDS)
+        checksum = _narrow_checksum(backlog.ids, backlog.cents, backlog.scores, backlog.accounts, kinds)
+    if actual != (backlog.records, checksum):
+        raise WrongOutput(f"{output} has the row count and checksum {actual}, not {(backlog.records, checksum)}.")
+
+
+def _narrow_checksum(
+    ids: np.ndarray, cents: np.ndarray, scores: np.ndarray, accounts: np.ndarray, kinds: np.ndarray
+) -> int:
+    return int((ids * (cents + 1009 * scores + 7919 * accounts + 104729 * kinds) % PRIME).sum())
+
+
+def _check_sample(conn: psycopg.Connection, table: str, backlog: Backlog) -> None:
+    numbers = np.arange(0, backlog.records, max(1, backlog.records // _SAMPLE))
+    documents = "[" + ",".join(wide.Orders(numbers).to_json().to_pylist()) + "]"
+    actual, expected = (sql.SQL(", ").join(sql.Identifier(side, name) for name in wide.TYPES) for side in "ae")
+    query = sql.SQL(
+        "select count(*) from {table} a join jsonb_populate_recordset(null::{table}, %s::jsonb) e using (id) "
+        "where ({actual}) is not distinct from ({expected})"
+    ).format(table=sql.Identifier(table), actual=actual, expected=expected)
+    [(equal,)] = conn.execute(query, [documents]).fetchall()
+    if equal != len(numbers):
+        raise WrongOutput(f"Only {equal} of {len(numbers)} sampled rows of {table} equal their records.")

@@ -1,0 +1,163 @@
+"""Runs the contestants of a workload in turn. Each turn starts with empty output, checks it, and removes it."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property, partial
+from typing import LiteralString
+
+import psycopg
+from psycopg import sql
+
+from benchmarks import wide
+from benchmarks.backlog import CAP, PARTITIONS, Backlog
+from benchmarks.bench import Bench
+from benchmarks.drain import Drain
+from benchmarks.end_to_end import airflow_runs, checks, flink
+from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
+from benchmarks.end_to_end.workloads import FLINK, RATCHET, STREAMING, THREADS, Workload
+from benchmarks.streaming import APPENDED, STAGING
+from benchmarks.table import PLAIN_COLUMNS, append, make, renew, spec_of
+from benchmarks.works.accumulate import check_totals
+from ratchet import Pipeline
+from ratchet.ledger.connection import Ledger
+from ratchet.operate.drop import drop
+from ratchet.source.kafka import Kafka
+from ratchet.spec.subscription import MARKS
+
+JDBC_BATCH_SIZE = 10_000
+FLINK_ATTEMPTS = 3
+"""Flink's XA sink sometimes fails the last checkpoint of a bounded input. Only the successful attempt is timed."""
+
+
+@dataclass(frozen=True)
+class Measurement:
+    """One turn of one contestant."""
+
+    seconds: float
+    cpu: dict[str, float]
+    """CPU seconds of the machine and of each process group."""
+    counts: dict[str, int] = field(default_factory=dict)
+    """The numbers of Airflow tasks, DAG runs, transactions and slices."""
+
+
+class Contest(Bench):
+    """A Bench that also has Airflow and Flink."""
+
+    def measure(self, workload: Workload, contestants: Sequence[str]) -> dict[str, list[Measurement]]:
+        """Return each contestant's measurements, without the warm-up."""
+        warmup, backlog = (workload.backlog(self.stack.kafka, self.records, is_warmup) for is_warmup in (True, False))
+        self.tell(f"{workload.name}: {backlog.records:,} records")
+        warmup.fill()
+        backlog.fill()
+        self._delete_output_topics()
+        measurements: dict[str, list[Measurement]] = {name: [] for name in contestants}
+
+        def take_turn(name: str, records: Backlog) -> dict[str, float]:
+            is_warmup = records is warmup
+            ratchet = partial(self._run_ratchet, is_warmup=is_warmup)
+            run = {RATCHET: ratchet, FLINK: self._run_flink, STREAMING: self._run_streaming, THREADS: self._run_threads}
+            measurement = run[name](workload, records)
+            if not is_warmup:
+                measurements[name].append(measurement)
+            return {name: measurement.seconds}
+
+        self.alternate(backlog, [partial(take_turn, name) for name in contestants], warmup)
+        self._delete_output_topics()
+        return measurements
+
+    @cached_property
+    def _flink(self) -> flink.Flink:
+        return self._guests.enter_context(flink.Flink(self.stack, self.stack.home / "flink"))
+
+    def _run_ratchet(self, workload: Workload, backlog: Backlog, is_warmup: bool) -> Measurement:
+        spec = build_spec(*airflow_runs.spec_arguments(workload, backlog, is_warmup))
+        topic = OUTPUT_PREFIX + spec.name
+        if workload.name == "kafka":
+            self._create_topic(topic)
+        renew(self.url, spec)
+        measurement = Measurement(*airflow_runs.drain(self.stack, spec, backlog.records))
+        if workload.name == "kafka":
+            checks.check_topic(topic, backlog)
+            # The next run reuses the topic's name, so the commit marker must go too.
+            self._delete_topics([topic, MARKS])
+        else:
+            self._check_table(workload, spec.sinks[0].name, backlog)
+        self._drop_pipeline(spec)
+        return measurement
+
+    def _run_threads(self, workload: Workload, backlog: Backlog) -> Measurement:
+        spec = spec_of("threads", replace(backlog, max_records=CAP), append())
+        renew(self.url, spec)
+        with CpuMeter(self.stack.pids()) as cpu:
+            seconds = Drain(self.url, self.stack.kafka, self.stack.spark, spec).run()
+        self._check_table(workload, spec.sinks[0].name, backlog)
+        self._drop_pipeline(spec)
+        return Measurement(seconds, cpu.seconds)
+
+    def _run_flink(self, workload: Workload, backlog: Backlog, attempt: int = 1) -> Measurement:
+        try:
+            measurement = Measurement(*self._flink.run(workload.name, backlog.topic))
+        except flink.JobFailed as error:
+            if attempt == FLINK_ATTEMPTS:
+                raise
+            self.tell(f"{error} Repeating the run.")
+            return self._run_flink(workload, backlog, attempt + 1)
+        self._check_table(workload, flink.TABLE, backlog)
+        flink.roll_back_leftovers(self.url)
+        self._execute("drop table {}", flink.TABLE)
+        return measurement
+
+    def _run_streaming(self, workload: Workload, backlog: Backlog) -> Measurement:
+        cpu = CpuMeter(self.stack.pids() | {STREAMING: self.driver.pid})
+        if workload.name == "kafka":
+            # Spark's cached producers keep asking for their topics, so these stay until the workload ends.
+            topic = f"{OUTPUT_PREFIX}{time.time_ns()}"
+            self._create_topic(topic)
+            with cpu:
+                seconds = self.driver.send(backlog, "kafka", topic)
+            checks.check_topic(topic, backlog)
+            return Measurement(seconds, cpu.seconds)
+        is_wide = backlog.form == "wide"
+        columns = f"{wide.POSTGRES_COLUMNS}, _partition int, _offset bigint" if is_wide else PLAIN_COLUMNS
+        make(self.url, {APPENDED: columns, STAGING: columns})
+        # A micro-batch is repeated after a failure, so its staging table needs no WAL.
+        self._execute("alter table {} set unlogged", STAGING)
+        with cpu:
+            seconds = self.driver.load(backlog, "jdbc", JDBC_BATCH_SIZE)[-1]
+        self._check_table(workload, APPENDED, backlog)
+        self._execute("drop table {}, {}", APPENDED, STAGING)
+        return Measurement(seconds, cpu.seconds)
+
+    def _check_table(self, workload: Workload, table: str, backlog: Backlog) -> None:
+        if workload.name == "accumulate":
+            check_totals(self, table, backlog)
+        else:
+            checks.check_table(self.url, table, backlog)
+
+    def _drop_pipeline(self, spec: Pipeline) -> None:
+        """Drop the tables at once, so that autovacuum does not process them during the next turn."""
+        with Ledger(self.url) as ledger:
+            drop(ledger, spec.name, "the run was measured", "make bench")
+
+    def _execute(self, statement: LiteralString, *tables: str) -> None:
+        with psycopg.connect(self.url) as conn:
+            conn.execute(sql.SQL(statement).format(*map(sql.Identifier, tables)))
+
+    def _create_topic(self, topic: str) -> None:
+        with Kafka(self.stack.kafka) as client:
+            settings = {"num_partitions": PARTITIONS, "replication_factor": 1}
+            client.admin.create_topics({topic: settings}, wait_for_metadata=True)
+
+    def _delete_output_topics(self) -> None:
+        with Kafka(self.stack.kafka) as client:
+            topics = client.admin.list_topics()
+        self._delete_topics([topic for topic in topics if topic == MARKS or topic.startswith(OUTPUT_PREFIX)])
+
+    def _delete_topics(self, topics: list[str]) -> None:
+        if topics:
+            with Kafka(self.stack.kafka) as client:
+                client.admin.delete_topics(topics)

@@ -1,0 +1,27 @@
+"""The measured pipelines. All settings are defaults, including transaction size, slice size and concurrency.
+
+Airflow's tasks import this module, so it must import no more than a user's spec would.
+"""
+
+from __future__ import annotations
+
+from ratchet import Accumulate, Append, Json, KafkaTopic, Pipeline, Topic, Upsert
+
+OUTPUT_PREFIX = "bench_output_"
+"""The prefix of the topics that contestants write to."""
+
+
+def build_spec(name: str, workload: str, topic: str, columns: str) -> Pipeline:
+    """Return a pipeline that runs `workload` on a JSON topic and fills the table `NAME_rows`."""
+    table = f"{name}_rows"
+    match workload:
+        case "accumulate":
+            sink = Accumulate(table, key="account string", sum="score int", count="n")
+        case "upsert":
+            sink = Upsert(table, key="id bigint", columns=columns.removeprefix("id bigint, "), order="score")
+        case "kafka":
+            sink = Append(table, columns=columns, to=KafkaTopic(OUTPUT_PREFIX + name, key="account"))
+        case _:
+            sink = Append(table, columns=columns)
+    transform = f"benchmarks.end_to_end.transforms:{name}" if workload == "dataframe" else None
+    return Pipeline(name=name, source=Topic(topic, value=Json(columns)), transform=transform, sinks=[sink])

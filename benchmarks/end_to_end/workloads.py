@@ -1,0 +1,66 @@
+"""The workloads, with their sizes, contestants and targets."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from benchmarks import wide
+from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
+from benchmarks.bench import WARM_RECORDS, Aim
+
+RATCHET, FLINK, STREAMING, THREADS = CONTESTANTS = ("ratchet", "flink", "streaming", "threads")
+"""ratchet through Airflow, Apache Flink, Spark Structured Streaming, and ratchet with threads in place of Airflow."""
+STRETCH_RECORDS = 40_000_000
+STRETCH_AIM = Aim(RATCHET, "times as fast as", 2, FLINK)
+"""An additional target for `append`, from STRETCH_RECORDS on."""
+
+
+@dataclass(frozen=True)
+class Workload:
+    """A job that ratchet and its peers each run on the same topic."""
+
+    name: str
+    speedups: dict[str, float]
+    """The target for ratchet's throughput, as a multiple of each peer's."""
+    divisor: int = 1
+    """The workload uses RECORDS divided by this number."""
+    form: Form = "json"
+
+    @property
+    def contestants(self) -> tuple[str, ...]:
+        return (RATCHET, *self.speedups)
+
+    @property
+    def aims(self) -> list[Aim]:
+        return [Aim(RATCHET, "times as fast as", speedup, peer) for peer, speedup in self.speedups.items()]
+
+    @property
+    def columns(self) -> str:
+        return wide.COLUMNS if self.form == "wide" else COLUMNS
+
+    def pipeline_name(self, is_warmup: bool) -> str:
+        """Return the name of ratchet's pipeline. The warm-up has its own, because it reads a smaller topic."""
+        return f"{self.name}_warmup" if is_warmup else self.name
+
+    def backlog(self, kafka: dict[str, str], records: int, is_warmup: bool) -> Backlog:
+        """Describe the input topic without filling it. Structured Streaming reads it as one micro-batch."""
+        if is_warmup:
+            records = min(records, WARM_RECORDS)
+        # Upsert's warm-up is not divided, so all narrow workloads share one warm-up topic.
+        if not is_warmup or self.form == "wide":
+            records //= self.divisor
+        records -= records % PARTITIONS
+        return Backlog(kafka, records, form=self.form, max_records=records)
+
+
+WORKLOADS = {
+    workload.name: workload
+    for workload in (
+        Workload("append", {FLINK: 1.5, THREADS: 0.8}),
+        Workload("dataframe", {STREAMING: 1.5}),
+        Workload("wide", {STREAMING: 3}, divisor=8, form="wide"),
+        Workload("accumulate", {FLINK: 1}),
+        Workload("upsert", {FLINK: 1}, divisor=4),
+        Workload("kafka", {STREAMING: 1}),
+    )
+}
