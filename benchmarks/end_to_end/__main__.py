@@ -8,6 +8,7 @@ from __future__ import annotations
 import argparse
 import json
 import platform
+import signal
 import time
 from typing import Any
 
@@ -47,6 +48,8 @@ def main() -> None:
     if RATCHET in needed:
         servers.add("airflow")
 
+    # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     output, started = console(), time.monotonic()
     result: dict[str, Any] = {
         "records": options.records,
