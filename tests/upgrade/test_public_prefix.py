@@ -31,9 +31,9 @@ def test_sink_keeps_the_spelling_of_its_name(ledger_url: str, prefix: str, other
             rows = {prefix + sink: rows for sink, rows in rows_of(PLAIN, work).items()}
             cast_vote(ledger, spec, work.token, vote_of(spec, work, write_all(ledger, spec, work, rows)))
         commit(ledger, spec, begun.claim)
-        with pytest.raises(NotMigrated, match="its prefix was"):
+        with pytest.raises(NotMigrated, match="its prefix changed"):
             migrate(ledger_url, [prefixed(other)])
-        with pytest.raises(NotMigrated, match="its prefix was"):
+        with pytest.raises(NotMigrated, match="its prefix changed"):
             start(ledger, prefixed(other), log, "second")
         assert appended(ledger) == planned(begun)
         assert [fault for check in verify(ledger, spec) for fault in check.faults] == []
