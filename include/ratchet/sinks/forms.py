@@ -1,19 +1,26 @@
 """The one form in which values are written that a transform may return in several: documents, UUIDs, times of day."""
 
+# pyarrow makes its functions when it is imported.
+# pyright: reportAttributeAccessIssue=false
+
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ratchet.errors import TransformError
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Time, Type, Uuid, is_document
 from ratchet.values.arrow import arrow_type
+from ratchet.values.document_texts import staged_texts
 from ratchet.values.documents import staged
 from ratchet.values.unfit import Unfit
 
 _UNREADABLE = object()
+_VECTORIZE_FROM = 64
+"""Fewer rows are converted faster one by one."""
 
 
 def in_one_form(sink: str, rows: pa.Table, columns: Sequence[Column], *, private: bool = False) -> pa.Table:
@@ -33,20 +40,36 @@ def normalize(rows: pa.Table, columns: Sequence[Column], *, private: bool = Fals
     for column in columns:
         if not _has_other_forms(column.type):
             continue
-        at, where = rows.schema.get_field_index(column.name), f"column {column.name}"
-        cells = _python_values(rows.column(at))
-        for index, value in enumerate(cells):
-            cells[index] = None
-            try:
-                if value is _UNREADABLE:
-                    raise Unfit("invalid UTF-8 or a year outside 1 to 9999", column.type)
-                cells[index] = staged(column.type, value)
-            except Unfit as error:
-                unfit.setdefault(index, error.said(where, private=private))
-            except RecursionError:
-                unfit.setdefault(index, f"{where} is nested too deeply")
-        rows = rows.set_column(at, column.name, pa.array(cells, written_type(column.type)))
+        at = rows.schema.get_field_index(column.name)
+        values, written = rows.column(at), written_type(column.type)
+        if written != pa.string() or len(values) < _VECTORIZE_FROM:
+            staged_values = pa.array(_staged(column, values, range(len(values)), unfit, private), written)
+        else:
+            staged_values = staged_texts(column.type, values.combine_chunks())
+            left = pc.and_(staged_values.is_null(), values.is_valid().combine_chunks())
+            if indexes := pc.indices_nonzero(left).to_pylist():
+                texts = _staged(column, values.take(indexes), indexes, unfit, private)
+                staged_values = pc.replace_with_mask(staged_values, left, pa.array(texts, written))
+        rows = rows.set_column(at, column.name, staged_values)
     return rows, unfit
+
+
+def _staged(
+    column: Column, values: pa.ChunkedArray, indexes: Sequence[int], unfit: dict[int, str], private: bool
+) -> list[object]:
+    """Convert values one by one, and add the reasons of unfit ones to `unfit` under their `indexes`."""
+    where, cells = f"column {column.name}", _python_values(values)
+    for at, (index, value) in enumerate(zip(indexes, cells, strict=True)):
+        cells[at] = None
+        try:
+            if value is _UNREADABLE:
+                raise Unfit("invalid UTF-8 or a year outside 1 to 9999", column.type)
+            cells[at] = staged(column.type, value)
+        except Unfit as error:
+            unfit.setdefault(index, error.said(where, private=private))
+        except RecursionError:
+            unfit.setdefault(index, f"{where} is nested too deeply")
+    return cells
 
 
 def written_type(kind: Type) -> pa.DataType:
