@@ -117,6 +117,8 @@ _VALUES: dict[str, Callable[[Random], str]] = {
     "json": lambda r: _object(r, _tree(r, 1)) if r.random() < 0.3 else _double(r),
     "map<string,int>": lambda r: _object(r, {"a": "int", "é": "int"}),
     "struct<a:timestamp>": lambda r: _object(r, {"a": "timestamp"}),
+    "struct<a:int not null,b:uuid>": lambda r: _object(r, {"a": "int", "b": "uuid"}),
+    "struct<a:string,b:struct<a:timestamp>>": lambda r: _object(r, {"a": "string", "b": "struct<a:timestamp>"}),
 }
 _TYPES = list(_VALUES)
 
@@ -215,9 +217,7 @@ def check(case: Case) -> int:
     assert fast.beside.keys() == {c.name for c in columns if rows} - fast.found
     for left, right in zip(fast.columns.columns, exact.columns, strict=True):
         # Arrow's equality ignores the sign of zero.
-        assert left.to_string(window=10**6, container_window=10**6) == right.to_string(
-            window=10**6, container_window=10**6
-        )
+        assert repr(left.to_pylist()) == repr(right.to_pylist())
     return compare(fast, Decoded(exact, pa.array(parents, pa.int32()), pa.array(errors, pa.string()), cut=cut))
 
 

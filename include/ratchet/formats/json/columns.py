@@ -5,6 +5,7 @@ Importing this module loads or compiles machine code.
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import Any
 
 import numpy as np
@@ -15,6 +16,7 @@ from ratchet.formats.cells import Cells, ties
 from ratchet.formats.columnar.arrays import Rows, Vector, convert_each
 from ratchet.formats.columnar.scan import Data, gather_binary
 from ratchet.formats.json import scalars, scanner
+from ratchet.formats.json.keys import KeyTree, Spans
 from ratchet.formats.json.scalars import DECLINED, LONG, TRUNCATED, VALID
 from ratchet.spec.types import (
     Array,
@@ -37,12 +39,12 @@ from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import Unfit
 from ratchet.values.uuids import uuid_of
 
-Spans = NDArray[np.int32]
-"""One row per cell, with the offsets at which its JSON value starts and ends. They are equal for a missing field."""
 States = NDArray[np.uint8]
 Offsets = NDArray[np.int32]
 
 _NONE: Rows = np.empty(0, np.int64)
+_MEMBER_DEPTH = 500
+"""A struct with deeper content is declined."""
 _SCALES = {"seconds": 6, "millis": 3, "micros": 0, "nanos": -3}
 _INTEGERS = {16: np.int16, 32: np.int32, 64: np.int64}
 
@@ -51,7 +53,9 @@ def is_compiled(kind: Type) -> bool:
     """Return whether the type is converted without a Python object for each cell."""
     if isinstance(kind, Array):
         return is_compiled(kind.element)
-    return not isinstance(kind, Json | Map | Struct | Time | Uuid)
+    if isinstance(kind, Struct):
+        return all(is_compiled(member.type) for member in kind.members)
+    return not isinstance(kind, Json | Map | Time | Uuid)
 
 
 def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vector:
@@ -69,8 +73,10 @@ def convert(kind: Type, data: Data, spans: Spans, quoted_numbers: bool) -> Vecto
             states, values = np.zeros(len(spans), np.uint8), np.zeros(len(spans), np.uint8)
             valid = scalars.booleans(data, spans, states, values)
             return _vector(kind, states, valid, np.packbits(values, bitorder="little"))
-        case Array(element) if is_compiled(element):
+        case Array(element) if is_compiled(element) or isinstance(element, Struct):
             return _arrays(kind, data, spans, quoted_numbers)
+        case Struct():
+            return _structs(kind, data, spans, quoted_numbers)
         case _:
             cells = _raw(data, spans).to_pylist()
             return convert_each(kind, cells, lambda reader, raw: reader.of_json(kind, raw))
@@ -153,6 +159,29 @@ def _arrays(kind: Array, data: Data, spans: Spans, quoted_numbers: bool) -> Vect
     lists = _vector(kind, states, valid, offsets, children=[elements.array])
     declined, cut = (offsets.searchsorted(rows, "right") - 1 for rows in (elements.declined, elements.cut))
     return Vector(lists.array, np.concatenate([lists.declined, declined]), cut)
+
+
+def _structs(kind: Struct, data: Data, spans: Spans, quoted_numbers: bool) -> Vector:
+    # The scan fails for a missing field and for null too, and then finds no members.
+    fields, failed = _members_of(kind).locate(data, spans)
+    sent = (spans[:, 1] > spans[:, 0]).nonzero()[0]
+    declined = [sent[failed[sent] & (data[spans[sent, 0]] != ord("n"))]]
+    children: list[pa.Array] = []
+    cut = [_NONE]
+    for member, cells in zip(kind.members, fields, strict=True):
+        vector = convert(member.type, data, cells, quoted_numbers)
+        children.append(vector.array)
+        declined.append(vector.declined)
+        cut.append(vector.cut)
+        if not member.nullable and vector.array.null_count:
+            declined.append((vector.array.is_null().to_numpy(zero_copy_only=False) & ~failed).nonzero()[0])
+    array = pa.StructArray.from_arrays(children, fields=list(arrow_type(kind)), mask=pa.array(failed))
+    return Vector(array, np.concatenate(declined), np.concatenate(cut))
+
+
+@lru_cache(maxsize=256)
+def _members_of(kind: Struct) -> KeyTree:
+    return KeyTree([(member.name,) for member in kind.members], _MEMBER_DEPTH)
 
 
 def _raw(data: Data, spans: Spans) -> pa.Array:
