@@ -48,7 +48,7 @@ def test_runs_that_follow_take_what_was_there_when_it_was_asked_for(ledger, log)
     assert waits(ledger, log, PLAIN) == 0, "what came later, and another partition, was not asked for"
     skipped = begin(ledger, PLAIN, Run("dag", "next_3"), log.offsets, always_active, drains=True)
     assert isinstance(skipped, Skipped) and skipped.reason is Skip.NO_RECORDS
-    assert "a scheduled or manual run are already planned; newer records are waiting" in skipped.message
+    assert "a scheduled or manual run are already planned; newer records wait" in skipped.message
     begun = start(ledger, PLAIN, log, "the next day")
     assert sum(len(part) for part in begun.slices) == 20 and waits(ledger, log, PLAIN) == 0, "four are in flight"
     for run in ("two o'clock", "next_1"):

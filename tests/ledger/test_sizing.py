@@ -49,7 +49,7 @@ def test_sizes_follow_the_backlog_and_the_record_size(bare, backlog, size, expec
         ({"slice_records": 500_000}, [500_000] * 2),
         ({"timeout_seconds": 60}, [250_000] * 4),
         ({"airflow": {"default_args": {"execution_timeout": timedelta(minutes=1)}}}, [250_000] * 4),
-        ({"gates": [MaxDeadLetters(5)]}, [M]),
+        ({"gates": [MaxDeadLetters(0.5)]}, [M]),
         ({"to": KafkaTopic("out")}, [M]),
         ({"to": Table("copy", database="other")}, [4 * M]),
     ],

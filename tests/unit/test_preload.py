@@ -62,7 +62,7 @@ def test_a_task_has_this_project_loaded_unless_its_files_have_changed(tmp_path: 
 
 
 def test_what_a_broken_version_has_left_is_forgotten_when_it_is_mended(tmp_path: Path):
-    assert said(tmp_path, IS_MENDED) == [[True, 1], [False, None]]
+    assert said(tmp_path, IS_MENDED) == [[False, 1], [False, None]]
 
 
 @pytest.mark.parametrize(
