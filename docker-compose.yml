@@ -13,8 +13,6 @@ x-airflow: &airflow
     AIRFLOW_HOME: /opt/airflow
     AIRFLOW__CORE__DAGS_FOLDER: /opt/ratchet/dags
     AIRFLOW__CORE__PLUGINS_FOLDER: /opt/ratchet/plugins
-    # Else plugins/preload.py would be loaded by each task, which is too late.
-    AIRFLOW__CORE__LAZY_LOAD_PLUGINS: "False"
     AIRFLOW__CORE__LOAD_EXAMPLES: "False"
     # A pipeline that waits for a click, and a maintenance that nobody knows to be off, are found out too late.
     AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION: "False"

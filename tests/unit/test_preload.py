@@ -70,7 +70,15 @@ def test_what_a_broken_version_has_left_is_forgotten_when_it_is_mended(tmp_path:
     [
         ("", [True, True]),
         ("sys.argv[1] = 'dag-processor'", [True, False]),
-        ("os.environ['AIRFLOW__CORE__EXECUTOR'] = 'KubernetesExecutor'", [False, False]),
+        pytest.param(
+            "os.environ['AIRFLOW__CORE__EXECUTOR'] = 'KubernetesExecutor'", [False] * 2, marks=pytest.mark.all
+        ),
+        ("sys.argv[1:] = 'celery', 'worker'", [False, False]),
+        pytest.param(
+            "sys.argv[1:] = 'celery', 'worker'; os.environ['AIRFLOW__CORE__LAZY_LOAD_PLUGINS'] = 'False'",
+            [True, True],
+            marks=pytest.mark.all,
+        ),
         pytest.param("os.environ['RATCHET_NO_PRELOAD'] = '1'", [False, False], marks=pytest.mark.all),
     ],
 )

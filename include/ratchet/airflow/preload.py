@@ -58,11 +58,14 @@ def preload() -> None:
 def _modules_for(command: Sequence[str]) -> tuple[str, ...]:
     if "dag-processor" in command:
         return _FOR_PARSING
-    if "scheduler" in command:
-        from airflow.configuration import conf
+    if not {"scheduler", "worker"} & set(command):
+        return ()
+    from airflow.configuration import conf
 
+    if "scheduler" in command:
         return _FOR_TASKS if "LocalExecutor" in conf.get("core", "executor") else ()
-    return _FOR_TASKS if "worker" in command else ()
+    # With lazy loading, a Celery worker leaves plugins to its forks, and every task of every DAG would pay.
+    return () if conf.getboolean("core", "lazy_load_plugins") else _FOR_TASKS
 
 
 def _forget_if_changed(stamps: object, digest: bytes) -> None:
