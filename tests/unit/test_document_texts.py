@@ -41,6 +41,7 @@ VALUES = {
 
 def normalized(monkeypatch, declared, values, vectorize_from):
     monkeypatch.setattr(forms, "_VECTORIZE_FROM", vectorize_from)
+    monkeypatch.setattr(forms, "_PIECE_ROWS", 7)
     columns = parse_columns(f"v {declared}")
     array = pa.array([values[0], *values], arrow_type(columns[0].type))[1:]
     rows, unfit = forms.normalize(pa.table({"v": pa.chunked_array([array[:1], array[1:]])}), columns)
@@ -68,7 +69,8 @@ def test_ordinary_values_need_no_fallback():
     ]
 
 
-def test_invalid_text_fails_only_its_row():
+def test_invalid_text_fails_only_its_row(monkeypatch):
+    monkeypatch.setattr(forms, "_PIECE_ROWS", 70)
     texts = pa.array([b"a", b"\xff"] * 40).view(pa.string())
     rows = pa.table({"v": pa.StructArray.from_arrays([texts], ["s"])})
     rows, unfit = forms.normalize(rows, parse_columns("v struct<s: string>"))

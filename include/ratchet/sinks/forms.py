@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -19,6 +20,7 @@ from ratchet.values.documents import staged
 from ratchet.values.unfit import Unfit
 
 _UNREADABLE = object()
+_PIECE_ROWS = 8192
 _VECTORIZE_FROM = 64
 """Fewer rows are converted faster one by one."""
 
@@ -41,17 +43,31 @@ def normalize(rows: pa.Table, columns: Sequence[Column], *, private: bool = Fals
         if not _has_other_forms(column.type):
             continue
         at = rows.schema.get_field_index(column.name)
-        values, written = rows.column(at), written_type(column.type)
-        if written != pa.string() or len(values) < _VECTORIZE_FROM:
-            staged_values = pa.array(_staged(column, values, range(len(values)), unfit, private), written)
-        else:
-            staged_values = staged_texts(column.type, values.combine_chunks())
-            left = pc.and_(staged_values.is_null(), values.is_valid().combine_chunks())
-            if indexes := pc.indices_nonzero(left).to_pylist():
-                texts = _staged(column, values.take(indexes), indexes, unfit, private)
-                staged_values = pc.replace_with_mask(staged_values, left, pa.array(texts, written))
-        rows = rows.set_column(at, column.name, staged_values)
+        chunks: list[pa.Array] = []
+        for start in range(0, rows.num_rows, _PIECE_ROWS):
+            piece = _staged_piece(column, rows.column(at).slice(start, _PIECE_ROWS), start, unfit, private)
+            chunks += piece.chunks if isinstance(piece, pa.ChunkedArray) else [piece]
+        rows = rows.set_column(at, column.name, pa.chunked_array(chunks, written_type(column.type)))
     return rows, unfit
+
+
+def _staged_piece(
+    column: Column, values: pa.ChunkedArray, start: int, unfit: dict[int, str], private: bool
+) -> pa.Array | pa.ChunkedArray:
+    """Convert the rows from index `start`, a column at a time where possible."""
+    written = written_type(column.type)
+    if written == pa.string() and len(values) >= _VECTORIZE_FROM:
+        # The texts may not fit into one array, which holds 2 GiB.
+        with suppress(pa.ArrowException):
+            texts = staged_texts(column.type, values.combine_chunks())
+            left = pc.and_(texts.is_null(), values.is_valid().combine_chunks())
+            indexes = pc.indices_nonzero(left).to_pylist()
+            if not indexes:
+                return texts
+            if len(indexes) < len(values) - values.null_count:
+                others = _staged(column, values.take(indexes), [start + index for index in indexes], unfit, private)
+                return pc.replace_with_mask(texts, left, pa.array(others, written))
+    return pa.array(_staged(column, values, range(start, start + len(values)), unfit, private), written)
 
 
 def _staged(
