@@ -32,9 +32,8 @@ def test_the_estimate_is_the_decompressed_size(kafka_properties, codec, size):
     assert size <= estimate(kafka_properties, [b"x" * size] * 100, codec) <= size + 12
 
 
-@pytest.mark.parametrize("options", [{"limits": Limits(batch_bytes=1000)}, {"reader": "spark"}])
-def test_there_is_no_estimate_for_records_that_the_reader_cannot_read(kafka_properties, options):
-    assert estimate(kafka_properties, [b"x" * 5000], "gzip", **options) is None
+def test_there_is_no_estimate_beyond_the_batch_limit(kafka_properties):
+    assert estimate(kafka_properties, [b"x" * 5000], "gzip", limits=Limits(batch_bytes=1000)) is None
 
 
 def test_estimating_does_not_load_compiled_code():

@@ -7,6 +7,7 @@ import pytest
 from ratchet import Append, Json, KafkaTopic, MaxDeadLetters, Pipeline, Table, Topic
 from ratchet.ledger.work import SinkVote
 from ratchet.operate.migrate import migrate
+from ratchet.protocol.sizing import Capacity
 from ratchet.protocol.votes import cast_vote
 
 from .staging import Log, a_try, start, vote_of
@@ -57,6 +58,10 @@ def test_sizes_follow_the_backlog_and_the_record_size(bare, backlog, size, expec
 )
 def test_explicit_sizes_timeouts_gates_and_topics_keep_their_caps(bare, options, expected):
     assert sizes(bare, pipeline(bare, **options), 20 * M) == expected
+
+
+def test_a_transaction_stays_bounded_on_a_large_cluster(bare):
+    assert Capacity(cores=200, record_bytes=90).max_records(pipeline(bare)) == 32 * M
 
 
 def test_a_run_may_lower_the_cap(bare):

@@ -29,6 +29,8 @@ ASSUMED_CORES = 2
 _MAX_CORES = 256
 _RECORDS_PER_CORE, _BYTES_PER_CORE = 2_000_000, 256 * 2**20
 """One core's share of a transaction: several seconds of work, which outweighs the Airflow tasks."""
+_MAX_SHARES = 16
+"""Bounds a commit and a delivery, which are serial. Transactions in flight occupy a larger cluster together."""
 _JOB_BYTES = 32 * 2**20
 """The least input that is worth an Airflow task of its own."""
 _RECENT = 100
@@ -46,7 +48,8 @@ class Capacity:
         """Return the cap of a transaction, which is never below the spec's default."""
         if not spec.adapts_max_records:
             return spec.max_records
-        return max(spec.max_records, self.cores * min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes))
+        per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
+        return max(spec.max_records, min(self.cores, _MAX_SHARES) * per_core)
 
     def slice_records(self, records: int) -> int:
         """Return the cap of a slice in a transaction with this many offsets."""

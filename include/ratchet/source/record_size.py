@@ -25,8 +25,6 @@ def record_size(topic: Topic, kafka: Mapping[str, str], offsets: TopicOffsets, w
 
     Errors are left for the job that reads the range to report.
     """
-    if topic.reader == "spark":
-        return None
     origins = {name: Origin(0, topic_id, topic.compacted) for name, topic_id in offsets.topics.ids.items()}
     try:
         source = ColumnarSource(kafka, origins, fetch_bytes=_FETCH_BYTES)

@@ -185,7 +185,8 @@ class Pipeline(Declaration, frozen=True):
     def adapts_sizes(self) -> bool:
         """Whether slice sizes are derived from the backlog: the spec sets no size, and no timeout that they affect."""
         timeouts = self.timeout_seconds, self.airflow.dagrun_timeout, self.airflow.default_args.execution_timeout
-        return self.model_fields_set.isdisjoint({"max_records", "slice_records"}) and not any(timeouts)
+        is_unset = self.model_fields_set.isdisjoint({"max_records", "slice_records"})
+        return is_unset and not any(timeouts) and self.source.reader != "spark"
 
     @property
     def adapts_max_records(self) -> bool:

@@ -42,7 +42,8 @@ class KafkaTopicClient(Outside):
 
     The marker is the last record of each Kafka transaction. A sender first creates a producer with the shared
     transactional id, which resolves open transactions and fences earlier producers. Only then is the marker it reads
-    known to be the latest. Producers exist only while the send lock is held, so healthy senders never fence each other.
+    known to be the latest. A delivery has a producer only while it holds the send lock, so healthy senders never
+    fence each other.
     """
 
     EXCLUSIVE = True
@@ -194,7 +195,6 @@ class KafkaTopicClient(Outside):
             self._close_producer()
 
     def _close_producer(self) -> None:
-        """Close the producer and forget the cached marker."""
         producer, self._producer = self._producer, None
         if producer is not None:
             producer.close()
