@@ -38,7 +38,7 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
     status, _, err = ratchet(*asked, "--reason", "a letter")
     assert status == 1 and "Delete the rows of rows with these values in a?" in err
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--dry-run")
-    assert status == 0 and "nothing was changed" in out and len(appended(ledger)) == 20
+    assert status == 0 and "would be erased" in out and "nothing was changed" in out and len(appended(ledger)) == 20
     status, out, _ = ratchet(*asked, "--reason", "a letter", "--yes", "--json")
     answer = json.loads(out)
     assert (

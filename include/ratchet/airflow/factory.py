@@ -81,11 +81,10 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             type=["null", "integer"] if spec.adapts_max_records else "integer",
             minimum=1,
             maximum=spec.max_records,
-            title="Records at most",
+            title="Maximum records",
             description=(
-                f"How many records this run's transaction may take, 1 to {spec.max_records:,}, counted in offsets. "
-                "Leave it unchanged for the pipeline's own size. "
-                "It matters only when the run begins a new transaction: what was begun before keeps its plan."
+                f"Limits this run's transaction to between 1 and {spec.max_records:,} offsets. Leave it unchanged for "
+                "the pipeline's own size. A transaction that was already planned keeps its size."
             ),
         ),
         "reason": Param(

@@ -66,13 +66,13 @@ def init(
 
     layout = Layout.current()
 
-    def ask(question: str, given: str | None, suggestion: str | None) -> str:
+    def ask(question: str, argument: str, given: str | None, suggestion: str | None) -> str:
         if given is None and yes and suggestion is None:
-            raise SettingsError(f"{question}: no value was given. Pass it on the command line, or omit --yes.")
+            raise SettingsError(f"{question}: no value was given. Pass {argument}, or omit --yes.")
         return given or (suggestion or "" if yes else typer.prompt(question, default=suggestion, err=True))
 
-    name = ask("Name of the pipeline", name, None)
-    topic = ask("Topic", topic, name)
+    name = ask("Name of the pipeline", "NAME", name, None)
+    topic = ask("Topic", "--topic", topic, name)
     if registry is None and (subject or message):
         raise SettingsError(
             "--subject and --message require a schema registry. Specify its connection with --registry."
@@ -87,15 +87,15 @@ def init(
             typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     else:
         inferred = _suggest_from_registry(registry, subject or f"{topic}-value", message, columns)
-    columns = ask("Columns", columns, inferred.columns)
+    columns = ask("Columns", "--columns", columns, inferred.columns)
     is_cdc = inferred.format == "Debezium"
-    sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", sink, SINKS[0])
+    sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", "--sink", sink, SINKS[0])
     if sink not in SINKS:
         raise SettingsError(f"--sink {sink} is not a sink type. Use one of {', '.join(SINKS)}.")
     if sink != "append":
-        key = ask("Key, such as 'id bigint'", key, inferred.key)
+        key = ask("Key, such as 'id bigint'", "--key", key, inferred.key)
     if sink == "upsert" and not is_cdc:
-        order = ask("Column that determines a key's latest row", order, None)
+        order = ask("Column that determines a key's latest row", "--order", order, None)
     draft = Draft(
         name,
         topic,

@@ -56,10 +56,8 @@ def lines_of(done: Erased) -> list[str]:
         )
         number = sum(done.rows.values())
         rows = counted(number, "row")
-        said = [
-            f"{of}: {rows} of {of_which} {'was' if number == 1 else 'were'} erased; affected transactions can no "
-            "longer be revised"
-        ]
+        verb = "would be" if done.dry_run else "was" if number == 1 else "were"
+        said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be revised"]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
     if done.copies:

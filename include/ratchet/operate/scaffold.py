@@ -148,7 +148,8 @@ def _infer_type(values: list[object]) -> str:
         return "bigint"
     if values and all(isinstance(value, int | Decimal) and not isinstance(value, bool) for value in values):
         scales = [-int(value.as_tuple().exponent) for value in values if isinstance(value, Decimal)]
-        return f"decimal(38,{min(max([*scales, 0]), 18)})"
+        # Later records may have more decimals than the sample, and a column cannot be widened.
+        return f"decimal(38,{min(max([*scales, 9]), 18)})"
     if values and all(isinstance(value, str) for value in values):
         return "timestamp" if all(_is_timestamp(str(value)) for value in values) else "string"
     return "json" if any(isinstance(value, dict | list) for value in values) else "string"

@@ -157,7 +157,7 @@ def lines_of(found: Upcoming) -> Iterator[str]:
         )
         yield f"  {counted(left, 'more offset is', 'more offsets are')} waiting: {by}"
     if found.not_due:
-        yield f"  automatically triggered runs would not read them: {found.not_due.removeprefix(f'{name}: ')}"
+        yield "  they wait for the next scheduled or manual run"
     for run in found.silent:
         yield (
             f"  the lease of run {run} has expired; if the run is no longer active in Airflow, the next run adopts "
