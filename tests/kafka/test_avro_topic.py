@@ -268,7 +268,7 @@ def test_a_registry_that_does_not_have_the_schema_keeps_a_line_waiting(
 def test_a_destination_is_not_started_where_the_registry_does_not_take_its_schema(ledger, kafka_properties, make_topic):
     with answering((401, {})) as server:
         sent = line(ledger, kafka_properties, make_topic(3), server.endpoint, "k string, a bigint")
-        with pytest.raises(DestinationRefused, match="answers 401"):
+        with pytest.raises(DestinationRefused, match="returned 401"):
             sent.run("a")
     assert sent.records("read_uncommitted") == []
 

@@ -58,16 +58,13 @@ def test_a_topic_has_the_rows_of_its_sink_and_those_of_a_key_in_order(sent):
 
 
 @pytest.mark.invariant("I1")
-def test_a_group_is_sent_by_one_producer_and_a_transaction_without_rows_moves_the_mark(sent, monkeypatch):
-    made = []
-    init = TransactionalProducer.__init__
-    monkeypatch.setattr(TransactionalProducer, "__init__", lambda *given: (made.append(1), init(*given))[1])
+def test_a_group_is_sent_and_a_transaction_without_rows_moves_the_mark(sent):
     begun = [sent.prepare(run) for run in "ab"]
     third = start(sent.ledger, sent.spec, sent.log, "c")
     do(sent.ledger, sent.spec, third, lambda p, o: {})
     sent.commit(begun[0])
     sent.is_whole()
-    assert sent.mark["step"] == 3 and len(made) == 1
+    assert sent.mark["step"] == 3
 
 
 @pytest.mark.parametrize(

@@ -112,7 +112,7 @@ def test_the_status_of_a_pipeline_whose_tables_were_never_made_says_so(ledger_ur
 
 def test_a_move_that_is_not_possible_is_one_line_and_exit_status_1(ledger, log, ratchet):
     status, out, err = ratchet("abort", "line", "7", "--reason", "x")
-    assert (status, out) == (1, "") and err == "error RAT-403: the ledger has nothing of pipeline line yet\n"
+    assert (status, out) == (1, "") and err == "error RAT-403: pipeline line is not in the ledger yet\n"
     start(ledger, SPEC, log, "a")
     status, out, err = ratchet("abort", "line", "7", "--reason", "x")
     assert (status, out, err) == (1, "", "error RAT-401: line: there is no transaction 7; the last transaction is 1\n")

@@ -339,7 +339,7 @@ def test_a_spec_of_before_is_told_what_its_column_is_called_now_and_a_rename_is_
     line.one(one)
     migrate(line.ledger.url, [new])
     line.one(new)
-    with pytest.raises(NotMigrated, match=r"'every': a of .*every was renamed to x; deploy .*renamed=\{'a': 'x'\}"):
+    with pytest.raises(NotMigrated, match=r"'every': column a of .*every was renamed to x. .*renamed=\{'a': 'x'\}"):
         migrate(line.ledger.url, [one])
     back = only(Append("every", columns="a bigint, b string", renamed={"a": "x"}))
     migrate(line.ledger.url, [back])

@@ -5,6 +5,7 @@ from datetime import timedelta
 import pytest
 
 from ratchet import Append, Json, KafkaTopic, MaxDeadLetters, Pipeline, Table, Topic
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SinkVote
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.sizing import Capacity
@@ -13,6 +14,12 @@ from ratchet.protocol.votes import cast_vote
 from .staging import Log, a_try, start, vote_of
 
 M = 1_000_000
+
+
+@pytest.fixture
+def bare(ledger_url):
+    with Ledger(ledger_url) as ledger:
+        yield ledger
 
 
 def pipeline(bare, to=(), **options):

@@ -253,7 +253,7 @@ def test_a_destination_that_fails_holds_up_no_other(ledger, log, elsewhere):
     migrate(ledger.url, [spec])
     sent(ledger, elsewhere, log, "a", spec)
     elsewhere.ask("drop table copied")
-    with pytest.raises(DestinationRefused, match="warehouse:copied does not exist"):
+    with pytest.raises(DestinationRefused, match="warehouse:copied has a commit marker but does not exist"):
         sent(ledger, elsewhere, log, "b", spec)
     assert elsewhere.rows("more.second") == appended(ledger)
     assert elsewhere.ask("select name, step from ratchet_marks.marks order by 1") == [("copied", 1), ("second", 2)]

@@ -239,7 +239,7 @@ def test_a_directory_that_has_something_of_somebody_else_is_refused(files):
 def test_a_directory_of_another_pipeline_is_refused(files):
     with files.open("other") as other:
         other.start(Mark(0, 1))
-    with pytest.raises(DestinationRefused, match="is a destination of other: rows already"):
+    with pytest.raises(DestinationRefused, match="is already a destination of other: rows"):
         files.run("a")
     assert files.seen() == []
 

@@ -106,7 +106,7 @@ def test_an_iceberg_table_of_another_pipeline_is_refused(in_postgresql, made):
         iceberg.made(pa.schema([("a", pa.int64())]))
     with iceberg.open("other") as other:
         other.start(Mark(0, 1))
-    with pytest.raises(DestinationRefused, match="is a destination of other: rows already"):
+    with pytest.raises(DestinationRefused, match="is already a destination of other: rows"):
         iceberg.run("a")
     assert iceberg.table().num_rows == 0
 

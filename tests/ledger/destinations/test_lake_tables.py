@@ -178,7 +178,7 @@ def test_a_table_of_another_pipeline_is_refused(lake, made):
         lake.where.create(("a", pa.int64()))
     with lake.open("other") as other:
         other.start(Mark(0, 1))
-    with pytest.raises(DestinationRefused, match="is a destination of other: rows already"):
+    with pytest.raises(DestinationRefused, match="is already a destination of other: rows"):
         lake.run("a")
     assert lake.table().num_rows == 0
 
