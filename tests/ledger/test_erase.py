@@ -129,7 +129,8 @@ def test_a_dry_run_says_the_same_and_changes_nothing(line):
     assert contents(line.ledger, line.spec) == before and faults(line) == []
     done = erase(line.ledger, line.spec, "every", {"a": str(value)}, "why", "me")
     assert tried.rows == done.rows
-    assert lines_of(tried) == [*lines_of(done), "this was a dry run: nothing was changed"]
+    expected = [text.replace("were erased", "would be erased") for text in lines_of(done)]
+    assert lines_of(tried) == [*expected, "this was a dry run: nothing was changed"]
 
 
 def test_rows_that_are_erased_are_not_brought_back_by_a_revision(line):
