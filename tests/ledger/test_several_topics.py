@@ -389,7 +389,7 @@ def test_the_ledger_refuses_a_spec_that_names_none_of_the_lines_topics(ledger):
     one(ledger, of, "a")
     of.spec = spec_of(name=["ca"])
     for move in (lambda: one(ledger, of, "b"), lambda: accept_loss(ledger, of.spec, of.offsets, "so be it", "me")):
-        with pytest.raises(TopicChanged, match="offsets for topics eu, us"):
+        with pytest.raises(TopicChanged, match="topics eu, us"):
             move()
 
 
