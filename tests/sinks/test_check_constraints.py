@@ -128,3 +128,10 @@ def test_a_destinations_constraints_apply_unless_they_depend_on_its_locale(ledge
             admin.execute(f"drop database {name}")
     values = {"a": [0, 1, 1, 1], "b": ["a", "z", "a", "a"], "c": ["a", "a", "z", "a"]}
     assert sorted(inspect(spec, limits, values, url=ledger_url)[1]) == expected
+
+
+def test_an_appends_constraint_is_checked_on_the_table_that_the_guide_names(ledger_url):
+    ddl = "alter table ratchet_delta.\"public.s\" add check ((v ->> 'n')::int < k)"
+    values = {"k": [2, 1, None] * 30, "v": [{"n": 1}, {"n": 1}, None] * 30}
+    rejected, refused = verdicts(ledger_url, Append("s", columns="k int, v struct<n: int>"), values, ddl)
+    assert rejected == refused == set(range(1, 90, 3))
