@@ -1,6 +1,6 @@
 """`make model`: the protocol's models searched exhaustively by spin, and wrong versions of them that must be found.
 
-There are four: the protocol, deltas that are written once, destinations, and destinations of sinks with keys.
+There are five: the protocol, deltas that are written once, destinations, those of sinks with keys, and direct writes.
 
 A scenario is one search through every interleaving that its settings allow. It fails on a violated assertion, on a
 line that comes to rest unfinished, or on a search that is not complete; what led there is told as a story. A plant is a
@@ -23,6 +23,7 @@ PROTOCOL = Path(__file__).with_name("protocol.pml")
 WRITTEN_ONCE = Path(__file__).with_name("written_once.pml")
 OUTSIDE = Path(__file__).with_name("outside.pml")
 KEYED = Path(__file__).with_name("keyed.pml")
+DIRECT = Path(__file__).with_name("direct.pml")
 DEPTH = 100_000
 MEMORY_MB = 9_000
 """For each of the two searches that run at once."""
@@ -72,6 +73,11 @@ def keyed(name: str, what: str, **settings: int) -> Scenario:
     return Scenario(f"keys-{name}", what, settings, model=KEYED)
 
 
+def direct(name: str, what: str, **settings: int) -> Scenario:
+    """A scenario of direct writes, with two committers."""
+    return Scenario(f"direct-{name}", what, settings, model=DIRECT)
+
+
 SCENARIOS = [
     scenario("line", "3 transactions, 3 actors, 2 tasks that die or become zombies", N=3, ACTORS=3, CRASHES=2),
     scenario("runs", "a run is lost, one is cleared at its work", N=2, CRASHES=1, LOST=1, RESUMES=1),
@@ -113,6 +119,13 @@ SCENARIOS = [
     keyed("revised", "2 revisions, of one transaction or of two", REVISIONS=2),
     keyed("compacted", "deltas are merged; detached, attached", REVISIONS=1, COMPACTIONS=2, DETACHES=1, ATTACHES=1),
     keyed("restored", "a backup of the ledger", N=1, REVISIONS=1, RESTORES=1, DETACHES=1, ATTACHES=1),
+    direct("zombies", "a second writer, an abort, a committer that dies", SECONDS=1, ABORTS=1, STOPS=1),
+    direct("cleanup", "files are deleted and the layout changes; a void", VACUUMS=1, LAYOUTS=1, VOIDS=1, STOPS=1),
+    direct("epochs", "a file is deleted around an abort", ABORTS=1, VACUUMS=1),
+    direct("expired", "the same, and Kafka loses the records", VACUUMS=1, LAYOUTS=1, EXPIRES=1, SWEEPS=1),
+    direct("swept", "staging is swept beside a zombie", N=1, SECONDS=1, ABORTS=1, REVISIONS=1, SWEEPS=2),
+    direct("compacted", "a replay beside compactions", REVISIONS=1, COMPACTIONS=2, VACUUMS=1, STOPS=1),
+    direct("lost", "a committed file is lost: detach, replay, attach", LOSSES=1, PRUNES=1, SWEEPS=1, STOPS=1),
 ]
 
 PLANTS = {
@@ -199,6 +212,25 @@ PLANTS_KEYED = {
 }
 """What each mistake with the destination of a sink with keys needs besides one transaction."""
 
+PLANTS_DIRECT = {
+    90: {"SECONDS": 1},
+    91: {"LAYOUTS": 1},
+    92: {"VACUUMS": 1},
+    93: {"ABORTS": 1, "VACUUMS": 1},
+    94: {"N": 2, "VACUUMS": 1},
+    95: {"LAYOUTS": 1, "EXPIRES": 1},
+    96: {"LOSSES": 1},
+    97: {"SECONDS": 1},
+    98: {"REVISIONS": 1, "COMPACTIONS": 1},
+    99: {"REVISIONS": 1, "COMPACTIONS": 1},
+    100: {},
+    101: {"SWEEPS": 1},
+    102: {"SWEEPS": 1},
+    103: {"N": 2, "VOIDS": 1, "VACUUMS": 1},
+    104: {"LOSSES": 1, "PRUNES": 1},
+}
+"""What each mistake with direct writes needs besides one transaction."""
+
 
 def search(of: Scenario, plant: int = 0) -> Found:
     """Let spin search a scenario, with a mistake planted or none."""
@@ -251,6 +283,8 @@ def check_plant(number: int) -> bool:
         small = scenario(f"plant {number}", words(PROTOCOL)[number], **{"N": 2, "CRASHES": 1, **PLANTS[number]})
     elif number in PLANTS_OUTSIDE:
         small = outside(f"plant {number}", words(OUTSIDE)[number], **{"N": 2, **PLANTS_OUTSIDE[number]})
+    elif number in PLANTS_DIRECT:
+        small = direct(f"plant {number}", words(DIRECT)[number], **{"N": 1, **PLANTS_DIRECT[number]})
     elif number in PLANTS_KEYED:
         small = keyed(f"plant {number}", words(KEYED)[number], **{"N": 1, **PLANTS_KEYED[number]})
     else:
@@ -275,6 +309,7 @@ def main(names: list[str]) -> int:
             print(f"the model needs {program}; Debian: apt-get install spin gcc", file=sys.stderr)
             return 2
     models = {PROTOCOL: PLANTS, WRITTEN_ONCE: PLANTS_ONCE, OUTSIDE: PLANTS_OUTSIDE, KEYED: PLANTS_KEYED}
+    models[DIRECT] = PLANTS_DIRECT
     for model, plants in models.items():
         assert set(words(model)) == set(plants), f"{model.name}: a plant has no scenario, or a scenario no plant"
     unknown = set(names) - {s.name for s in SCENARIOS}
