@@ -50,6 +50,7 @@ nav:
       - guides/formats.md
       - guides/debezium.md
       - guides/destinations.md
+      - guides/direct-writes.md
       - guides/bad-rows.md
       - guides/schema-changes.md
       - guides/querying.md

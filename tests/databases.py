@@ -58,6 +58,15 @@ class Databases:
         yield self._postgres.database_url(name), deepcopy(given)
         self._do("drop database {} with (force)", name)
 
+    @contextmanager
+    def backup(self, url: str) -> Iterator[str]:
+        """The URL of a copy of a database as it is now. Its sessions are ended for that."""
+        source = url.rpartition("/")[2].partition("?")[0]
+        self._admin.execute("select pg_terminate_backend(pid) from pg_stat_activity where datname = %s", [source])
+        name = self._new("test", source)
+        yield self._postgres.database_url(name)
+        self._do("drop database {} with (force)", name)
+
     def _template(self, specs: Sequence[Pipeline], before: str, fill: Callable[[str], object] | None) -> str:
         assert not any(sink.destinations for spec in specs for sink in spec.sinks)
         key = f"{before} {specs!r} {fill.__module__}.{fill.__qualname__}" if fill else f"{before} {specs!r}"

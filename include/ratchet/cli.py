@@ -48,6 +48,7 @@ from ratchet.commands.doctor import doctor
 from ratchet.commands.drop import drop
 from ratchet.commands.erase import erase
 from ratchet.commands.exporter import exporter
+from ratchet.commands.files import files
 from ratchet.commands.init import init
 from ratchet.commands.lag import lag
 from ratchet.commands.origin import origin
@@ -79,7 +80,7 @@ app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kaf
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, skip_row, erase, prune, drop, exporter, archive, demo,
+    attach, skip_row, files, erase, prune, drop, exporter, archive, demo,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)

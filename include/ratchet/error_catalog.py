@@ -444,6 +444,19 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.StagedFilesUnusable,
+        "The files that Spark wrote for an `into=` sink cannot be published.",
+        "A cleanup job deleted them, the table's schema or partitioning was changed, or the table rejects the commit.",
+        "an uncommitted transaction is processed again; a committed one stays unpublished, and further commits wait",
+        (
+            "Keep unreferenced files for at least two days in VACUUM or remove_orphan_files.",
+            "If the transaction is committed, correct the cause, or run `ratchet detach`, `ratchet replay` and "
+            "`ratchet attach` in this order to write the files again.",
+            "If Kafka no longer has the records, `ratchet attach NAME DESTINATION --from-here --reason …` accepts "
+            "the loss of all unpublished rows.",
+        ),
+    ),
+    Explanation(
         errors.StackError,
         "An embedded server could not be started.",
         "A server fails during startup, or a program that it needs is missing.",

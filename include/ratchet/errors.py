@@ -89,6 +89,12 @@ class DestinationRefused(RatchetError):
     code = "RAT-602"
 
 
+class StagedFilesUnusable(DestinationRefused):
+    """The files that Spark wrote cannot be published; process the transaction again, as the message describes."""
+
+    code = "RAT-604"
+
+
 class MarkMoved(RatchetError):
     """A destination's mark is not what the ledger says: somebody else has written there; a person must decide."""
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 
 from ratchet.airflow import connections
+from ratchet.airflow.another import offsets_of
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.outlets import alias_of, tell
 from ratchet.airflow.run import run_of, working_on
@@ -42,7 +44,7 @@ class CommitOperator(PipelineOperator):
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
                 claim = claims.claim_of(ledger, run_of(context))
                 with about(claim):
-                    outcome = commit(ledger, spec, claim, connections.opener(spec))
+                    outcome = commit(ledger, spec, claim, connections.opener(spec), partial(offsets_of, spec, None))
                     get_logger().info(outcome.message)
                     if isinstance(outcome, Waits) and not held:
                         raise Fenced(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote, urlencode, urlsplit
 
 from airflow.sdk import Connection
@@ -128,7 +128,16 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
 
 def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
-    return Servers(kafka_properties(spec.kafka), {name: endpoint(name) for name in spec.connections})
+    endpoints = {name: endpoint(name) for name in spec.connections}
+    for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
+        # Checks the connection's type, which an endpoint does not carry.
+        connection_of(spec, cast("Destination", destination))
+        if destination.connection:
+            stored = Connection.get(destination.connection)
+            endpoints[destination.connection] = Endpoint(
+                stored.host or "", stored.login, stored.password, _extra(stored)
+            )
+    return Servers(kafka_properties(spec.kafka), endpoints)
 
 
 def opener(spec: Pipeline) -> Open:

@@ -41,6 +41,7 @@ def answers() -> dict[str, Any]:
     """Return the result type of each command that accepts --json."""
     from ratchet.ledger.history import Event
     from ratchet.operate.columns import Compared
+    from ratchet.operate.committed_files import CommittedFile
     from ratchet.operate.destinations import Moved
     from ratchet.operate.difference import Difference
     from ratchet.operate.doctor.finding import Finding
@@ -78,6 +79,7 @@ def answers() -> dict[str, Any]:
         "where": Where,
         "origin": Origins,
         "dlq": list[Letter],
+        "files": list[CommittedFile],
         "verify": list[Check],
         "preview": Preview,
         "columns": list[Compared],

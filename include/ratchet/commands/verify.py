@@ -32,6 +32,7 @@ def verify(
 ) -> None:
     """Check the sinks against the ledger: history, offset ranges, txids, row counts and checksums.
 
+    A sink with into= is read from its destination, which needs that connection.
     Exits with status 3 if a check finds a fault.
     """
     from ratchet.operate.tally import tally
@@ -40,7 +41,7 @@ def verify(
 
     spec = load_pipeline(name)
     with ledger_of_environment() as ledger, progress(f"{spec.name}: verifying") as reporter:
-        checks = run(ledger, spec, since, reporter.at)
+        checks = run(ledger, spec, since, reporter.at, opener(spec))
         if destinations:
             checks += tally(ledger, spec, opener(spec), since, reporter.at)
         if recompute:

@@ -72,6 +72,7 @@ def _format_sink_rows(result: Found) -> Iterator[str]:
         Unknown.MERGED: "unknown; compaction has kept only the latest row of each key",
         Unknown.REPLACED: "no row; the transform produced none, or a later record with the same key replaced it",
         Unknown.EXPIRED: "its rows have expired",
+        Unknown.DIRECT: "not in PostgreSQL; filter the sink's destination by this _txid and _offset",
         None: "no row",
     }
     if not result.rows:

@@ -1,4 +1,4 @@
-"""The rule for the columns by which files and Delta Lake tables are partitioned."""
+"""Hive-style partition directories of files and Delta Lake tables, and the rule for their values."""
 
 # pyarrow makes its functions when it is imported.
 # pyright: reportAttributeAccessIssue=false
@@ -7,13 +7,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from typing import ClassVar
-from urllib.parse import quote
+from urllib.parse import quote, unquote
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.checks.rule import Rule, Violation
+from ratchet.errors import DestinationRefused
 from ratchet.spec.columns import Column
 
 NULL_PARTITION = "__HIVE_DEFAULT_PARTITION__"
@@ -51,3 +52,51 @@ class PartitionPath(Rule, frozen=True):
         if names and self.path_bytes is not None:
             for index in np.flatnonzero(total > self.path_bytes).tolist():
                 yield index, f"partitioning by {', '.join(names)} needs a path of more than {self.path_bytes:,} bytes"
+
+
+def split_by_partition(
+    batch: pa.RecordBatch, levels: Sequence[tuple[str, str]], where: str
+) -> Iterator[tuple[str, pa.RecordBatch]]:
+    """Yield each Hive-style directory and its rows. `levels` pairs each directory name with its column."""
+    distinct = [batch.column(name).unique() for _, name in levels]
+    if all(len(values) == 1 for values in distinct):
+        names = (_directory_names(level, values, where) for (level, _), values in zip(levels, distinct, strict=True))
+        yield "/".join(name[0].as_py() for name in names), batch
+        return
+    directories = [_directory_names(level, batch.column(name), where) for level, name in levels]
+    encoded = pc.binary_join_element_wise(*directories, "/").dictionary_encode()
+    # The sort is stable, so it preserves the order within a directory.
+    batch, start = batch.take(pc.sort_indices(encoded.indices)), 0
+    counts = {count["values"]: count["counts"] for count in pc.value_counts(encoded.indices).to_pylist()}
+    for number, directory in enumerate(encoded.dictionary.to_pylist()):
+        yield directory, batch.slice(start, counts[number])
+        start += counts[number]
+
+
+def partition_values(directory: str) -> dict[str, str | None]:
+    """Return the values in a Hive-style path as text, by column."""
+    pairs = (level.partition("=")[::2] for level in directory.split("/") if "=" in level)
+    return {name: None if value == NULL_PARTITION else unquote(value) for name, value in pairs}
+
+
+def _directory_names(level: str, values: pa.Array, where: str) -> pa.Array:
+    """Return the Hive-style directory name of each value."""
+    encoded = values.dictionary_encode(null_encoding="encode")
+    texts = [_directory_name(level, value, where) for value in encoded.dictionary.cast(pa.string()).to_pylist()]
+    return pa.array(texts, pa.string()).take(encoded.indices)
+
+
+def _directory_name(level: str, value: str | None, where: str) -> str:
+    if value == "" or value == NULL_PARTITION:
+        description = value or "an empty string"
+        raise DestinationRefused(
+            f"{where}: partition column {level} contains {description}, which readers cannot distinguish from null; "
+            "nothing was sent. Replace it with null or another string in the transform."
+        )
+    name = f"{level}={NULL_PARTITION if value is None else quote(value, safe='')}"
+    if len(name.encode()) > NAME_BYTES:
+        raise DestinationRefused(
+            f"{where}: partition column {level} contains a string of {len(value or ''):,} characters, but a directory "
+            f"name is limited to {NAME_BYTES} bytes; nothing was sent. Partition by another column."
+        )
+    return name

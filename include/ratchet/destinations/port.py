@@ -6,7 +6,7 @@ import json
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, ClassVar
 
 from ratchet.destinations.connections import Connections
@@ -51,14 +51,22 @@ class Owner:
     """The metadata columns that ratchet adds to every row."""
     key: tuple[Column, ...] = ()
     """The key columns, or none for an append-only sink."""
+    direct: bool = field(default=False, repr=False)
+    """Whether the destination has the only copy of the rows."""
 
     @classmethod
     def of(cls, spec: Pipeline, sink: Sink) -> Owner:
-        return cls(spec.name, sink.name, sink.declared, sink.renamed, spec.private, sink.sent, sink.key_columns)
+        return cls(
+            spec.name, sink.name, sink.declared, sink.renamed, spec.private, sink.sent, sink.key_columns, sink.is_direct
+        )
 
     @property
     def columns(self) -> tuple[Column, ...]:
         return (*self.fields, *self.added)
+
+    def remedy(self, rebuild: str) -> str:
+        """Return the advice for incompatible columns: `rebuild`, unless there is no copy to rebuild from."""
+        return "Restore the previous declaration, or add a new sink with another location." if self.direct else rebuild
 
     def __str__(self) -> str:
         return f"{self.pipeline}: {self.sink}"
@@ -136,6 +144,8 @@ def no_answer(where: str, said: str) -> DestinationUnreachable:
 
 def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRefused:
     """Build the error for a rejected change. The marker shows whether it took effect."""
+    if owner.direct:
+        return DestinationRefused(f"{where}: {said.rstrip('.')}. Correct the cause in the destination.")
     return DestinationRefused(
         f"{where}: {said.rstrip('.')}. Delivery will resume from the commit marker. Correct the cause in the "
         f"destination, or run `ratchet detach {owner.pipeline} {address} --reason …`."

@@ -238,6 +238,7 @@ class DestinationRow(_Row):
     limits: dict[str, Any] | None = None
     refusal: Refusal | None = None
     skips: tuple[Skip, ...] = ()
+    direct: bool = False
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
@@ -297,6 +298,7 @@ class WriterRow(_Row):
     rows: int
     spans: Mapping[str, list[int]] | None
     """{partition: [first, last offset]}; None where positions do not ascend."""
+    positions: bytes | None = None
 
 
 @dataclass(frozen=True)

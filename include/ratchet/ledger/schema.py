@@ -302,6 +302,7 @@ writers = Table(
     Column("relation", Text, nullable=False, comment="the exact name of the table that has the rows"),
     Column("rows", BigInteger, nullable=False, server_default="0"),
     Column("spans", JSONB, comment="{partition: [first, last offset]}; null where positions do not ascend"),
+    Column("positions", LargeBinary, comment="of a direct write, its offset runs as a Parquet file"),
     Index("writers_of_transactions", "pipeline", "txid", "revision"),
     comment="attempts of Spark tasks whose rows are there, one a sink, of transactions that are not committed",
 )
@@ -433,6 +434,13 @@ destinations = Table(
     Column("limits", JSONB(none_as_null=True), comment="the limits that the destination last reported"),
     Column("refusal", JSONB(none_as_null=True), comment="why it refuses the next delivery; null once that succeeds"),
     Column("skips", JSONB, nullable=False, server_default="[]", comment="rows excluded from its deliveries"),
+    Column(
+        "direct",
+        Boolean,
+        nullable=False,
+        server_default="false",
+        comment="whether it has the only copy of the sink's rows",
+    ),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

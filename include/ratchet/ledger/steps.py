@@ -55,6 +55,22 @@ def is_behind(conn: Connection, pipeline: str) -> bool:
     return conn.execute(select(exists().where(lacks))).scalar_one()
 
 
+def unpublished(conn: Connection, pipeline: str, address: str | None = None) -> list[Transaction]:
+    """Return the commits that a direct destination, or any of them, is not known to have published, in their order."""
+    of, t = destinations.c, transactions.c
+    lacks = (of.pipeline == pipeline, of.direct, of.step < steps.c.step, t.applied.has_key(of.sink))
+    lacks += () if address is None else (of.destination == address,)
+    oldest = select(func.min(of.step)).where(of.pipeline == pipeline, of.direct).scalar_subquery()
+    same = and_(t.pipeline == steps.c.pipeline, t.txid == steps.c.txid, t.revision == steps.c.revision)
+    query = select(transactions).join(steps, same).where(steps.c.pipeline == pipeline, steps.c.step > oldest)
+    return Transaction.all(conn.execute(query.where(exists().where(*lacks)).order_by(steps.c.step)))
+
+
+def published_until(conn: Connection, line: Line) -> int:
+    """Return the last txid before the first with unpublished files, which must stay replayable in case of loss."""
+    return min((row.txid - 1 for row in unpublished(conn, line.pipeline)), default=line.head)
+
+
 def destinations_of(conn: Connection, pipeline: str) -> list[DestinationRow]:
     """All that the ledger knows of a pipeline, in the order of their addresses."""
     return destinations_of_all(conn, [pipeline]).get(pipeline, [])
@@ -94,7 +110,7 @@ def has_earlier(conn: Connection, of: StepRow) -> bool:
 
 def register(conn: Connection, line: Line | None, named: Mapping[str, object]) -> None:
     """Have a destination get what is decided from now on; the caller has the lock. `named` is what the spec says of it:
-    pipeline, destination, sink, can_revise.
+    pipeline, destination, sink, can_revise, direct.
     """
     after = {"step": line.step if line else 0, "since": line.head if line else 0}
     conn.execute(insert(destinations).values(**named, **after, token=new_token()))

@@ -164,6 +164,8 @@ class SinkVote:
     writers: tuple[int, ...]
     rows: int
     checksum: int
+    manifests: tuple[str, ...] = ()
+    """For a direct sink, the name and SHA-256 of each writer's manifest."""
 
 
 @dataclass(frozen=True)

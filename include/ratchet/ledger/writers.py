@@ -19,17 +19,24 @@ Spans = Mapping[int, tuple[int, int]]
 """{partition: (first, last offset)} of what a writer has written."""
 
 
-def register(conn: Connection, token: SliceToken, tag: Tag, sink: str, relation: Relation) -> int:
+def new_number() -> int:
     """The number of a new writer, which its rows are to carry.
 
     It is random, and so never given again: a sequence gives a number once more where PostgreSQL was restored to an
     earlier state, or a standby was promoted without the last commits, and a vote of before would name other rows.
     """
+    return randbits(63)
+
+
+def register(
+    conn: Connection, token: SliceToken, tag: Tag, sink: str, relation: Relation, number: int | None = None
+) -> int:
+    """Record a writer and return its number. A direct write passes the `number` that its files are named by."""
     schema, name = relation
     return conn.execute(
         insert(writers)
         .values(
-            writer=randbits(63),
+            writer=number or new_number(),
             pipeline=token.pipeline,
             txid=token.txid,
             revision=token.revision,
@@ -47,10 +54,16 @@ def register(conn: Connection, token: SliceToken, tag: Tag, sink: str, relation:
     ).scalar_one()
 
 
-def note(conn: Connection, writer: int, rows: int, spans: Spans | None) -> None:
+def note(conn: Connection, writer: int, rows: int, spans: Spans | None, positions: bytes | None = None) -> None:
     """Say how many rows a writer has written, and which records they are of where that is known."""
     said = None if spans is None else {str(partition): list(span) for partition, span in spans.items()}
-    conn.execute(update(writers).where(writers.c.writer == writer).values(rows=rows, spans=said))
+    conn.execute(update(writers).where(writers.c.writer == writer).values(rows=rows, spans=said, positions=positions))
+
+
+def positions(conn: Connection, numbers: Sequence[int]) -> Sequence[bytes]:
+    """Return the positions that the writers of a direct sink have registered."""
+    mine = writers.c.writer.in_(numbers), writers.c.positions.is_not(None)
+    return conn.execute(select(writers.c.positions).where(*mine)).scalars().all()
 
 
 def registered(conn: Connection, numbers: Iterable[int]) -> dict[int, WriterRow]:

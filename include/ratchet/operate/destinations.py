@@ -17,7 +17,8 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, utc
-from ratchet.protocol.follow import Open, follow, opened
+from ratchet.operate import direct_sinks
+from ratchet.protocol.follow import Open, follow, opened, undisturbed
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.sending import whole
 from ratchet.sinks import retention
@@ -58,6 +59,7 @@ def lines_of(done: Moved) -> list[str]:
 def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *, dry_run: bool = False) -> Moved:
     """Let a line go on without a destination, which gets nothing more until it is attached.
 
+    For a direct destination the pipeline is paused instead.
     Who is about to send it a step may still do so. Raises IllegalMove where there is none, or it is detached already.
     """
     with ledger.begin(dry_run=dry_run) as conn:
@@ -68,8 +70,11 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             )
         _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=reason, refusal=None)
         _record(conn, line, of, who, "detach", reason)
+        if of.direct and line:
+            direct_sinks.pause(conn, line, who)
         last = line.step if line else of.step
         lacks = f"{counted(last - of.step, 'undelivered commit')}" if last > of.step else "no undelivered commits"
+        paused = " Until then the pipeline is paused, and only replays run." if of.direct and line else ""
         return Moved(
             pipeline,
             address,
@@ -77,7 +82,7 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             of.step,
             last,
             f"detached at sequence number {of.step}, with {lacks}. Run `{command_for('attach', pipeline, address)}` "
-            "to resume delivery.",
+            f"to resume delivery.{paused}",
             dry_run,
         )
 
@@ -104,14 +109,18 @@ def attach(
     """
     with ledger.begin() as conn:
         known = known_destination(conn, spec.name, address)
+    if known.direct and how is How.ANEW:
+        raise direct_sinks.refuse_rebuild(known)
     while True:
         omitted: list[str] = []
+        lost: dict[str, object] = {}
         with ledger.begin() as conn:
             of = known_destination(conn, spec.name, address)
         # The mark before what the ledger shows, and that in one snapshot with its last step: else rows of a later step
         # could pass for those of an earlier one.
         with opened(spec, opens, of) as (sink, _, outside):
-            at = outside.mark()
+            with undisturbed(ledger, outside, of):
+                at = outside.mark()
             with ledger.snapshot() as conn:
                 line = read_line(conn, spec.name)
                 last = line.step if line else 0
@@ -131,6 +140,12 @@ def attach(
                     if how is How.ANEW:
                         content = whole(conn, sink, since, () if with_skipped else of.skips)
                         omitted = _omitted(conn, spec.name, sink, since, content.skipped)
+                    if of.direct:
+                        direct_sinks.check_no_later_rows(outside, of, since)
+                        if skipped := steps.unpublished(conn, spec.name, address):
+                            lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, of.sink)}
+                            txids = ", ".join(map(str, sorted({row.txid for row in skipped})))
+                            omitted = [f"WARNING: the unpublished rows of transactions {txids} are recorded as lost"]
                     if not dry_run and not outside.restart(at, to, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
@@ -150,7 +165,7 @@ def attach(
                 back["skips"] = []
             reached = {"step": to.step, "token": to.token, "started": at is not None or how is not How.ON}
             _set(conn, of, **back, **reached, since=since, reached_at=func.clock_timestamp())
-            _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}")
+            _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}", **lost)
         try:
             sent = [] if dry_run else follow(ledger, spec, opens)
         except (StageMismatch, DestinationRefused, MarkMoved, Fenced) as error:
@@ -163,10 +178,16 @@ def attach(
                     why = f"catch-up delivery failed with {error.code}"
                     _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=why)
                     _record(conn, now, of, who, "detach", why)
+                    if of.direct and now:
+                        direct_sinks.pause(conn, now, who)
             if not has_all:
                 raise
             # After a restore each of several has to be attached, and the first of them is not what has failed.
             sent = [f"another destination failed: {error}"]
+        if of.direct and not dry_run:
+            with ledger.begin() as conn:
+                now, _ = _locked(conn, spec.name, address)
+                sent += ["the pipeline is resumed"] if now and direct_sinks.resume(conn, now) else []
         lacks = last - to.step
         mode = {How.ON: "resumed", How.ANEW: "rebuilt", How.FROM_HERE: "future commits only"}[how]
         backlog = [f"{counted(lacks, 'commit')} to deliver"] if lacks else []
@@ -188,6 +209,8 @@ def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tu
 
 
 def _restarts(of: DestinationRow) -> str:
+    if of.direct:
+        return "Attach it with `--from-here`, and replay the transactions that `ratchet verify` then reports."
     rebuild = command_for("attach", of.pipeline, of.destination, "--anew")
     return f"Rebuild it with `{rebuild}`, or use `--from-here` to keep its existing rows."
 
@@ -225,11 +248,13 @@ def _set(conn: Connection, of: DestinationRow, **values: object) -> None:
     conn.execute(update(destinations).where(*mine).values(values))
 
 
-def _record(conn: Connection, line: Line | None, of: DestinationRow, who: str, move: str, why: str) -> None:
+def _record(
+    conn: Connection, line: Line | None, of: DestinationRow, who: str, move: str, why: str, **more: object
+) -> None:
     """Write it into the history, which is one of transactions: into that of the last; whoever waits is told."""
     if line is None or not line.last_txid:
         return
     row = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
-    detail = {"why": why, "destination": of.destination, "step": of.step, "of": line.step}
+    detail = {"why": why, "destination": of.destination, "step": of.step, "of": line.step, **more}
     history.record(conn, row, who=who, move=move, detail=detail)
     notify(conn, line.pipeline)

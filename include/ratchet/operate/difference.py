@@ -38,6 +38,8 @@ class Difference:
     txid: int
     sinks: tuple[SinkDifference, ...]
     fails: str | None = None
+    not_compared: tuple[str, ...] = ()
+    """The sinks whose rows are not in PostgreSQL."""
 
 
 def lines_of(found: Difference) -> list[str]:
@@ -48,7 +50,10 @@ def lines_of(found: Difference) -> list[str]:
     for of in found.sinks:
         said.append(f"transaction {found.txid}: {of}")
         said += [f"    {example}" for example in of.examples]
-    return said
+    return said + [
+        f"transaction {found.txid}: {sink}: not compared, because its rows are not in PostgreSQL"
+        for sink in found.not_compared
+    ]
 
 
 def differences(
@@ -85,14 +90,16 @@ def _of(ledger: Ledger, spec: Pipeline, again: Again, txid: int) -> Difference:
         row = newest_whole(conn, spec.name, txid, State.COMMITTED) or newest_revision(conn, spec.name, txid)
         limits = row_limits.for_replay(conn, spec, txid)
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
-        sinks = sinks_of(spec)
+        sinks = [sink for sink in sinks_of(spec) if not sink.is_direct]
         tried = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
-        again(work, lambda sink, parts: comparison.copy(conn, tried[sink.name], sink, parts))
+        again(
+            work, lambda sink, parts: None if sink.is_direct else comparison.copy(conn, tried[sink.name], sink, parts)
+        )
         found = [comparison.compare(conn, spec.name, sink, tried[sink.name], txid) for sink in sinks]
         _check_same(conn, spec, txid, applied)
         if spec.private:
             found = [replace(of, examples=tuple(example.withheld for example in of.examples)) for of in found]
-        return Difference(txid, tuple(found))
+        return Difference(txid, tuple(found), not_compared=tuple(sink.name for sink in spec.sinks if sink.is_direct))
 
 
 def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:

@@ -161,6 +161,11 @@ def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     of = sinks[name]
+    if of.is_direct:
+        raise SettingsError(
+            f"{spec.name}: the rows of {name} are only in {of.destinations[0].address}, so nothing was erased. Delete "
+            "them there, and do not replay their transactions; `ratchet verify` reports those unless --since is later."
+        )
     if not isinstance(of, Kept):
         raise SettingsError(
             f"{spec.name}: {name} stores one state per key, so it has no individual rows to erase. To delete an "

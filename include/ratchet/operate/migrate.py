@@ -256,7 +256,7 @@ def _columns(conn: Connection, sinks: list[Sink]) -> dict[str, list[str]]:
 
 
 def _declared(specs: list[Pipeline]) -> list[tuple[Pipeline, Sink]]:
-    return [(spec, sink) for spec in specs for sink in sinks_of(spec) if sink.tables]
+    return [(spec, sink) for spec in specs for sink in sinks_of(spec) if sink.tables or sink.is_direct]
 
 
 def _revision(conn: Connection) -> str | None:

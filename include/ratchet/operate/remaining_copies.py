@@ -60,6 +60,8 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
             f"Search the export of `ratchet dlq {spec.name} --out FILE`, and remove each match with "
             f"`{erase} _topic=TOPIC _partition=N _offset=N --reason …`."
         )
+    if sink.is_direct:
+        return f"Delete the rows in {sink.destinations[0].address}, and do not replay their transactions."
     if isinstance(sink, Kept):
         return f"Run `{erase} COLUMN=VALUE --reason …`."
     return (
@@ -77,7 +79,9 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
     command = None
     if sink.name != erased.name:
         advice.append(f"First remove the data from sink {sink.name}.")
-    if sink.key_columns:
+    if sink.is_direct:
+        advice.append("Delete the rows there directly.")
+    elif sink.key_columns:
         advice.append("The change is delivered automatically while the destination is attached.")
     elif declared.can_revise:
         if retention.until(conn, row.pipeline, [sink.table]):

@@ -81,6 +81,11 @@ def skip_row(
         IllegalMove: No undelivered row matches, or too many do.
         SettingsError: The selector is invalid.
     """
+    if any(sink.is_direct and sink.destinations[0].address == address for sink in spec.sinks):
+        raise IllegalMove(
+            f"{spec.name}: {address} receives whole files, so no row can be skipped. Replay the transaction with a "
+            "transform that omits the row."
+        )
     if selector is None:
         selector = _refused_id(ledger, spec, address, opens)
     with ledger.begin(dry_run=dry_run) as conn:

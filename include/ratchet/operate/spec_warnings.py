@@ -1,4 +1,4 @@
-"""Warnings about specs that are valid but can give wrong results."""
+"""Warnings about specs that are valid but can give wrong results or perform badly."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ from ratchet.formats.debezium import Debezium
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
 
+FEW_RECORDS = 1_000
+
 
 def warnings_of(spec: Pipeline) -> Iterator[str]:
-    """Yield one message for each Upsert that is ordered by a change event's metadata."""
+    """Yield a message for each Upsert ordered by a change event's metadata, and each sink that gets tiny files."""
     value = spec.source.value
     envelope = value.enveloping if isinstance(value, Debezium) else ()
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
     for sink in spec.sinks:
+        if sink.is_direct and spec.runs is not None and spec.runs.min_records < FEW_RECORDS:
+            yield (
+                f"{spec.name}: sink {sink.name!r} writes at least one file per transaction, and min_records is only "
+                f"{spec.runs.min_records:,}. Raise Arrivals(min_records=…), or compact the table regularly."
+            )
         if isinstance(sink, Upsert) and sink.order in metadata:
             yield (
                 f"{spec.name}: sink {sink.name!r} is ordered by {metadata[sink.order]}, which can rank snapshot rows "

@@ -8,7 +8,7 @@ from ratchet.ledger import steps, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import name_of
-from ratchet.protocol import claims, membership
+from ratchet.protocol import claims, direct, membership
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on
 from ratchet.protocol.compact import compact
@@ -51,6 +51,9 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     dropped = discard_finished(ledger, spec.name)
     if dropped:
         yield f"{dropped} stages and writers of finished epochs are discarded"
+    swept = direct.sweep(ledger, spec, opens)
+    if swept:
+        yield f"the staged files of {swept} Spark task attempts are removed"
 
 
 def clean(ledger: Ledger, spec: Pipeline) -> Iterator[str]:

@@ -19,7 +19,9 @@ from ratchet.ledger.work import SliceWork, counted, name_of
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
 from ratchet.operate.skip_row import verify_skips
+from ratchet.operate.verify_direct import verify_direct
 from ratchet.protocol.applied import are_applied, voted
+from ratchet.protocol.follow import Open, nowhere
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
@@ -40,7 +42,9 @@ _RECOMPUTED_AT_ONCE = 100
 """The work of so many transactions is read before they are recomputed."""
 
 
-def verify(ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None) -> list[Check]:
+def verify(
+    ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None, opens: Open = nowhere
+) -> list[Check]:
     """Hold a pipeline's history, ranges, sinks and dead letters against the ledger, in one snapshot.
 
     1. The history chain.
@@ -48,6 +52,7 @@ def verify(ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: 
     3. Txids: every row of a sink carries one that is committed.
     4. Append and dead letters: for each transaction, the rows and the checksum that its slices voted for.
     5. Keyed sinks: each delta is the one that was applied, and the state is the fold of the deltas.
+    6. Direct sinks, after the snapshot: the same as 3 and 4 in the destination, which `opens` opens.
 
     Of transactions before `since`, and of those that are pruned, nothing is looked at; the first check says so. What
     follows them is held against their last commit's hash and where their ranges end. `say` is told of progress. Deltas
@@ -74,12 +79,13 @@ def verify(ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: 
             _tiling(conn, line, since, say),
         ]
         checks += _destinations(conn, line, since)
-        for sink in sinks_of(spec):
+        for sink in (each for each in sinks_of(spec) if not each.is_direct):
             check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")
             checks.append(_txids(conn, sink, line, since))
             checks += _sink(conn, sink, line, since, keys_since, say)
-        return checks
+    direct = (sink for sink in sinks_of(spec) if sink.is_direct)
+    return [*checks, *(verify_direct(ledger, spec, sink, opens, since, say) for sink in direct)]
 
 
 def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Prune | None, before: str) -> Check:

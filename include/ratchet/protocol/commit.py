@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import UTC
+from functools import partial
 
 from sqlalchemy import Connection, func
 from sqlalchemy.exc import DBAPIError
 
+from ratchet.destinations.direct import Epochs
 from ratchet.errors import (
     Fenced,
     IllegalMove,
@@ -25,8 +28,9 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause, turn_of
-from ratchet.protocol import decoders, leftovers, revise
+from ratchet.protocol import decoders, direct, leftovers, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
+from ratchet.protocol.direct import Logs
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
 from ratchet.protocol.follow import Open, follow, nowhere
@@ -69,7 +73,9 @@ class Advanced:
     behind: DestinationRow | None = None
 
 
-def commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere) -> Committed | Waits:
+def commit(
+    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere, logs: Logs | None = None
+) -> Committed | Waits:
     """Commit the claim's transaction if it is its turn, and the prepared ones right behind it; or its revision.
 
     1. Look at the state: what is committed already is success, whoever did it. What was prepared with other code than
@@ -88,6 +94,9 @@ def commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere) 
     8. Have the destinations of the sinks, which `opens` opens, take what is committed.
     9. Discard what is left of finished epochs, where this one has had others or stages; the maintenance finds the rest.
 
+    With direct sinks, their staged files are checked just before step 3, and step 5 takes only the epochs that passed.
+    Unusable files abort the transaction, unless `logs` shows that Kafka has lost their records: RecordsLost.
+
     Nothing is committed while a destination lacks what was committed before: it is brought there first.
 
     Raises Refused when the transaction is or becomes ABORTED, NotRevisable when a revision cannot be applied, both
@@ -96,7 +105,9 @@ def commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere) 
     and DestinationUnreachable, DestinationRefused or MarkMoved is raised.
     """
     try:
-        outcome, has_left = _commit(ledger, spec, claim, opens)
+        outcome, has_left = _commit(
+            ledger, spec, claim, opens, partial(direct.check_files, ledger, spec, claim, opens, logs)
+        )
     except DBAPIError as error:
         raise commit_failed(ledger, spec, claim, error) from error
     try:
@@ -108,10 +119,14 @@ def commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere) 
             with suppress(LedgerUnreachable, DBAPIError):
                 # What is committed is committed; whoever comes next discards.
                 leftovers.discard_finished(ledger, spec.name)
+    if isinstance(outcome, Committed):
+        direct.sweep(ledger, spec, opens)
     return replace(outcome, message="; ".join((outcome.message, *sent)))
 
 
-def _commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open) -> tuple[Committed | Waits, bool]:
+def _commit(
+    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open, check_files: Callable[[], Epochs]
+) -> tuple[Committed | Waits, bool]:
     """(what has come of it, whether there may be something left of its epochs)."""
     # Step 1
     with ledger.begin() as conn:
@@ -129,17 +144,20 @@ def _commit(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open) -> tuple[
     # Step 2
     judge(ledger, spec, row)
     if row.revision:
-        outcome = _commit_revision(ledger, spec, claim, row.epoch, opens)
+        outcome = _commit_revision(ledger, spec, claim, row.epoch, opens, check_files)
     else:
-        outcome = _commit_in_turn(ledger, spec, claim, opens)
+        outcome = _commit_in_turn(ledger, spec, claim, opens, check_files)
     if isinstance(outcome, RatchetError):
         raise outcome
     return outcome, row.epoch > 1 or any(stage.is_staged(sink, row) for sink in sinks_of(spec))
 
 
-def _commit_in_turn(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open) -> Committed | Waits | Refused:
+def _commit_in_turn(
+    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open, check_files: Callable[[], Epochs]
+) -> Committed | Waits | Refused:
     done: tuple[int, ...] = ()
     while True:
+        checked = check_files()
         with ledger.begin() as conn:
             # Step 3
             line = lock_pipeline(conn, spec.name)
@@ -154,8 +172,11 @@ def _commit_in_turn(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open) -
                 waiting = waits_for(conn, line, row.txid)
                 if waiting:
                     return Waits(f"{claim}: prepared; {waiting}")
+                if not direct.may_commit(spec, row, checked):
+                    # Its turn has come since the check.
+                    continue
             # Step 5
-            advanced = advance(conn, spec, line, by=row)
+            advanced = advance(conn, spec, line, by=row, checked=checked)
         # Step 7 was the end of the block.
         done += advanced.committed
         if advanced.behind is not None:
@@ -193,7 +214,7 @@ def _check_ready(spec: Pipeline, row: Transaction, claim: Claim) -> None:
         raise Refused(why_stopped(row))
 
 
-def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None) -> Advanced:
+def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None, checked: Epochs = ()) -> Advanced:
     """Move the head over voided transactions and over those that can be committed now, up to where the line is paused.
 
     The caller holds the lock.
@@ -201,6 +222,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
     fails is left to its own commit, and what came before it stays. One that was prepared with other code ends the group
     and waits for a begin. One that has leftovers ends it and is told: whoever meets it releases the lock, removes them,
     and comes again. So does a destination that lacks what was committed before: it is brought there without the lock.
+    With direct sinks, only the epochs whose files were just `checked` are committed.
     """
     head = line.head
     done: list[int] = []
@@ -211,7 +233,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
         is_own = by is not None and by.txid == turn_of(head)
         row = by if by is not None and is_own else read_transaction(conn, spec.name, turn_of(head), lock=True)
         is_ready = row.state == State.PREPARED and row.halted_at is None and row.code_hash == spec.code_hash
-        is_ready = is_ready and not decoders.is_outdated(spec, row)
+        is_ready = is_ready and not decoders.is_outdated(spec, row) and direct.may_commit(spec, row, checked)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
         if leftovers.under(conn, row):
@@ -332,14 +354,17 @@ class _IsAwaited(Exception):
     """A sink has been given its first destination meanwhile, which has to hear what a revision takes away."""
 
 
-def _commit_revision(ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, opens: Open) -> Committed | RatchetError:
+def _commit_revision(
+    ledger: Ledger, spec: Pipeline, claim: Claim, epoch: int, opens: Open, check_files: Callable[[], Epochs]
+) -> Committed | RatchetError:
     """Put the deltas of a revision's epoch in place of the older ones, whose rows stay COMMITTED; a voided original
     becomes so.
     """
     while True:
+        checked = check_files()
         try:
             with ledger.begin() as conn:
-                return _exchange(conn, spec, claim, epoch)
+                return _exchange(conn, spec, claim, epoch, checked)
         except _IsAwaited:
             continue
         except _IsBehind:
@@ -372,7 +397,7 @@ def _check_epoch(row: Transaction, claim: Claim, epoch: int) -> None:
         raise Fenced(f"{row.pipeline}: {claim}: run {row.run_id} works on it now, in epoch {row.epoch}")
 
 
-def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int) -> Committed:
+def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checked: Epochs) -> Committed:
     """Exchange the rows, and fold their keys up to the head, under a lock of their own, so that commits go on beside
     it; what has to be true when it counts, and what was committed meanwhile, come under the commit lock. Failed when
     its data cannot be applied, or nothing can be replaced.
@@ -400,6 +425,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int) -> Com
     if _ended(now, claim):
         raise Fenced(f"{spec.name}: {claim}: it is {now.state} by now; nothing was changed")
     _check_ready(spec, now, claim)
+    if not direct.may_commit(spec, now, checked):
+        raise Fenced(f"{spec.name}: {claim}: it changed while its files were checked; nothing was changed")
     _check_meaning(now, meaning.other(conn, spec))
     _check_replaceable(conn, spec, line, now)
     assert line is not None, "a foreign key holds each transaction to its pipeline"

@@ -95,7 +95,7 @@ def step(conn: Connection, pipeline: str, after: int, until: int) -> int:
 
 
 def old_until(conn: Connection, line: Line, after: int, age: timedelta) -> int:
-    """The last txid before the first one behind `after` that is unfinished, or was committed less long ago.
+    """The last txid before the first one behind `after` that is unfinished, unpublished, or committed less long ago.
 
     Of what is pruned that is known for each prune alone.
     """
@@ -113,4 +113,5 @@ def old_until(conn: Connection, line: Line, after: int, age: timedelta) -> int:
         p.pipeline == line.pipeline, p.last_txid > after, p.committed_before > since
     )
     first = conn.execute(select(func.least(left.scalar_subquery(), gone.scalar_subquery()))).scalar_one()
-    return line.head if first is None else min(line.head, first - 1)
+    published = steps.published_until(conn, line) if line.step else line.head
+    return published if first is None else min(published, first - 1)

@@ -96,6 +96,15 @@ def commit_failed(ledger: Ledger, spec: Pipeline, claim: Claim, error: DBAPIErro
     return CommitFailed(f"{claim.pipeline}: {claim}: PostgreSQL cannot commit it: {why}; nothing was changed; {then}")
 
 
+def record_commit_failure(ledger: Ledger, claim: Claim, error: RatchetError) -> None:
+    """Record that a destination or Kafka prevents the claim's commit, which counts as a failure."""
+    with suppress(RatchetError), ledger.begin() as conn:
+        row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
+        if row.state == State.PREPARED and (row.epoch, row.claim) == (claim.epoch, claim.number):
+            detail = {"why": str(error), "code": error.code, "outage": False, "waits": False}
+            history.record(conn, row, who=row.run_id, move=_COMMIT_FAILED, detail=detail)
+
+
 def refers_to_nothing(error: DBAPIError, spec: Pipeline) -> bool:
     """Whether rows of the spec's refer by a foreign key to a row that is not there; not where others refer to theirs.
 

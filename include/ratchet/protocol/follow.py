@@ -13,13 +13,22 @@ from typing import Literal, cast
 from sqlalchemy import func, select
 
 from ratchet.destinations import send_lock
+from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.port import Destination, Mark, Outside, Owner, Reach
-from ratchet.errors import DestinationRefused, MarkMoved, RatchetError, SettingsError, StageMismatch
+from ratchet.errors import (
+    DestinationRefused,
+    MarkMoved,
+    RatchetError,
+    SettingsError,
+    StagedFilesUnusable,
+    StageMismatch,
+)
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
 from ratchet.protocol import sending
 from ratchet.protocol.halt import command_for
@@ -122,7 +131,7 @@ def find_refused(
     with opened(spec, opens, of) as (sink, destination, outside):
         with ledger.snapshot() as conn:
             pending = sending.next_of(conn, of, sink, destination, at)
-        if pending is None:
+        if pending is None or isinstance(pending[1], Staged):
             return None
         known = of.refusal.row if of.refusal and original else None
         return identify(ledger, spec, outside, at, pending[1], seconds, original=original, known=known)
@@ -140,7 +149,7 @@ def _record_refusal(
     # A new timestamp or request id is no reason to repeat a search that found nothing.
     searched = of.refusal and not known and _VARYING.sub("", of.refusal.error) == _VARYING.sub("", message)
     row = known
-    if isinstance(error, DestinationRefused) and seconds > 0 and not searched:
+    if isinstance(error, DestinationRefused) and seconds > 0 and not searched and not of.direct:
         try:
             row = find_refused(ledger, spec, opens, of, seconds, error)
         except Exception as failure:
@@ -172,7 +181,7 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
     at, deadline = Mark(of.step, of.token), monotonic() + SEARCH_SECONDS
     try:
         with opened(spec, opens, of) as (sink, destination, outside):
-            at = _mark(ledger, outside, of)
+            at = current_mark(ledger, outside, of)
             while True:
                 with ledger.begin() as conn:
                     steps.reached(conn, of, at.step, at.token)
@@ -180,7 +189,7 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
                 if taken is None:
                     break
                 # Where it was not taken somebody else was quicker, or has written there.
-                at = taken or _mark(ledger, outside, of)
+                at = taken or current_mark(ledger, outside, of)
     except (DestinationRefused, MarkMoved, StageMismatch) as error:
         attempted = of if at.step == of.step else replace(of, step=at.step, token=at.token, refusal=None)
         # If the ledger fails now, the next attempt records the refusal.
@@ -194,11 +203,18 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
     )
 
 
-def _mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
-    """Where the destination is, which is given its first mark where it has none yet."""
+@contextmanager
+def undisturbed(ledger: Ledger, outside: Outside, of: DestinationRow) -> Generator[None]:
+    """Wait for a delivery in progress if reading the marker would disturb it, and keep others from starting."""
     with ExitStack() as stack:
         if outside.EXCLUSIVE:
             send_lock.acquire(driver_of(stack.enter_context(ledger.snapshot())), of.pipeline, of.destination)
+        yield
+
+
+def current_mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
+    """Where the destination is, which is given its first mark where it has none yet."""
+    with undisturbed(ledger, outside, of):
         if not of.started:
             outside.start(Mark(of.step, of.token))
         stored = outside.mark()
@@ -221,9 +237,13 @@ def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | 
         found = f"its commit marker went back from {start} to {mark}, so it was replaced by an older copy"
     else:
         found = f"its commit marker is at {mark}, which is unknown to this ledger; the ledger expects {start}"
+    remedy = f"Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it."
+    if of.direct:
+        from_here = command_for("attach", of.pipeline, of.destination, "--from-here")
+        remedy = f"Restore it, or run `{from_here}` and replay the transactions that `ratchet verify` then reports."
     raise MarkMoved(
         f"{where}: {found}. Another writer has changed the destination, or it or the ledger was restored; nothing was "
-        f"sent. Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it."
+        f"sent. {remedy}"
     )
 
 
@@ -249,4 +269,21 @@ def _take(
         if following is None:
             return None
         to, change = following
-        return outside.apply(at, to, change) and to
+        if not isinstance(change, Staged):
+            return outside.apply(at, to, change) and to
+    return _publish(cast(Publisher, outside), of, at, to, change) and to
+
+
+def _publish(publisher: Publisher, of: DestinationRow, at: Mark, to: Mark, staged: Staged) -> bool:
+    try:
+        return publisher.publish(at, to, staged)
+    except DestinationRefused as error:
+        if publisher.mark() != at:
+            # Another process has published the files and removed their manifests.
+            return False
+        detach, attach = (command_for(action, of.pipeline, of.destination) for action in ("detach", "attach"))
+        raise StagedFilesUnusable(
+            f"{clause(error)}. Transaction {staged.txid} is committed but not published. If the cause cannot be "
+            f"corrected, write its files again with `{detach}`, `ratchet replay {of.pipeline} --from {staged.txid} "
+            f"--to {staged.txid} --reason …` and, once that has committed, `{attach}`."
+        ) from error

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import statistics
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
@@ -138,9 +139,21 @@ class Condition(Gate, frozen=True):
     def title(self) -> str:
         return self.name
 
+    def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
+        for name in (sink.name for sink in sinks if sink.is_direct):
+            table = re.escape(name.replace(".", "_"))
+            if re.search(rf"""(\bfrom|\bjoin|\btable|,)[\s(]*"?{table}\b(?!"?\.)""", self.sql, re.IGNORECASE):
+                return (
+                    f"Condition {self.name!r} reads sink {name!r}, whose rows are not in PostgreSQL. Add an Accumulate "
+                    "with the totals that it needs, and read that"
+                )
+        return None
+
     def ask(self, conn: Connection, of: Prepared) -> Answer:
         tables: list[CTE] = [
-            delta.named(rows, sink).cte(name.replace(".", "_")) for name, (sink, rows) in of.written.items()
+            delta.named(rows, sink).cte(name.replace(".", "_"))
+            for name, (sink, rows) in of.written.items()
+            if not sink.is_direct
         ]
         try:
             # The expression is the spec's, which is code.

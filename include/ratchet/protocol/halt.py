@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import shlex
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Protocol
 
-from ratchet.errors import DestinationRefused
+from ratchet.errors import DestinationRefused, StagedFilesUnusable
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.work import utc
 
@@ -84,6 +84,8 @@ def refusal_ways_out(pipeline: str, destination: str, code: str, row: RowReferen
     detach = WayOut(
         "detach the destination", "the pipeline continues without it", command_for("detach", pipeline, destination)
     )
+    if code == StagedFilesUnusable.code:
+        return repair, replace(detach, then="the pipeline pauses until you replay the transaction and attach it again")
     if code != DestinationRefused.code:
         return repair, detach
     what, selector = ("skip the row", ("--row", row.id)) if row else ("name a row to skip", ("COLUMN=VALUE",))
@@ -95,6 +97,9 @@ def why_refused(pipeline: str, destination: str, refusal: Refusal) -> str:
     """Describe a refusal in one line: the row, the error and the command to run."""
     _, alternative, *_ = refusal_ways_out(pipeline, destination, refusal.code, refusal.row)
     subject = refusal.row or f"transaction {refusal.txid} (no single row was identified as the cause)"
+    if refusal.code == StagedFilesUnusable.code:
+        # The error has the remedy.
+        return f"{destination} is behind since {utc(refusal.since)}. {refusal.code}: {refusal.error}"
     return (
         f"{destination} has not accepted {subject} since {utc(refusal.since)}. "
         f"{refusal.code}: {refusal.error.rstrip('.')}. "

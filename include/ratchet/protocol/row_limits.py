@@ -158,7 +158,7 @@ def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]
 def _attached(spec: Pipeline, known: Mapping[str, DestinationRow]) -> Iterator[tuple[Destination, Owner]]:
     for sink in sinks_of(spec):
         for destination in sink.destinations:
-            if destination.address not in known or known[destination.address].is_attached:
+            if sink.is_direct or destination.address not in known or known[destination.address].is_attached:
                 yield cast(Destination, destination), Owner.of(spec, sink)
 
 

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, and_, exists, func, select
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Destination, Mark
 from ratchet.errors import StageMismatch
 from ratchet.ledger import schema, steps
@@ -36,7 +37,7 @@ def whole(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -
 
 def next_of(
     conn: Connection, of: DestinationRow, sink: Sink, destination: Destination, at: Mark
-) -> tuple[Mark, Change | Puts] | None:
+) -> tuple[Mark, Change | Puts | Staged] | None:
     """What comes after a mark, and the mark that it leads to; None where nothing does. `conn` is a snapshot.
 
     Of rows that are kept each it is the next step. Of keys it is all steps at once: the state is that after the last
@@ -47,12 +48,31 @@ def next_of(
         if line is not None and at.step < line.step:
             raise _gone(of, at.step, line)
         return None
+    if sink.is_direct:
+        row = read_transaction(conn, step.pipeline, step.txid, step.revision)
+        return Mark(step.step, step.token), to_publish(conn, row, sink)
     if not sink.key_columns:
         return Mark(step.step, step.token), _without(_change(conn, step, sink, destination), of.skips)
     last = steps.step_of(conn, of.pipeline, line.step)
     if last is None or not steps.are_there(conn, of.pipeline, at.step, line.step):
         raise _gone(of, at.step, line)
     return Mark(last.step, last.token), _puts(conn, of, sink, line, at.step, last)
+
+
+def staged_by(conn: Connection, row: Transaction, sink: Sink) -> Staged:
+    """Return the files that the votes of a prepared or committed row name for a direct sink."""
+    votes = [vote[sink.name] for _, _, vote in read_votes(conn, row.pipeline, row.txid, row.epoch) if sink.name in vote]
+    manifests = tuple(manifest for vote in votes for manifest in vote.manifests)
+    # A replay by a spec without the sink leaves its rows alone.
+    replaces = row.revision > 0 and row.releases is None and bool(votes)
+    return Staged(row.txid, row.revision, manifests, sum(vote.rows for vote in votes), replaces)
+
+
+def to_publish(conn: Connection, row: Transaction, sink: Sink) -> Staged:
+    """Return the files of a committed row, or none if a later replay replaces them: they may have been lost."""
+    return (
+        Staged(row.txid, row.revision, (), 0, False) if _is_superseded(conn, row, sink) else staged_by(conn, row, sink)
+    )
 
 
 def _without(change: Change, skips: Sequence[Skip]) -> Change:

@@ -27,7 +27,7 @@ from ratchet.protocol.failures import other_code
 from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
 from ratchet.protocol.sources import lineages, source_of
-from ratchet.sinks import delta, stage
+from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink
 from ratchet.sinks.spans import are_apart
@@ -197,12 +197,13 @@ def read_votes(conn: Connection, pipeline: str, txid: int, epoch: int) -> list[V
 
 def vote_to_json(vote: SinkVote) -> dict[str, Any]:
     """The stored form of a sink's part of a vote; the checksum as text, since JSON numbers are not 64 bits wide."""
-    return {"writers": list(vote.writers), "rows": vote.rows, "checksum": str(vote.checksum)}
+    manifests = {"manifests": list(vote.manifests)} if vote.manifests else {}
+    return {"writers": list(vote.writers), "rows": vote.rows, "checksum": str(vote.checksum), **manifests}
 
 
 def vote_from_json(said: Mapping[str, Any]) -> SinkVote:
     """The sink's part of a vote from its stored form."""
-    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]))
+    return SinkVote(tuple(said["writers"]), said["rows"], int(said["checksum"]), tuple(said.get("manifests", ())))
 
 
 def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
@@ -278,6 +279,8 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
         said = vote.sinks[sink.name]
         rows[sink.name] = Rows(relations[sink.name], token.txid, said.writers, said.rows)
         fault = _writers_fault(said, sink.name, token, found) or _rows_fault(conn, sink, rows[sink.name], vote, found)
+        if sink.is_direct and len(set(said.manifests)) != len(said.writers):
+            fault = fault or "the vote does not name one manifest for each writer"
         if fault:
             return f"{sink.name}: {fault}"
     if row.releases is not None:
@@ -296,7 +299,9 @@ def _release_fault(
         return f"{counted(vote.records, 'dead letter was', 'dead letters were')} read, and {held:,} are there"
     for sink in sinks:
         if sink.has_positions:
-            fault = delta.beside_letters(conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors))
+            fault = (positions if sink.is_direct else delta).beside_letters(
+                conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors)
+            )
             if fault:
                 return f"{sink.name}: {fault}"
     return None
@@ -340,7 +345,9 @@ def _overlap(conn: Connection, sinks: Sequence[Sink], rows: Mapping[str, Rows]) 
     *others, dead = sinks
     for sink in others:
         if sink.has_positions:
-            fault = delta.overlap(conn, sink, rows[sink.name], dead, rows[DEAD_LETTERS])
+            fault = (positions if sink.is_direct else delta).overlap(
+                conn, sink, rows[sink.name], dead, rows[DEAD_LETTERS]
+            )
             if fault:
                 return f"{sink.name}: {fault}"
     return None

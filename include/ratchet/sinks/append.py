@@ -13,13 +13,14 @@ from sqlalchemy import Connection, MetaData, Table, delete
 
 from ratchet.sinks import delta
 from ratchet.sinks.append_only import Kept
+from ratchet.sinks.direct import Direct
 from ratchet.sinks.port import Sink
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import POSITION
 from ratchet.sinks.user_table import Copied, target_table
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.declaration import sink_columns
-from ratchet.spec.destination import DeclaredDestination, To, listed
+from ratchet.spec.destination import DeclaredDestination, OneDestination, To, listed
 
 VACUUM = {
     "autovacuum_vacuum_insert_threshold": 1_000_000,
@@ -30,6 +31,14 @@ VACUUM = {
 
 What it has not come to is read by everyone who looks for a transaction's rows.
 """
+
+_NOT_WITH_INTO = {
+    "to": "Use one Append for each destination, or list them all in to",
+    "existing": "Remove existing, or add a second Append for your table",
+    "indexes": "Use the destination's partition_by",
+    "keep": "Delete old rows in the destination, or use to= in place of into=",
+    "renamed": "Add a column with the new name, or use to= in place of into=",
+}
 
 
 class Append(Kept, frozen=True):
@@ -48,7 +57,21 @@ class Append(Kept, frozen=True):
     to: To = ()
     """Where the rows go besides, commit by commit: a `Table` in another database, a `KafkaTopic`, a `DeltaLake`,
     `Files`, an `Iceberg`, or a list of such."""
+    into: OneDestination = None
+    """The only place for the rows: `Files`, a `DeltaLake` or an `Iceberg`, which Spark
+    [writes directly](../guides/direct-writes.md). PostgreSQL then has no table for the sink."""
     _check = field_validator("columns")(sink_columns)
+
+    @model_validator(mode="after")
+    def _into_fits(self) -> Append:
+        if self.into is None:
+            return self
+        for option, alternative in _NOT_WITH_INTO.items():
+            if getattr(self, option):
+                raise ValueError(f"into: a sink without a table in PostgreSQL cannot have {option}. {alternative}")
+        if misfit := self.into.misfit_as_into() or self.into.misfit(self.fields, ()):
+            raise ValueError(f"into: {misfit}")
+        return self
 
     @model_validator(mode="after")
     def _indexes_fit(self) -> Append:
@@ -61,7 +84,7 @@ class Append(Kept, frozen=True):
             raise ValueError("indexes: a table of your own has those that you give it; leave indexes or existing out")
         if self.existing and self.to:
             raise ValueError("to: a table of your own keeps no copy of what goes elsewhere; leave to or existing out")
-        for destination in self.destinations:
+        for destination in listed(self.to):
             misfit = destination.misfit(self.fields, ())
             if misfit:
                 raise ValueError(f"to: {misfit}")
@@ -71,6 +94,8 @@ class Append(Kept, frozen=True):
 
     @property
     def working(self) -> Sink:
+        if self.into is not None:
+            return Direct(self.name, columns=self.columns, into=self.into)
         return Copied(self.name, columns=self.columns, renamed=self.renamed) if self.existing else self
 
     @property
@@ -80,7 +105,11 @@ class Append(Kept, frozen=True):
 
     @property
     def destinations(self) -> tuple[DeclaredDestination, ...]:
-        return listed(self.to)
+        return listed(self.to) if self.into is None else (self.into,)
+
+    @property
+    def is_direct(self) -> bool:
+        return self.into is not None
 
     @property
     def needed(self) -> tuple[Column, ...]:

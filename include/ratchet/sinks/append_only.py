@@ -59,12 +59,7 @@ class Kept(Sink, frozen=True):
         return self.noted(of)
 
     def cannot_add_to(self, before: Voted) -> str | None:
-        """Reject a release after a column change, because verification needs one schema per transaction."""
-        previous = before.columns
-        if not before.rows or previous is None or _names_and_types(previous) == _names_and_types(self.declared):
-            return None
-        old, new = (", ".join(map(str, columns)) for columns in (previous, self.declared))
-        return f"{self.name} was written with columns {old}, but now has {new}; replay the transaction instead"
+        return before.other_columns(self.name, self.declared)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         into, columns = self.rows_table, [c.name for c in self.stored]
@@ -204,10 +199,6 @@ class Kept(Sink, frozen=True):
         for txid, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
             schema = schemas.indexes[txid - txids.first]
             yield txid, row_hash(schemas.known[schema], [cells[index] for index in schema_indexes[schema]])
-
-
-def _names_and_types(columns: Iterable[Column]) -> list[tuple[str, Type]]:
-    return [(column.name, column.type) for column in columns]
 
 
 Run = tuple[int, int]

@@ -19,6 +19,11 @@ from ratchet.sinks.port import Delta, Rows, Sink
 from ratchet.sinks.types import TXID, WRITER, sql_column, sql_type
 from ratchet.spec.declaration import LONGEST_NAME
 
+DUPLICATE = (
+    "have a duplicate (_partition, _offset, _n); a transform that returns several rows per record must number them in "
+    "_n, and a join must not duplicate records"
+)
+
 
 @lru_cache(maxsize=256)
 def table(relation: Relation, sink: Sink) -> Table:
@@ -126,11 +131,7 @@ def position_fault(
         if foreign:
             return foreign
         if times != distinct:
-            return (
-                f"{times - distinct:,} rows of partition {partition} have a duplicate (_partition, _offset, _n); a "
-                "transform that returns several rows per record must number them in _n, and a join must not duplicate "
-                "records"
-            )
+            return f"{times - distinct:,} rows of partition {partition} {DUPLICATE}"
     return None
 
 
@@ -150,12 +151,15 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
     mine = named(rows, sink, "_partition", "_offset").subquery()
     given_up = named(letters, dead, "_partition", "_offset").subquery()
     same = sa.and_(mine.c._partition == given_up.c._partition, mine.c._offset == given_up.c._offset)
-    both = conn.execute(select(given_up).select_from(given_up.join(mine, same)).limit(1)).first()
-    if both is None:
-        return None
+    position = conn.execute(select(given_up).select_from(given_up.join(mine, same)).limit(1)).first()
+    return None if position is None else both(*position)
+
+
+def both(partition: int, offset: int) -> str:
+    """Describe a record that is both a row and a dead letter."""
     return (
-        f"partition {both[0]}, offset {both[1]} is both a row and a dead letter; the transform must return only one of "
-        "them"
+        f"partition {partition}, offset {offset} is both a row and a dead letter; the transform must return only one "
+        "of them"
     )
 
 
@@ -165,9 +169,11 @@ def beside_letters(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[Col
     letters = select(dead_letter_deltas.c._partition, dead_letter_deltas.c._offset).where(*taken)
     # A difference of sets: of a text within errors PostgreSQL expects one letter, and would join row by row.
     found = conn.execute(mine.except_(letters).limit(1)).first()
-    if found is None:
-        return None
-    partition, offset = tuple(found)
+    return None if found is None else not_released(*found)
+
+
+def not_released(partition: int, offset: int) -> str:
+    """Describe a row of a release whose record is not among the released dead letters."""
     return f"partition {partition}, offset {offset} is not among the dead letters being released"
 
 

@@ -38,7 +38,7 @@ def of_pipeline(conn: Connection, spec: Pipeline) -> dict[tuple[str, str], dict[
 
 def _differs(stored: dict[str, Any], wanted: dict[str, Any]) -> str | None:
     """In which way deltas that were written with one meaning do not fold to what the other says, in a line."""
-    for name in ("kind", "prefix", "key", "order"):
+    for name in ("into", "kind", "prefix", "key", "order"):
         if stored.get(name) != wanted.get(name) and not _may_be_null_now(stored.get(name), wanted.get(name)):
             return f"its {name} changed from {_said(stored.get(name))} to {_said(wanted.get(name))} in the spec"
     lost = _lost(stored, wanted)
@@ -83,7 +83,7 @@ def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -
     owner = known.pipeline if known else None
     if owner != pipeline:
         has_line = conn.execute(sa.select(sa.exists().where(pipelines.c.pipeline == owner))).scalar_one()
-        if existing and has_line:
+        if has_line and (existing or sink.is_direct or (known and "into" in known.fold)):
             raise NotMigrated(
                 f"{where} belongs to pipeline {owner!r}, and two pipelines cannot share a table because their txids "
                 "overlap. Give the sink another table and read both through a view. If that pipeline is no longer "
@@ -111,6 +111,11 @@ def lock(conn: Connection, pipeline: str, sink: Sink) -> None:
         lock_pipeline(conn, pipeline)
 
 
+def is_moved(before: Mapping[str, Any] | None, sink: Sink) -> bool:
+    """Whether `into` was added, removed or changed."""
+    return before is not None and before.get("into") != sink.meaning.get("into")
+
+
 def check(
     conn: Connection, sink: Sink, existing: list[Table], before: dict[str, Any] | None, fresh: Sequence[Rename]
 ) -> None:
@@ -119,6 +124,12 @@ def check(
     Of deltas that were made with another meaning no state can be folded that is that of their records: a task keeps one
     row of a key, by the order that it has.
     """
+    if is_moved(before, sink):
+        assert before is not None
+        raise NotMigrated(
+            f"sink {sink.name!r} has its rows in {before.get('into', 'PostgreSQL')}, and a replay or verification "
+            f"would not find them in {sink.meaning.get('into', 'PostgreSQL')}. Give the sink a new name."
+        )
     if before is not None and existing:
         where = f"sink {sink.name!r}: {'.'.join(sink.table)}"
         _check_same(conn, where, sink, renames.translated(before, fresh), existing, {new: old for old, new in fresh})

@@ -43,6 +43,8 @@ _NEEDED = {
 
 def _is_as_made(conn: Connection, shown: Relation, shows: str) -> bool:
     """Whether what has the name of a sink still is what the sink shows: a person may have made another thing of it."""
+    if shows not in _NEEDED:
+        return False
     kind = catalog.kind_of(conn, *shown)
     fits = kind == "v" if shows == "view" else kind in catalog.TABLES
     return fits and TXID.name in catalog.columns(conn, shown)
@@ -69,6 +71,8 @@ def drop(conn: Connection, pipeline: str) -> Gone:
 
 def dropped(conn: Connection, row: sa.Row) -> Gone:
     """Drop what one row of `targets` stands for."""
+    if "into" in row.fold:
+        return Gone((), (row.fold["into"],))
     gone: list[str] = []
     left: list[str] = []
     shown, rows, shows = (row.schema, row.name), (DELTA_SCHEMA, f"{row.schema}.{row.name}"), row.fold["shows"]

@@ -57,6 +57,18 @@ class Voted:
             return None
         return tuple(replace(c, name=self.names(c.name)) for c in parse_columns(", ".join(map(str, said))))
 
+    def other_columns(self, sink: str, declared: tuple[Column, ...]) -> str | None:
+        """Describe a column change, which rules out a release because verification needs one schema per transaction."""
+        previous = self.columns
+        if (
+            not self.rows
+            or previous is None
+            or [(c.name, c.type) for c in previous] == [(c.name, c.type) for c in declared]
+        ):
+            return None
+        old, new = (", ".join(map(str, columns)) for columns in (previous, declared))
+        return f"{sink} was written with columns {old}, but now has {new}; replay the transaction instead"
+
 
 @dataclass(frozen=True)
 class Release:

@@ -20,7 +20,7 @@ from ratchet.sinks.port import Sink
 
 def is_staged(sink: Sink, row: Transaction) -> bool:
     """Whether the rows of a transaction, or of its revision, go to a stage."""
-    return row.revision > 0 or sink.stages
+    return not sink.is_direct and (row.revision > 0 or sink.stages)
 
 
 def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:

@@ -13,8 +13,8 @@ from sqlalchemy.schema import CreateSchema
 
 from ratchet.errors import IllegalMove, NotMigrated
 from ratchet.ledger import steps
-from ratchet.ledger.schema import targets
-from ratchet.ledger.transactions import lock_pipeline
+from ratchet.ledger.schema import destinations, targets
+from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog, fit, indexes, meaning, owned, renames, views
 from ratchet.sinks.catalog import Held
@@ -81,7 +81,7 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
     try:
         due = _look(conn, pipeline, sink)
     except NotMigrated:
-        if not _dropped_empty(conn, pipeline, sink):
+        if not (_forgot_unused if _is_unused(conn, pipeline, sink) else _dropped_empty)(conn, pipeline, sink):
             raise
         due = _look(conn, pipeline, sink)
     _carry_out(conn, pipeline, sink, due)
@@ -97,7 +97,10 @@ def differences(conn: Connection, pipeline: str, sink: Sink) -> Made:
         return _look(conn, pipeline, sink).made
     except NotMigrated:
         known = _known(conn, pipeline, sink)
-        if known is None or not _are_empty(conn, _tables_there(conn, sink)):
+        there = _tables_there(conn, sink)
+        if known is None or (meaning.is_moved(known.fold, sink) and not _is_unused(conn, pipeline, sink)):
+            raise
+        if not (_are_empty(conn, there) or (not there and meaning.is_moved(known.fold, sink))):
             raise
     return anew(pipeline, sink)
 
@@ -124,7 +127,8 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     """Compare a sink's tables with the spec; NotMigrated where they cannot be brought to it."""
     kinds = {table: catalog.kind_of(conn, *catalog.place(table)) for table in sink.tables}
     existing = [table for table, kind in kinds.items() if kind]
-    _check_kinds(conn, sink, kinds)
+    if not sink.is_direct:
+        _check_kinds(conn, sink, kinds)
     before = meaning.stored(conn, pipeline, sink, existing)
     held = {table: catalog.columns(conn, catalog.place(table)) for table in existing}
     fresh, renamed = renames.find(
@@ -163,7 +167,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
     # Under the commit lock: what is decided before has no step for them, and what is decided after has.
     line = lock_pipeline(conn, pipeline) if made.destinations else None
     for destination in [each for each in sink.destinations if each.address in made.destinations]:
-        named = {"pipeline": pipeline, "destination": destination.address, "sink": sink.name}
+        named = {"pipeline": pipeline, "destination": destination.address, "sink": sink.name, "direct": sink.is_direct}
         steps.register(conn, line, {**named, "can_revise": _can_revise(sink, destination)})
     for destination in sink.destinations:
         # Its table may be anew, and of another kind.
@@ -207,6 +211,22 @@ def _known(conn: Connection, pipeline: str, sink: Sink) -> sa.Row | None:
     mine = (targets.c.pipeline == pipeline, targets.c.schema == schema, targets.c.name == name)
     known = conn.execute(sa.select(targets).where(*mine)).one_or_none()
     return None if known is None or known.fold["shows"] == "own" else known
+
+
+def _is_unused(conn: Connection, pipeline: str, sink: Sink) -> bool:
+    """Whether the sink's `into` has changed before the pipeline's first commit."""
+    known, line = _known(conn, pipeline, sink), read_line(conn, pipeline)
+    return known is not None and meaning.is_moved(known.fold, sink) and (line is None or line.head == 0)
+
+
+def _forgot_unused(conn: Connection, pipeline: str, sink: Sink) -> bool:
+    """Remove an unused sink's tables and destinations from the ledger. Return False if the tables have rows."""
+    if _tables_there(conn, sink) and not _dropped_empty(conn, pipeline, sink):
+        return False
+    schema, name = sink.table
+    conn.execute(sa.delete(targets).where(targets.c.schema == schema, targets.c.name == name))
+    conn.execute(sa.delete(destinations).where(destinations.c.pipeline == pipeline, destinations.c.sink == sink.name))
+    return True
 
 
 def _dropped_empty(conn: Connection, pipeline: str, sink: Sink) -> bool:

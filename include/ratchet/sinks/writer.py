@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from itertools import chain
 from types import TracebackType
 
@@ -20,12 +21,14 @@ from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFai
 from ratchet.ledger import writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
-from ratchet.ledger.work import OffsetRange, Relation, SliceToken, Tag
+from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.port import Sink
+from ratchet.sinks.positions import PositionLog
 from ratchet.sinks.spans import Span
+from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
 from ratchet.values.arrow import arrow_type
 from ratchet.values.withheld import postgres_said
@@ -59,6 +62,8 @@ class Into:
     relations: Mapping[str, Relation]
     source: int
     private: bool = False
+    stagings: Mapping[str, Staging] = field(default_factory=dict[str, Staging])
+    """How each direct sink is written."""
 
     def __repr__(self) -> str:
         # The URL holds a password, and Spark may print a plan.
@@ -72,6 +77,16 @@ class Written:
     writer: int = 0
     rows: int = 0
     checksum: int = 0
+    manifest: str | None = None
+    """Set for a direct sink."""
+
+
+def vote_for(accepted: Iterable[Written]) -> SinkVote:
+    """Combine the reports of the attempts that Spark accepted."""
+    done = sorted(accepted, key=lambda each: each.writer)
+    checksum = sum(each.checksum for each in done) % MODULUS
+    manifests = tuple(each.manifest for each in done if each.manifest)
+    return SinkVote(tuple(each.writer for each in done), sum(each.rows for each in done), checksum, manifests)
 
 
 class _Going:
@@ -81,6 +96,7 @@ class _Going:
         self.done = Written()
         self.waiting: list[pa.Table] = []
         self.spans = Span()
+        self.files: tuple[StagingWriter, PositionLog] | None = None
 
 
 class Writer:
@@ -125,12 +141,20 @@ class Writer:
         """Send what is waiting, and commit it if the try is still the current one; what was written for each sink."""
         for sink in self._sinks:
             self._flush(sink)
-        if self._conn is not None:
+        for going in self._going.values():
+            if going.files:
+                going.done = replace(going.done, manifest=going.files[0].pre_commit())
+        if written := [sink for sink in self._sinks if self._going[sink.name].done.writer]:
             with self._told(), self._refusals(", ".join(sink.name for sink in self._sinks)):
+                self._connect()
+                assert self._conn is not None
                 with _as_the_driver_says_it():
-                    for going in self._going.values():
-                        if going.done.writer:
-                            writers.note(self._conn, going.done.writer, going.done.rows, going.spans.known)
+                    for sink in written:
+                        going, positions = self._going[sink.name], None
+                        if going.files:
+                            self._register(sink, going.done.writer)
+                            positions = going.files[1].finish()
+                        writers.note(self._conn, going.done.writer, going.done.rows, going.spans.known, positions)
                     be_quick(self._conn)
                     hold_try(self._conn, self._into.token)
                 self._open.close()
@@ -146,19 +170,35 @@ class Writer:
         del waiting
         check_not_null(sink, combined, f"{self._where}: ")
         with self._told(), self._refusals(sink.name):
-            self._connect()
-            done = going.done if going.done.writer else Written(self._register(sink))
-            batches = combined.to_batches(max_chunksize=SENT_ROWS)
-            self._copy(sink, (self._with_added(sink, batch, done.writer) for batch in batches), combined.num_rows)
+            if sink.is_direct:
+                done = going.done if going.done.writer else Written(writers.new_number())
+                batches = combined.to_batches()
+                self._stage(sink, done.writer, combined)
+            else:
+                self._connect()
+                done = going.done if going.done.writer else Written(self._register(sink))
+                batches = combined.to_batches(max_chunksize=SENT_ROWS)
+                self._copy(sink, (self._with_added(sink, batch, done.writer) for batch in batches), combined.num_rows)
             checksum = sum(batch_checksum(sink.written, batch) for batch in batches)
             going.done = Written(done.writer, done.rows + combined.num_rows, (done.checksum + checksum) % MODULUS)
         pa.default_memory_pool().release_unused()
 
-    def _register(self, sink: Sink) -> int:
+    def _stage(self, sink: Sink, writer: int, rows: pa.Table) -> None:
+        """Add rows to a direct sink's files. The writer is registered only once they are complete."""
+        going, token = self._going[sink.name], self._into.token
+        if going.files is None:
+            files = self._into.stagings[sink.name].begin(Attempt(token.txid, token.epoch, writer))
+            going.files = self._open.enter_context(closing(files)), PositionLog()
+        files, positions = going.files
+        positions.add(rows)
+        for batch in rows.to_batches():
+            files.write(self._with_added(sink, batch, writer))
+
+    def _register(self, sink: Sink, number: int | None = None) -> int:
         assert self._conn is not None, "rows are on their way"
         relation = self._into.relations[sink.name]
         with _as_the_driver_says_it():
-            return writers.register(self._conn, self._into.token, self._tag, sink.name, relation)
+            return writers.register(self._conn, self._into.token, self._tag, sink.name, relation, number)
 
     def _copy(self, sink: Sink, batches: Iterable[pa.RecordBatch], rows: int) -> None:
         """Send batches, of so many rows together, in one COPY; at least one."""
@@ -184,7 +224,7 @@ class Writer:
     def _connect(self) -> None:
         """Begin the one database transaction, when there are rows."""
         if self._conn is None:
-            ledger = self._open.enter_context(Ledger(self._into.ledger_url, name="ratchet stage"))
+            ledger = self._open.enter_context(_ledger(self._into.ledger_url))
             self._conn = self._open.enter_context(ledger.begin())
             # A transform may take its time between two batches.
             be_patient(self._conn)
@@ -221,6 +261,12 @@ class Writer:
                 f"{self._where}: the ledger did not answer while rows were written: "
                 f"{postgres_said(error, private=self._into.private)}; nothing was voted, the slice is tried again"
             ) from error
+
+
+@lru_cache(maxsize=16)
+def _ledger(url: str) -> Ledger:
+    """Return a Ledger that later tasks reuse with its compiled statements. Each writer closes its connection."""
+    return Ledger(url, name="ratchet stage")
 
 
 @contextmanager

@@ -15,12 +15,15 @@ from pyspark.sql import DataFrame, SparkSession
 
 from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
 from ratchet.logs import get_logger
+from ratchet.protocol import direct
 from ratchet.protocol.sizing import MEASURE_FROM
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.staging import Staging
 from ratchet.sinks.types import POSITION
 from ratchet.sinks.writer import Into
 from ratchet.source.kafka import Kafka
@@ -69,7 +72,8 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
             # Step 2
             votes, tally = dict.fromkeys((sink.name for sink in sinks_of(spec)), NOTHING), Tally()
             if _is_to_be_read(work):
-                into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private)
+                stagings = _stagings(spec, ledger_url, servers)
+                into = Into(ledger_url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
                 votes, tally = _run(spark, spec, work, into, servers, clock)
             is_measured = spec.adapts_sizes and sum(map(len, work.ranges)) >= MEASURE_FROM
             cores = cores_of(spark) if is_measured else None
@@ -177,6 +181,13 @@ def _again(
 def _is_to_be_read(work: SliceWork) -> bool:
     """Not all of it was accepted as lost, perhaps with its topic."""
     return any(map(len, work.ranges))
+
+
+def _stagings(spec: Pipeline, ledger_url: str, servers: Servers) -> dict[str, Staging]:
+    if not any(sink.is_direct for sink in spec.sinks):
+        return {}
+    with Ledger(ledger_url) as ledger:
+        return direct.stagings(ledger, spec, servers.open)
 
 
 def _run(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import astuple, dataclass
 from datetime import datetime
 
 import pyarrow as pa
@@ -14,10 +14,9 @@ from pyspark.sql.types import StructField, StructType
 
 from ratchet.errors import OtherCode
 from ratchet.ledger.work import SinkVote, SliceWork, Tag
-from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.types import DELETED, POSITION
-from ratchet.sinks.writer import Into, Writer
+from ratchet.sinks.writer import Into, Writer, Written, vote_for
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
 from ratchet.spark.tally import Tally
@@ -71,7 +70,7 @@ class WorkerLane:
                 if opened.dead.num_rows:
                     writer.write(by_name[DEAD_LETTERS], letters(opened.dead))
             done = writer.finish()
-        written = {name: [of.writer, of.rows, str(of.checksum)] for name, of in done.items() if of.rows}
+        written = {name: astuple(of) for name, of in done.items() if of.rows}
         cells = [[json.dumps(written)], [tally.to_json()]]
         yield pa.RecordBatch.from_arrays(
             [pa.array(cell, kind) for cell, kind in zip(cells, _ARROW.types, strict=True)], schema=_ARROW
@@ -122,7 +121,5 @@ def run(given: DataFrame, lane: WorkerLane) -> tuple[dict[str, SinkVote], Tally]
     told = [json.loads(r.written) for r in reports]
     votes: dict[str, SinkVote] = {}
     for sink in sinks_of(lane.spec):
-        mine = [written[sink.name] for written in told if sink.name in written]
-        checksum = sum(int(checksum) for _, _, checksum in mine) % MODULUS
-        votes[sink.name] = SinkVote(tuple(sorted(w for w, _, _ in mine)), sum(rows for _, rows, _ in mine), checksum)
+        votes[sink.name] = vote_for(Written(*written[sink.name]) for written in told if sink.name in written)
     return votes, Tally.sum(r.tally for r in reports)

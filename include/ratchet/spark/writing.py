@@ -15,7 +15,7 @@ from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.port import Sink
-from ratchet.sinks.writer import Into, Writer, Written, check_own
+from ratchet.sinks.writer import Into, Writer, Written, check_own, vote_for
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.transforms.screen import Screen
@@ -23,7 +23,7 @@ from ratchet.transforms.screen import Screen
 PART_BYTES = 2**20
 """So much is sent to the driver at once, or one row where that is more."""
 
-_REPORT = "writer bigint, rows bigint, checksum string"
+_REPORT = "writer bigint, rows bigint, checksum string, manifest string"
 _CHECK_FAILED = -1
 
 
@@ -64,10 +64,10 @@ class Writing:
             deque(batches, maxlen=0)
             done = Written(rows=_CHECK_FAILED)
         if done.rows:
-            cells = [[done.writer], [done.rows], [str(done.checksum)]]
-            kinds = [pa.int64(), pa.int64(), pa.string()]
+            cells = [[done.writer], [done.rows], [str(done.checksum)], [done.manifest]]
+            kinds = [pa.int64(), pa.int64(), pa.string(), pa.string()]
             arrays = [pa.array(cell, kind) for cell, kind in zip(cells, kinds, strict=True)]
-            yield pa.record_batch(arrays, ["writer", "rows", "checksum"])
+            yield pa.record_batch(arrays, ["writer", "rows", "checksum", "manifest"])
 
 
 def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None) -> SinkVote:
@@ -81,11 +81,7 @@ def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None)
         raise CheckFailed(
             f"sink {sink.name!r} got a bad row that an earlier pass did not. Is the transform deterministic?"
         )
-    return SinkVote(
-        writers=tuple(sorted(r.writer for r in reports)),
-        rows=sum(r.rows for r in reports),
-        checksum=sum(int(r.checksum) for r in reports) % MODULUS,
-    )
+    return vote_for(Written(r.writer, r.rows, int(r.checksum), r.manifest) for r in reports)
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,8 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     """Whether delivered rows can be replaced, as a revision requires."""
     needs_small_transactions: ClassVar[bool] = False
     """Whether a delivery has a time limit, so that a large backlog must not enlarge transactions."""
+    has_own_staging: ClassVar[bool] = False
+    """Whether ratchet, and not the owner's cleanup, removes the unpublished files of direct writes."""
 
     @property
     @abstractmethod
@@ -49,6 +51,10 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         """Return a one-line reason why the columns or the key are unsupported, or None."""
 
+    def misfit_as_into(self) -> str | None:
+        """Return a one-line reason why Spark cannot write it directly, or None if its client is a `Publisher`."""
+        return f"Spark cannot write directly into {self.address}. Use to= for it, or Files, DeltaLake or Iceberg"
+
     def erasure_advice(self, *, keyed: bool) -> str:
         """Return the instructions that `ratchet erase` prints for removing old copies of deleted rows."""
         return "Remove any remaining rows, old versions and backups with that system's own tools."
@@ -68,6 +74,18 @@ def _are_destinations(given: object) -> object:
 _One = SerializeAsAny[InstanceOf[DeclaredDestination]]
 To = Annotated[_One | Sequence[_One], BeforeValidator(_are_destinations)]
 """One destination, or a list of them, which the validator makes a tuple."""
+
+
+def _is_destination(given: object) -> object:
+    if given is not None and not isinstance(given, DeclaredDestination):
+        raise ValueError(
+            f"expected one destination, got {type(given).__name__}. Use an object such as DeltaLake(…), and one Append "
+            "for each destination"
+        )
+    return given
+
+
+OneDestination = Annotated[_One | None, BeforeValidator(_is_destination)]
 
 
 def listed(to: To) -> tuple[DeclaredDestination, ...]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from typing import Annotated, Self, cast
+from typing import Annotated, Any, Self, cast
 
 from pydantic import BeforeValidator, Field, field_validator, model_validator
 
@@ -50,6 +50,15 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         schema, _, table = self.name.rpartition(".")
         return schema or "public", table
 
+    @model_validator(mode="before")
+    @classmethod
+    def _only_append_has_into(cls, given: Any) -> Any:
+        if "into" not in cls.model_fields and isinstance(given, Mapping) and "into" in given:
+            raise ValueError(
+                "into: only an Append can be written directly. Use to=, which keeps the state in PostgreSQL"
+            )
+        return cast("Any", given)
+
     @model_validator(mode="after")
     def _renames_fit(self) -> Self:
         was = [old for _, old in self.renamed]
@@ -76,6 +85,11 @@ class DeclaredSink(Declaration, ABC, frozen=True):
     def destinations(self) -> tuple[DeclaredDestination, ...]:
         """Where its rows go besides."""
         return ()
+
+    @property
+    def is_direct(self) -> bool:
+        """Whether Spark writes its rows straight to its one destination, so that PostgreSQL has none of them."""
+        return False
 
     @property
     def needs_key(self) -> bool:

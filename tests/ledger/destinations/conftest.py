@@ -12,9 +12,10 @@ import pytest
 
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
-from tests.s3proxy import IS_THERE, Bucket, S3Proxy
+from tests.s3proxy import IS_THERE, LOGIN, PASSWORD, Bucket, S3Proxy
 
 from ..staging import Log
+from .direct import DeltaHome, DirectPipeline, FilesHome, Home, IcebergHome
 from .elsewhere import SENT
 from .icebergs import IcebergOf, on_postgresql
 from .lakes import LakeOf, Where
@@ -122,3 +123,32 @@ def known(made: IcebergOf) -> IcebergOf:
     """One that the ledger knows."""
     migrate(made.ledger.url, [made.spec])
     return made
+
+
+def _slow(*kinds: str) -> list:
+    return [pytest.param(kind, marks=pytest.mark.all) for kind in kinds]
+
+
+@pytest.fixture(params=["files", "delta", "iceberg", *_slow("files-s3", "delta-s3", "iceberg-s3", "iceberg-rest")])
+def home(request: pytest.FixtureRequest, tmp_path: Path) -> Home:
+    """A destination of each kind that Spark can write directly."""
+    kind, _, place = request.param.partition("-")
+    where = Where.within(request.getfixturevalue("bucket")) if place == "s3" else Where(str(tmp_path / "lake rows"))
+    if kind != "iceberg":
+        return {"files": FilesHome, "delta": DeltaHome}[kind](where)
+    namespace = f"sales_{uuid4().hex}"
+    if place == "rest":
+        catalog = request.getfixturevalue("rest_catalog")
+        return IcebergHome(Where(str(catalog.warehouse / namespace)), catalog.properties, f"{namespace}.orders")
+    where = where if place == "s3" else Where(str(tmp_path / "warehouse"))
+    properties = on_postgresql(request.getfixturevalue("elsewhere").url, Path(where.name))
+    if where.bucket:
+        login = {"s3.access-key-id": LOGIN, "s3.secret-access-key": PASSWORD, "s3.region": "us-east-1"}
+        properties |= {"warehouse": where.name, "s3.endpoint": where.bucket.endpoint, **login}
+    return IcebergHome(where, properties, f"{namespace}.orders")
+
+
+@pytest.fixture
+def pipeline(bare: Ledger, log: Log, home: Home) -> DirectPipeline:
+    """A migrated pipeline with a direct sink."""
+    return DirectPipeline(bare, log, home).migrate()

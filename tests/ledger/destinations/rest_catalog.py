@@ -39,6 +39,7 @@ class RestCatalog:
             "JDBC_SCHEMA__VERSION": "V1",
             "WAREHOUSE": f"file://{home / 'warehouse'}",
         }
+        self.warehouse = home / "warehouse"
         env = {f"CATALOG_{name}": value for name, value in said.items()}
         self.properties = {"type": "rest", "uri": f"http://{HOST}:{port}"}
         self._server = Server("catalog", [*command, _SERVER], home / "catalog.log", self._is_ready, env)

@@ -12,7 +12,9 @@ import pytest
 from ratchet import Files
 
 from .conformance import Case, Conformance
+from .direct import FilesHome
 from .keyed_places import Place
+from .lakes import Where
 from .sqlite_file import SqliteFile
 
 
@@ -49,6 +51,18 @@ class TestFiles(Conformance):
             return [tuple(row.values()) for row in found.select(names).to_pylist()]
 
         return Case(Files(str(tmp_path / "files")), "", rows, takes_keys=False)
+
+
+@pytest.mark.all
+class TestFilesInStore(Conformance):
+    @pytest.fixture
+    def case(self, bucket) -> Case:
+        home = FilesHome(Where.within(bucket))
+
+        def rows(names) -> list[tuple]:
+            return [tuple(row[name] for name in names) for row in home.table().to_pylist()]
+
+        return Case(home.declared(), home.by, rows, takes_keys=False)
 
 
 class TestSqliteFile(Conformance):

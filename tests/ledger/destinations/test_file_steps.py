@@ -174,6 +174,7 @@ _KILLED = """
 import os, signal, sys
 from pathlib import Path
 from ratchet.destinations.files import client as file_tree, log as file_log, rows as file_rows
+from ratchet.destinations.storage.writers import Writers
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.follow import follow
 from tests.ledger.destinations.lakes import Where
@@ -193,7 +194,7 @@ def around(of, name, at):
         killed(f"after {at}")
         return made
     setattr(of, name, done)
-around(file_tree.Writers, "write", "rows")
+around(Writers, "write", "rows")
 around(os, "link", "link")
 around(Path, "rename", "renaming")
 around(file_tree.FilesClient, "_clean_up", "tidying")

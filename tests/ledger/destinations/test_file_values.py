@@ -16,8 +16,8 @@ import pyarrow.parquet as pq
 import pytest
 
 from ratchet import Append, Csv, DeltaLake, Files, Json
-from ratchet.destinations.files import writers as file_writers
 from ratchet.destinations.port import Mark
+from ratchet.destinations.storage import writers as file_writers
 from ratchet.errors import DestinationRefused, SpecError
 from ratchet.formats.port import Use
 from ratchet.operate.destinations import How, attach, detach
@@ -247,7 +247,7 @@ def test_a_directory_of_another_pipeline_is_refused(files):
 @pytest.mark.parametrize(
     ("given", "error"),
     [
-        ({"name": "s3://lake/orders"}, "an object store publishes files one at a time, .* Use DeltaLake there"),
+        ({"name": "s3://lake/orders"}, "store: s3://lake/orders requires the ID of an Airflow connection"),
         ({"name": "lake/orders"}, "is not an absolute directory path"),
         ({"name": "/lake/a%20b"}, "must not contain '%'"),
         ({"name": "/lake/a", "format": "orc"}, "Files.format"),

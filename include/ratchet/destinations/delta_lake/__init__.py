@@ -40,8 +40,10 @@ class DeltaLake(DeltaLakeConfig, frozen=True):
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("delta", f"Destination {self.address}")
         from ratchet.destinations.delta_lake.client import DeltaLakeClient
+        from ratchet.destinations.delta_lake.publisher import DeltaLakePublisher
 
-        yield DeltaLakeClient(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
+        client = DeltaLakePublisher if owner.direct else DeltaLakeClient
+        yield client(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
 
     def erasure_advice(self, *, keyed: bool) -> str:
         vacuum = f"DeltaTable({self.name!r}).vacuum(dry_run=False, full=True)"

@@ -24,11 +24,11 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
-from ratchet.destinations.delta_lake.errors import is_transient, summarize
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.s3 import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column
@@ -44,7 +44,7 @@ _WriteFunction = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitPropert
 """Writes rows as one table version. The flag states whether the table has exactly their columns."""
 
 
-class _ConcurrentChange(DestinationUnreachable):
+class ConcurrentChange(DestinationUnreachable):
     """A user or a concurrent table creation changed the table without moving the marker."""
 
 
@@ -69,11 +69,11 @@ class DeltaLakeClient(Outside):
 
     def start(self, mark: Mark) -> None:
         with self._translating_errors():
-            _retry_conflicts(partial(self._start, mark))
+            retry_conflicts(partial(self._start, mark))
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         with self._translating_errors():
-            return _retry_conflicts(partial(self._apply, at, to, change))
+            return retry_conflicts(partial(self._apply, at, to, change))
 
     def counted(self) -> Iterator[tuple[int, int]]:
         with self._translating_errors():
@@ -87,7 +87,7 @@ class DeltaLakeClient(Outside):
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._translating_errors():
-            return _retry_conflicts(partial(self._restart, at, to, content))
+            return retry_conflicts(partial(self._restart, at, to, content))
 
     def _start(self, mark: Mark) -> None:
         table = self._ensure_table()
@@ -155,10 +155,7 @@ class DeltaLakeClient(Outside):
     def _ensure_table(self) -> DeltaTable:
         """Create the table if it is missing. An existing one must be empty or belong to this sink."""
         if self._store is not None and not self._store.supports_conditional_put():
-            raise DestinationRefused(
-                f"{self._where}: the store ignores If-None-Match and overwrote an existing object, so one of two "
-                "concurrent commits would be lost; nothing was sent. Use a store that supports conditional writes."
-            )
+            raise self._store.unconditional(self._where)
         table = self._table()
         if table is None:
             schema = pa.schema([field.with_nullable(True) for field in arrow_schema(self._owner.columns)])
@@ -281,7 +278,7 @@ class DeltaLakeClient(Outside):
         if now.version() == version:
             # There was no conflict, so the table itself rejects this write.
             raise self._refused(error) from error
-        raise _ConcurrentChange(
+        raise ConcurrentChange(
             f"{self._where}: another writer changed the table concurrently; the delivery will be retried"
         ) from error
 
@@ -296,7 +293,7 @@ class DeltaLakeClient(Outside):
         """Check that existing columns have exactly the written types, and return whether the column sets are equal."""
         table_schema, renamed = pa.schema(table.schema().to_arrow()), dict(self._owner.renamed)
         by_folded_name = {name.casefold(): name for name in table_schema.names}
-        remedy = (
+        remedy = self._owner.remedy(
             "Run `ratchet detach` and use another directory, or move the table away and run `ratchet attach --anew`."
         )
         for field in arrow_schema(columns):
@@ -393,10 +390,10 @@ class _Rows(Iterator[pa.RecordBatch]):
                 )
 
 
-def _retry_conflicts(change: Callable[[], T]) -> T:
+def retry_conflicts(change: Callable[[], T]) -> T:
     """Run a change, and retry it if the table was modified concurrently."""
     for _ in range(_ATTEMPTS - 1):
-        with suppress(_ConcurrentChange):
+        with suppress(ConcurrentChange):
             return change()
     return change()
 

@@ -54,6 +54,9 @@ class DeltaLakeConfig(Destination, ABC, frozen=True):
     def address(self) -> str:
         return f"delta:{self.name}"
 
+    def misfit_as_into(self) -> None:
+        return None
+
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         unfit = partition_problem(self.partition_by, fields)
         return f"{self.address}: {unfit}" if unfit else None

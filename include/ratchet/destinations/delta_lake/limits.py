@@ -14,10 +14,9 @@ from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.output_values import OutputValues
 from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.destinations.port import Owner
-from ratchet.destinations.storage.s3 import ObjectStore, is_in_store, place_of
+from ratchet.destinations.storage.s3 import KEY_LIMIT, ObjectStore, is_in_store, place_of
 from ratchet.errors import DestinationUnreachable
 
-_S3_KEY_BYTES = 1024
 _DATA_FILE = "/part-00000-00000000-0000-0000-0000-000000000000-c000.snappy.parquet"
 _QUICK = {"timeout": "5s", "max_retries": "1", "retry_timeout": "5s"}
 
@@ -32,7 +31,7 @@ def read_rules(config: DeltaLakeConfig, owner: Owner, store: ObjectStore | None)
     from deltalake import DeltaTable
     from deltalake.exceptions import TableNotFoundError
 
-    from ratchet.destinations.delta_lake.errors import summarize
+    from ratchet.destinations.storage.errors import summarize
 
     storage = Storage.of(config.name, store)
     options = storage.options and storage.options | _QUICK
@@ -61,7 +60,7 @@ def _partition_rules(location: str, columns: Sequence[str], properties: dict[str
         # Such a table has random directory names.
         name_bytes = path_bytes = None
     elif is_in_store(location):
-        name_bytes, path_bytes = None, _S3_KEY_BYTES - len(place_of(location)[1] + change_data + _DATA_FILE)
+        name_bytes, path_bytes = None, KEY_LIMIT - len(place_of(location)[1] + change_data + _DATA_FILE)
     else:
         # A local file has a suffix while it is written.
         name_bytes, path_bytes = NAME_BYTES, PATH_BYTES - len(f"{location}{change_data}{_DATA_FILE}#1".encode())

@@ -1,4 +1,4 @@
-"""The destination for Parquet, CSV and JSON files in a directory."""
+"""The destination for Parquet, CSV and JSON files in a directory or an object store."""
 
 from __future__ import annotations
 
@@ -9,13 +9,15 @@ from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.files.config import FilesConfig
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
+from ratchet.destinations.storage.s3 import VERSIONING_ADVICE, ObjectStore, is_in_store
 
 
 class Files(FilesConfig, frozen=True):
-    """Files that receive every row of an Append, with one directory `data/ratchet_version=N` per commit.
+    """Files that receive every row of an Append, in a directory or an object store.
 
     Its name is a directory that all Airflow processes see under the same path. Point readers at its `data`
-    subdirectory.
+    subdirectory, which gains one directory per commit. Or it is an S3-compatible location such as
+    `s3://bucket/orders`, whose committed files `ratchet files` lists.
     """
 
     def dataset(self, by: str) -> Dataset:
@@ -30,8 +32,12 @@ class Files(FilesConfig, frozen=True):
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         # Loading a spec must not import Arrow.
         from ratchet.destinations.files.client import FilesClient
+        from ratchet.destinations.files.store import StoreFilesClient
 
-        yield FilesClient(self, owner)
+        if is_in_store(self.name):
+            yield StoreFilesClient(self, owner, ObjectStore.at(self.name, by))
+        else:
+            yield FilesClient(self, owner)
 
     def erasure_advice(self, *, keyed: bool) -> str:
-        return "Then remove file system snapshots and backups."
+        return VERSIONING_ADVICE if is_in_store(self.name) else "Then remove file system snapshots and backups."

@@ -1,6 +1,6 @@
 """Writes each change to a directory as a new version, in three steps.
 
-1. Write and sync the rows in a hidden directory.
+1. Write and sync the rows in a hidden directory, or link there the files that Spark has staged.
 
 2. Commit by hard-linking the next version's log record, which only one writer can do. The record lists the directories
 to publish and to remove.
@@ -15,33 +15,24 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from pathlib import Path, PurePath
 from secrets import token_hex
 
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.files import rows as file_rows
+from ratchet.destinations.direct import Staged
+from ratchet.destinations.files.base import LoggedFiles
 from ratchet.destinations.files.config import LEVELS, FilesConfig
-from ratchet.destinations.files.log import (
-    DATA_DIRECTORY,
-    HIDDEN,
-    CorruptRecord,
-    File,
-    FileLog,
-    HardLinksUnsupported,
-    Layout,
-    Version,
-    sync,
-)
-from ratchet.destinations.files.writers import Writers
-from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
-from ratchet.errors import DestinationRefused, RatchetError
-
-_REMEDY = "Run `ratchet detach` and use another directory, or run `ratchet attach --anew` to rewrite all files."
+from ratchet.destinations.files.log import DATA_DIRECTORY, HIDDEN, STAGING, File, FileLog, Layout, Version
+from ratchet.destinations.port import Mark, Owner, Undecided
+from ratchet.destinations.storage.volume import Directory, sync
+from ratchet.destinations.storage.writers import DataFile
+from ratchet.sinks.staging import Attempt
 
 
-class FilesClient(Outside):
+class FilesClient(LoggedFiles):
     """A directory of data files and its log."""
 
     GONE = (
@@ -49,19 +40,12 @@ class FilesClient(Outside):
         "would write to the wrong location)"
     )
 
-    def __init__(self, config: FilesConfig, owner: Owner):
-        self._config, self._owner = config, owner
-        self._root = Path(config.name)
-        self._log = FileLog(self._root)
-        self._data, self._removed = self._root / DATA_DIRECTORY, self._root / HIDDEN / "removed"
+    _log: FileLog
 
-    def mark(self) -> Mark | None:
-        with self._translating_errors():
-            newest = self._newest()
-            if newest is None:
-                return None
-            self._publish(newest)
-            return newest.mark
+    def __init__(self, config: FilesConfig, owner: Owner):
+        self._root = Path(config.name)
+        super().__init__(config, owner, Directory(self._root), FileLog(self._root))
+        self._data, self._removed = self._root / DATA_DIRECTORY, self._root / HIDDEN / "removed"
 
     def look(self) -> Mark | None:
         with self._translating_errors():
@@ -85,18 +69,12 @@ class FilesClient(Outside):
             if newest is None or newest.mark != at:
                 return False
             self._publish(newest)
-            self._check_columns(newest.layout, change)
+            layout = self._layout(change.fields)
+            self._check_columns(newest.layout, layout)
             replaced = self._directories_of(change.txid) if change.replaces else ()
-            return self._add(newest, to, change, replaced, change.txid)
-
-    def counted(self) -> Iterator[tuple[int, int]]:
-        """Count from the log. A file that is missing or has the wrong size counts as empty."""
-        with self._translating_errors():
-            for directory in self._versions():
-                version = self._log.read(int(directory.partition("=")[2]))
-                for file in version.files:
-                    txid = int(PurePath(file.path).parts[0].partition("=")[2])
-                    yield txid, file.rows if _has_size(self._data / directory / file.path, file.bytes) else 0
+            return self._add(
+                newest, to, layout.with_columns_of(newest.layout), partial(self._write, change), replaced, change.txid
+            )
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._translating_errors():
@@ -109,54 +87,58 @@ class FilesClient(Outside):
                 self._publish(newest)
             if content is None:
                 return self._log.add(self._version(self._next_number(newest), to, layout=newest and newest.layout))
-            return self._add(newest, to, content, tuple(self._versions()), None)
-
-    def _check_free(self, names: Iterable[str]) -> None:
-        """Raise DestinationRefused if any of the names is visible to readers."""
-        visible = [name for name in names if not name.startswith(("_", "."))]
-        if visible:
-            raise DestinationRefused(
-                f"{self._where} already contains {visible[0]} and does not belong to this pipeline. Use another "
-                "directory, or move its contents away."
+            return self._add(
+                newest, to, self._layout(content.fields), partial(self._write, content), tuple(self._versions()), None
             )
 
-    def _newest(self) -> Version | None:
-        """Return the latest version. Raises DestinationRefused if another sink owns the directory."""
-        try:
-            newest = self._log.newest()
-        except CorruptRecord as error:
-            raise DestinationRefused(
-                f"{self._where}: {error}. Restore it from a backup, or move the directory away and run `ratchet attach "
-                "--anew`."
-            ) from error
-        if newest is not None and (newest.pipeline, newest.sink) != (self._owner.pipeline, self._owner.sink):
-            raise DestinationRefused(
-                f"{self._where} is already a destination of {newest.pipeline}: {newest.sink}. Use another directory, "
-                "or move this one away if that sink no longer uses it."
-            )
-        return newest
+    def files(self) -> Iterator[File]:
+        with self._translating_errors():
+            for directory in sorted(self._versions(), key=_number_of):
+                for file in self._log.read(_number_of(directory)).files:
+                    path = f"{DATA_DIRECTORY}/{directory}/{file.path}"
+                    # A replay removes the directory of its transaction from an earlier version.
+                    if (self._data / directory / PurePath(file.path).parts[0]).is_dir():
+                        yield file.model_copy(update={"path": path})
 
-    def _version(self, number: int, to: Mark, **more: object) -> Version:
-        ownership = {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "step": to.step, "token": to.token}
-        return Version.model_validate({"number": number, **ownership, **more})
+    def _commit(self, newest: Version, to: Mark, staged: Staged, layout: Layout | None, files: list[DataFile]) -> bool:
+        replaced = self._directories_of(staged.txid) if staged.replaces else ()
+        return self._add(newest, to, layout, partial(self._link, files), replaced, staged.txid)
+
+    def _attempts(self) -> list[str]:
+        return _names(self._root / STAGING)
+
+    def _discard(self, attempts: list[Attempt]) -> None:
+        # Published files are links, and stay.
+        for attempt in attempts:
+            _remove(self._root / STAGING / str(attempt))
 
     def _next_number(self, newest: Version | None) -> int:
         """Return a version number that no directory uses, even if the log has been lost."""
         if newest is not None:
             return newest.number + 1
-        return max((int(name.partition("=")[2]) for name in self._versions()), default=-1) + 1
+        return max(map(_number_of, self._versions()), default=-1) + 1
 
     def _add(
-        self, newest: Version | None, to: Mark, content: Content, takes: tuple[str, ...], txid: int | None
+        self,
+        newest: Version | None,
+        to: Mark,
+        layout: Layout | None,
+        fill: Callable[[Path], tuple[File, ...]],
+        takes: tuple[str, ...],
+        txid: int | None,
     ) -> bool:
-        """Write the rows and commit their version. Returns False, changing nothing, if another writer won."""
-        number, layout = self._next_number(newest), self._layout(content)
-        if txid is not None and newest is not None and newest.layout is not None:
-            layout = layout.with_columns_of(newest.layout)
-        name = f"{number}-{token_hex(8)}"
+        """Fill a new directory and commit its version. Returns False, changing nothing, if another writer won."""
+        number = self._next_number(newest)
+        directory = self._log.incoming / f"{number}-{token_hex(8)}"
         try:
-            files = self._write(self._log.incoming / name, content)
-            brings = name if files else None
+            try:
+                files = fill(directory)
+                if files:
+                    sync(directory.parent)
+            except BaseException:
+                _remove(directory)
+                raise
+            brings = directory.name if files else None
             more = {"txid": txid, "layout": layout, "brings": brings, "takes": takes, "files": files}
             version = self._version(number, to, **more)
             # If this fails the files must stay, because the record may exist.
@@ -170,59 +152,24 @@ class FilesClient(Outside):
             self._publish(version)
             self._clean_up(version)
         else:
-            _remove(self._log.incoming / name)
+            _remove(directory)
         return committed
 
-    def _write(self, directory: Path, content: Content) -> tuple[File, ...]:
-        """Write the rows into a new directory, and remove it on failure."""
-        file_format, by = self._config.format, self._config.partition_by
-        header = file_rows.header_of(content.fields, by) if file_format == "csv" else b""
-        writers = Writers(directory, file_format, header)
-        try:
-            with closing(file_rows.rows_of(content, self._config, self._where)) as rows:
-                for path, batch in rows:
-                    writers.write(path, batch)
-            content.end_trial()
-            files = writers.finish()
-            if files:
-                sync(directory.parent)
-            return files
-        except BaseException:
-            writers.abandon()
-            _remove(directory)
-            raise
+    def _write(self, content: Content, directory: Path) -> tuple[File, ...]:
+        return self._write_content(Directory(directory), "", content)
 
-    def _layout(self, content: Content) -> Layout:
-        columns = {column.name: str(column.type) for column in content.fields}
-        return Layout(format=self._config.format, partition_by=self._config.partition_by, columns=columns)
-
-    def _check_columns(self, before: Layout | None, content: Content) -> None:
-        """Check that readers of the existing files can also read the new ones."""
-        now = self._layout(content)
-        if before is None:
-            return
-        if before.format != now.format:
-            raise DestinationRefused(f"{self._where} contains {before.format} files, not {now.format}. {_REMEDY}")
-        if before.partition_by != now.partition_by:
-            partitionings = [", ".join(layout.partition_by) or "nothing" for layout in (before, now)]
-            raise DestinationRefused(
-                f"{self._where} is partitioned by {partitionings[0]}, not by {partitionings[1]}. {_REMEDY}"
-            )
-        renamed, by_folded_name = dict(self._owner.renamed), {name.casefold(): name for name in before.columns}
-        for name, kind in now.columns.items():
-            existing_name = by_folded_name.get(name.casefold())
-            if existing_name is None and renamed.get(name) in before.columns:
-                raise DestinationRefused(
-                    f"{self._where} has no column {name} (renamed from {renamed[name]}). {_REMEDY}"
-                )
-            if existing_name is not None and existing_name != name:
-                raise DestinationRefused(
-                    f"{self._where} has a column {existing_name}, which differs from {name} only in case. {_REMEDY}"
-                )
-            if existing_name is not None and before.columns[name] != kind:
-                raise DestinationRefused(
-                    f"{self._where}: column {name} is {before.columns[name]}, but the sink writes {kind}. {_REMEDY}"
-                )
+    def _link(self, staged: list[DataFile], directory: Path) -> tuple[File, ...]:
+        """Hard-link staged files, which stay in place for another attempt until their version is committed."""
+        files: list[File] = []
+        for number, file in enumerate(staged):
+            _, *levels, _ = PurePath(file.path).relative_to(STAGING).parts
+            path = PurePath(*levels, f"part-{number:05d}.parquet")
+            (directory / path).parent.mkdir(parents=True, exist_ok=True)
+            os.link(self._root / file.path, directory / path)
+            files.append(File(path=str(path), rows=file.rows, bytes=file.bytes))
+        for each, _, _ in os.walk(directory):
+            sync(Path(each))
+        return tuple(files)
 
     def _versions(self) -> list[str]:
         level = f"{LEVELS[0]}="
@@ -263,31 +210,9 @@ class FilesClient(Outside):
             with suppress(OSError):
                 (self._data / version).rmdir()
 
-    @property
-    def _where(self) -> str:
-        return f"{self._owner}: {self._config.address}"
 
-    @contextmanager
-    def _translating_errors(self) -> Iterator[None]:
-        try:
-            yield
-        except (RatchetError, Undecided):
-            raise
-        except HardLinksUnsupported as error:
-            raise DestinationRefused(
-                f"{self._where}: the file system does not support hard links ({error}), which are needed to detect "
-                "concurrent writers. Use a directory on another file system."
-            ) from error
-        except OSError as error:
-            raise no_answer(self._where, str(error.strerror or error)) from error
-
-
-def _has_size(path: Path, size: int) -> bool:
-    """Whether the file exists with this size in bytes."""
-    try:
-        return path.stat().st_size == size
-    except FileNotFoundError:
-        return False
+def _number_of(directory: str) -> int:
+    return int(directory.partition("=")[2])
 
 
 def _names(directory: Path) -> list[str]:

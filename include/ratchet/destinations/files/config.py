@@ -11,6 +11,7 @@ from pydantic import field_validator, model_validator
 from ratchet.destinations.compatibility import unfit_for_json
 from ratchet.destinations.port import Destination
 from ratchet.destinations.storage.local import normalize_directory, partition_problem
+from ratchet.destinations.storage.s3 import check_connection, is_in_store, normalize_url
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -23,6 +24,7 @@ class FilesConfig(Destination, ABC, frozen=True):
     """The settings of `Files`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True
+    has_own_staging: ClassVar[bool] = True
     kind: Literal["files"] = "files"
     format: FileFormat = "parquet"
     """The file format. CSV has a header line, and JSON has one object per line."""
@@ -32,6 +34,8 @@ class FilesConfig(Destination, ABC, frozen=True):
     """
     spreadsheet_safe: bool = False
     """For CSV: put an apostrophe before text that a spreadsheet would run as a formula. Numbers are unchanged."""
+    store: str | None = None
+    """The ID of the `aws` connection to the object store. Omit it for a directory."""
 
     @model_validator(mode="after")
     def _escapes_only_csv(self) -> FilesConfig:
@@ -41,13 +45,13 @@ class FilesConfig(Destination, ABC, frozen=True):
 
     @field_validator("name")
     @classmethod
-    def _is_directory(cls, name: str) -> str:
-        if "://" in name:
-            raise ValueError(
-                f"{name!r}: an object store publishes files one at a time, so readers would see partial commits. Use "
-                "DeltaLake there, or a directory such as /lake/orders"
-            )
-        return normalize_directory(name)
+    def _normalize_name(cls, name: str) -> str:
+        return normalize_url(name) if is_in_store(name) else normalize_directory(name)
+
+    @model_validator(mode="after")
+    def _check_store(self) -> FilesConfig:
+        check_connection(self.name, self.store)
+        return self
 
     @field_validator("partition_by", mode="before")
     @classmethod
@@ -56,15 +60,20 @@ class FilesConfig(Destination, ABC, frozen=True):
 
     @property
     def reached_by(self) -> ReachedBy:
-        return "path"
+        return "aws" if is_in_store(self.name) else "path"
 
     @property
-    def connection(self) -> None:
-        return None
+    def connection(self) -> str | None:
+        return self.store
 
     @property
     def address(self) -> str:
         return f"files:{self.name}"
+
+    def misfit_as_into(self) -> str | None:
+        if self.format == "parquet":
+            return None
+        return f"{self.address}: Spark writes only Parquet directly. Use to= for {self.format.upper()} files"
 
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         if key:

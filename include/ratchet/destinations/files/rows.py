@@ -1,24 +1,19 @@
 """Splits rows by partition directory, as Arrow columns for Parquet and as text lines for CSV and JSON."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import csv
 import io
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Sequence
 from contextlib import closing
-from urllib.parse import quote
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from ratchet.destinations import sql_encoding
 from ratchet.destinations.arrow_rows import arrow_rows, read_csv
 from ratchet.destinations.content import Content
 from ratchet.destinations.files.config import LEVELS, FilesConfig
-from ratchet.destinations.partition_paths import NAME_BYTES, NULL_PARTITION
+from ratchet.destinations.partition_paths import split_by_partition
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.types import SENT, TXID
 from ratchet.spec.columns import Column
@@ -30,6 +25,11 @@ LINE, _UNFIT = "_ratchet_line", "_ratchet_unfit"
 def stored_columns(fields: Sequence[Column], partition_by: Sequence[str]) -> tuple[Column, ...]:
     """Return the columns stored in files, in order: all except the partition columns."""
     return tuple(column for column in (*fields, *SENT) if column.name not in partition_by)
+
+
+def levels_of(partition_by: Sequence[str]) -> list[tuple[str, str]]:
+    """Return the directory levels below a version, each with the column that names it."""
+    return [(LEVELS[1], TXID.name), *((name, name) for name in partition_by)]
 
 
 def header_of(fields: Sequence[Column], partition_by: Sequence[str]) -> bytes:
@@ -47,7 +47,7 @@ def rows_of(content: Content, config: FilesConfig, where: str) -> Generator[tupl
         _arrow(content, partition_by, where) if file_format == "parquet" else _lines(content, config, where)
     ) as batches:
         for batch in batches:
-            for directory, part in _split_by_partition(batch, partition_by, where):
+            for directory, part in split_by_partition(batch, levels_of(partition_by), where):
                 names = [column.name for column in columns] if file_format == "parquet" else [LINE]
                 yield directory, part.select(names)
 
@@ -83,43 +83,3 @@ def _lines(content: Content, config: FilesConfig, where: str) -> Generator[pa.Re
                     "rows in the transform, or use Parquet."
                 )
             yield pa.RecordBatch.from_pydict(arrays)
-
-
-def _split_by_partition(
-    batch: pa.RecordBatch, partition_by: Sequence[str], where: str
-) -> Iterator[tuple[str, pa.RecordBatch]]:
-    levels = [(LEVELS[1], TXID.name), *((name, name) for name in partition_by)]
-    directories = [_directory_names(level, batch.column(name), where) for level, name in levels]
-    encoded = pc.binary_join_element_wise(*directories, "/").dictionary_encode()
-    if len(encoded.dictionary) == 1:
-        yield encoded.dictionary[0].as_py(), batch
-        return
-    # The sort is stable, so it preserves the order within a directory.
-    batch, start = batch.take(pc.sort_indices(encoded.indices)), 0
-    counts = {count["values"]: count["counts"] for count in pc.value_counts(encoded.indices).to_pylist()}
-    for number, directory in enumerate(encoded.dictionary.to_pylist()):
-        yield directory, batch.slice(start, counts[number])
-        start += counts[number]
-
-
-def _directory_names(level: str, values: pa.Array, where: str) -> pa.Array:
-    """Return the Hive-style directory name of each value."""
-    encoded = values.dictionary_encode(null_encoding="encode")
-    texts = [_directory_name(level, value, where) for value in encoded.dictionary.cast(pa.string()).to_pylist()]
-    return pa.array(texts, pa.string()).take(encoded.indices)
-
-
-def _directory_name(level: str, value: str | None, where: str) -> str:
-    if value == "" or value == NULL_PARTITION:
-        description = value or "an empty string"
-        raise DestinationRefused(
-            f"{where}: partition column {level} contains {description}, which readers cannot distinguish from null; "
-            "nothing was sent. Replace it with null or another string in the transform."
-        )
-    name = f"{level}={NULL_PARTITION if value is None else quote(value, safe='')}"
-    if len(name.encode()) > NAME_BYTES:
-        raise DestinationRefused(
-            f"{where}: partition column {level} contains a string of {len(value or ''):,} characters, but a directory "
-            f"name is limited to {NAME_BYTES} bytes; nothing was sent. Partition by another column."
-        )
-    return name

@@ -33,8 +33,9 @@ class Iceberg(IcebergConfig, frozen=True):
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
         require("iceberg", f"Destination {self.address}")
         from ratchet.destinations.iceberg.client import IcebergClient
+        from ratchet.destinations.iceberg.publisher import IcebergPublisher
 
-        with IcebergClient.connected(self, owner, by) as client:
+        with (IcebergPublisher if owner.direct else IcebergClient).connected(self, owner, by) as client:
             yield client
 
     def erasure_advice(self, *, keyed: bool) -> str:

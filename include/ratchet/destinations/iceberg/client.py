@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from typing import Self
 
 from pyiceberg.catalog import Catalog
 from pyiceberg.exceptions import (
@@ -24,13 +25,13 @@ from pyiceberg.exceptions import (
     UnauthorizedError,
 )
 from pyiceberg.expressions import NotNull
-from pyiceberg.manifest import ManifestFile
+from pyiceberg.manifest import DataFile, ManifestFile
 from pyiceberg.partitioning import PartitionField, PartitionSpec
 from pyiceberg.schema import Schema
 from pyiceberg.table import Table, TableProperties, Transaction
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Operation
-from pyiceberg.table.update import AssertTableUUID
+from pyiceberg.table.update import AssertCurrentSchemaId, AssertDefaultSpecId, AssertTableUUID
 from pyiceberg.table.update.snapshot import _MergeAppendFiles, _OverwriteFiles
 from pyiceberg.transforms import parse_transform
 from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
@@ -56,7 +57,7 @@ from ratchet.spec.columns import Column
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner. Snapshot summaries have them too, with the txid."""
-_ATTEMPTS = 5
+ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
 
 
@@ -73,7 +74,7 @@ class IcebergClient(Outside):
 
     @classmethod
     @contextmanager
-    def connected(cls, config: IcebergConfig, owner: Owner, by: str) -> Generator[IcebergClient]:
+    def connected(cls, config: IcebergConfig, owner: Owner, by: str) -> Generator[Self]:
         """Open the table, given the catalog's properties as JSON."""
         where = f"{owner}: {config.address}"
         with ExitStack() as stack:
@@ -139,7 +140,7 @@ class IcebergClient(Outside):
         table = self._table() or self._create_table()
         if table is None or read_mark(table) is not None or PIPELINE in table.properties:
             return
-        self._check_columns(_SingleAttempt(table), self._owner.columns)
+        self._check_columns(SingleAttempt(table), self._owner.columns)
         if any(table.scan().plan_files()):
             raise DestinationRefused(
                 f"{self._where} already contains rows that this pipeline did not write. Use another table, or delete "
@@ -171,11 +172,11 @@ class IcebergClient(Outside):
     def _write(self, at: Mark | None, to: Mark, content: Content | None, deletion: Deletion | None) -> bool:
         """Add the rows, apply the deletion and move the marker. Returns False if the marker is not `at`."""
         files: DataFiles | None = None
-        for _ in range(_ATTEMPTS):
+        for _ in range(ATTEMPTS):
             table = self._table()
             if (None if table is None else read_mark(table)) != at or table is None:
                 return False
-            transaction = _SingleAttempt(table)
+            transaction = SingleAttempt(table)
             if content is not None:
                 schema = self._check_columns(transaction, content.columns)
                 if files is None:
@@ -184,14 +185,17 @@ class IcebergClient(Outside):
                 elif _layout(files.metadata) != _layout(transaction.table_metadata):
                     break
                 content.end_trial()
-            self._stage(transaction, to, content, files, deletion)
+            self._stage(transaction, to, content and content.until, files.done if files else [], deletion)
             try:
                 transaction.commit_once()
             except CommitFailedException:
                 # Compare the marker again, which the library's own retry would not do.
                 continue
             return True
-        raise DestinationUnreachable(
+        raise self._conflict()
+
+    def _conflict(self) -> DestinationUnreachable:
+        return DestinationUnreachable(
             f"{self._where}: another writer changed the table concurrently; the delivery will be retried"
         )
 
@@ -204,19 +208,18 @@ class IcebergClient(Outside):
 
     def _stage(
         self,
-        transaction: _SingleAttempt,
+        transaction: SingleAttempt,
         to: Mark,
-        content: Content | None,
-        files: DataFiles | None,
+        txid: int | None,
+        added: list[DataFile],
         deletion: Deletion | None,
     ) -> None:
         owner_properties = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
         properties = {**owner_properties, STEP: str(to.step), TOKEN: str(to.token)}
-        summary = {**properties, "ratchet.txid": str(content.until)} if content else properties
-        added = files.done if files else []
+        summary = {**properties, "ratchet.txid": str(txid)} if txid is not None else properties
         dropped = []
-        if files is not None and deletion is not None:
-            rewritten = DataFiles(files.io, transaction.table_metadata, self._where)
+        if deletion is not None:
+            rewritten = DataFiles(transaction._table.io, transaction.table_metadata, self._where)
             dropped = rewritten.without_rows(deletion)
             added = [*added, *rewritten.done]
         transaction.set_properties(properties | rollback_evidence(transaction._table, added, dropped))
@@ -230,7 +233,7 @@ class IcebergClient(Outside):
             snapshot.append_data_file(file)
         snapshot.commit()
 
-    def _check_columns(self, transaction: _SingleAttempt, columns: Sequence[Column]) -> Schema:
+    def _check_columns(self, transaction: SingleAttempt, columns: Sequence[Column]) -> Schema:
         """Check the types of existing columns, add missing ones, and return the schema to write."""
         table_schema, renamed = transaction.table_metadata.schema(), dict(self._owner.renamed)
         by_folded_name = {field.name.casefold(): field for field in table_schema.fields}
@@ -276,14 +279,19 @@ class IcebergClient(Outside):
         return _translating_errors(self._where, self._owner)
 
 
-class _SingleAttempt(Transaction):
+class SingleAttempt(Transaction):
     """A transaction that is never rebased onto concurrent commits."""
 
     def commit_once(self) -> None:
         """Commit, or raise CommitFailedException if the table has changed."""
-        self._table._do_commit(
-            self._updates, (*self._requirements, AssertTableUUID(uuid=self._table.metadata.table_uuid))
+        metadata = self._table.metadata
+        layout = (
+            AssertTableUUID(uuid=metadata.table_uuid),
+            AssertCurrentSchemaId.model_validate({"current-schema-id": metadata.current_schema_id}),
+            AssertDefaultSpecId.model_validate({"default-spec-id": metadata.default_spec_id}),
         )
+        requirements = {type(each): each for each in (*layout, *self._requirements)}
+        self._table._do_commit(self._updates, tuple(requirements.values()))
 
 
 @contextmanager

@@ -123,6 +123,9 @@ class IcebergConfig(Destination, ABC, frozen=True):
     def parts(self) -> tuple[Part, ...]:
         return tuple(map(parse_partition, self.partition_by))
 
+    def misfit_as_into(self) -> None:
+        return None
+
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         known = {column.name: column for column in fields}
         by_folded_name: dict[str, str] = {}

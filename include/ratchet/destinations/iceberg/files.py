@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from typing import Any
@@ -71,7 +72,7 @@ class DataFiles:
         sizes: dict[_Key, int] = {}
         for table in _grouped(batches, PARTITION_BYTES):
             for batch in table.combine_chunks().to_batches():
-                for key, rows in self._split_by_partition(batch, schema):
+                for key, rows in self.split_by_partition(batch, schema):
                     buffered.setdefault(key, []).append(rows)
                     sizes[key] = sizes.get(key, 0) + rows.nbytes
             while sum(sizes.values()) >= BYTES:
@@ -123,31 +124,16 @@ class DataFiles:
         self.done.append(self._file(batches, schema, Record(*key), spec_id))
 
     def _file(self, batches: Iterator[pa.RecordBatch], schema: Schema, partition: Record, spec_id: int) -> DataFile:
-        location = load_location_provider(self.metadata.location, self.metadata.properties)
-        path = location.new_data_location(f"00000-{next(self._numbers)}-{self._write}.parquet")
-        output = self.io.new_output(path)
-        writer = ParquetFormatWriter(output, schema, self.metadata.properties)
-        unbounded: set[int] = set()
-        with writer:
+        name = f"00000-{next(self._numbers)}-{self._write}.parquet"
+        output = ParquetOutput(self, name, schema, partition, spec_id)
+        try:
             for rows in _grouped(batches, BYTES):
-                writer.write(rows)
-                unbounded.update(_fields_without_bounds(rows.columns, schema.fields))
-        statistics = writer.result()
-        _correct_bounds(statistics, unbounded)
-        return DataFile.from_args(
-            content=DataFileContent.DATA,
-            file_path=path,
-            file_format=FileFormat.PARQUET,
-            partition=partition,
-            file_size_in_bytes=len(output),
-            sort_order_id=None,
-            spec_id=spec_id,
-            equality_ids=None,
-            key_metadata=None,
-            **statistics.to_serialized_dict(),
-        )
+                output.write(rows)
+            return output.finish()
+        finally:
+            output.abandon()
 
-    def _split_by_partition(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
+    def split_by_partition(self, batch: pa.RecordBatch, schema: Schema) -> Iterator[tuple[_Key, pa.RecordBatch]]:
         """Yield each partition's values, in Iceberg's representation, and its rows."""
         parts = self.metadata.spec().fields
         if not parts:
@@ -178,6 +164,49 @@ class DataFiles:
                 return _time_partition(part.transform, values, isinstance(kind, DateType))
             case transform:
                 return transform.pyarrow_transform(kind)(values)
+
+
+class ParquetOutput:
+    """One new data file of a table."""
+
+    def __init__(self, table: DataFiles, name: str, schema: Schema, partition: Record, spec_id: int):
+        metadata = table.metadata
+        self._path = load_location_provider(metadata.location, metadata.properties).new_data_location(name)
+        self._schema, self._partition, self._spec_id = schema, partition, spec_id
+        self._output = table.io.new_output(self._path)
+        self._writer = ParquetFormatWriter(self._output, schema, metadata.properties)
+        self._unbounded: set[int] = set()
+
+    @property
+    def size(self) -> int:
+        """The bytes written so far."""
+        return self._writer._fos.tell() if self._writer._fos else 0
+
+    def write(self, rows: pa.Table) -> None:
+        self._writer.write(rows)
+        self._unbounded.update(_fields_without_bounds(rows.columns, self._schema.fields))
+
+    def finish(self) -> DataFile:
+        """Close the file and describe it."""
+        statistics = self._writer.close()
+        _correct_bounds(statistics, self._unbounded)
+        return DataFile.from_args(
+            content=DataFileContent.DATA,
+            file_path=self._path,
+            file_format=FileFormat.PARQUET,
+            partition=self._partition,
+            file_size_in_bytes=len(self._output),
+            sort_order_id=None,
+            spec_id=self._spec_id,
+            equality_ids=None,
+            key_metadata=None,
+            **statistics.to_serialized_dict(),
+        )
+
+    def abandon(self) -> None:
+        """Close the file if it is still open. No snapshot will refer to it."""
+        with suppress(OSError, ValueError):
+            self._writer.close()
 
 
 def _fields_without_bounds(columns: Sequence[pa.ChunkedArray], fields: Sequence[NestedField]) -> Iterator[int]:

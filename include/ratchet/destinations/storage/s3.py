@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from uuid import uuid4
 
 from ratchet.destinations.connections import Connections, ConnectionType
-from ratchet.errors import SettingsError
+from ratchet.errors import DestinationRefused, SettingsError
 
 if TYPE_CHECKING:
     from obstore.store import S3Config, S3Store
@@ -39,8 +39,10 @@ _BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outp
 """The host of an access point, which leads to one bucket without naming it."""
 _KEY = re.compile(r"[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*")
 """The characters that all clients encode identically."""
+KEY_LIMIT = 1024
+"""The longest key that S3 allows, in bytes."""
 _KEY_BYTES = 700
-"""S3 allows 1,024 bytes per key. The rest is reserved for paths within the table."""
+"""The longest prefix. The rest of a key is reserved for paths within the table."""
 _SUPPORTED_EXTRAS = (
     "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
 )
@@ -114,6 +116,13 @@ class ObjectStore:
         with suppress(BaseError):
             obstore.delete(store, key)
         return supported
+
+    def unconditional(self, where: str) -> DestinationRefused:
+        """Return the error for a store that fails `supports_conditional_put`."""
+        return DestinationRefused(
+            f"{where}: the store ignores If-None-Match and overwrote an existing object, so one of two concurrent "
+            "commits would be lost; nothing was sent. Use a store that supports conditional writes."
+        )
 
     @property
     def url(self) -> str:

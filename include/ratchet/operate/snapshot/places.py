@@ -42,6 +42,8 @@ class Unknown(StrEnum):
     """There is none: the transform gave none, or a later record of its key in the same transaction replaced it."""
     EXPIRED = "expired"
     """The rows were older than the sink keeps them."""
+    DIRECT = "direct"
+    """The rows are only in the sink's destination."""
 
 
 @dataclass(frozen=True)
@@ -215,6 +217,8 @@ def _found(
     query = sink.rows_at(spec.name, row.txid, partition, offset)
     if row.state != State.COMMITTED:
         return Found(sink.name, (), Unknown.NOT_COMMITTED)
+    if sink.is_direct:
+        return Found(sink.name, (), Unknown.DIRECT)
     if query is None:
         return Found(sink.name, (), Unknown.COMBINED)
     # Where revisions have moved rows about, PostgreSQL would read the whole table.

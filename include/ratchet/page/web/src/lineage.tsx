@@ -17,6 +17,7 @@ const NO_ROWS: Record<string, string> = {
   merged: "Compacted into one row per key",
   replaced: "No row: the transform produced none, or a later record replaced it",
   expired: "Expired under the sink's retention",
+  direct: "Not in PostgreSQL: filter the destination by this _txid and _offset",
 };
 
 /** The search is kept in the URL so that it can be shared. */
