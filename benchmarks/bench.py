@@ -34,7 +34,7 @@ class Aim:
     """
 
     of: str
-    what: Literal["times as fast as", "times the time of", "times the memory of", "seconds", "MiB"]
+    what: Literal["times as fast as", "times the time of", "times the memory of", "seconds", "MiB", "MB"]
     bound: float
     beside: str = ""
 

@@ -15,6 +15,7 @@ from sqlalchemy import select
 
 from benchmarks.backlog import Backlog
 from benchmarks.table import renew, spec_of
+from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import events, slices, transactions
@@ -39,6 +40,16 @@ SLOTS = 2
 """Slices that are worked on at once: one for each core."""
 SESSION = "bench"
 """All runs share one kept session, as the runs of one pipeline do."""
+
+
+@dataclass(frozen=True)
+class _Servers(Servers):
+    """Opens direct destinations in the same way as the commit."""
+
+    opens: Open = nowhere
+
+    def open(self, destination: Destination, owner: Owner) -> Reach:
+        return self.opens(destination, owner)
 
 
 @dataclass
@@ -123,7 +134,7 @@ class Drain:
         if isinstance(work, NothingToDo):
             raise RuntimeError(work.message)
         session = self._session()
-        run = partial(run_slice, session, self.spec, work, self._ledger.url, Servers(self.kafka))
+        run = partial(run_slice, session, self.spec, work, self._ledger.url, _Servers(self.kafka, opens=self.opens))
         self._timed("process", lambda: process_slice(self._ledger, self.spec, work, run))
 
     def _commit(self, claim: Claim) -> None:

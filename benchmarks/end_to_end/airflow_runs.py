@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import time
 from collections.abc import Iterable
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import psycopg
 
+from benchmarks import lakes
 from benchmarks.backlog import Backlog
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import build_spec
@@ -18,6 +20,7 @@ from benchmarks.latency import Runs
 from ratchet import Pipeline
 from ratchet.dev.stack import CHECKOUT, Stack
 
+LAKES = CHECKOUT / ".state" / "bench-airflow" / "lakes"
 _PACKAGE = "bench_pipelines"
 _POLL_SECONDS = 0.25
 _TIMEOUT_SECONDS = 1_800
@@ -32,9 +35,9 @@ _COMMITTED = """
 """The committed records, the undelivered commits, and the time of the last commit or delivery."""
 
 
-def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, str, str, str]:
+def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, ...]:
     """Return the arguments of `build_spec`."""
-    return workload.pipeline_name(is_warmup), workload.name, backlog.topic, workload.columns
+    return workload.pipeline_name(is_warmup), workload.name, backlog.topic, workload.columns, str(LAKES)
 
 
 def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> dict[str, str]:
@@ -58,6 +61,9 @@ def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> 
         "PYTHONPATH": str(folder),
         "RATCHET_PIPELINES": _PACKAGE,
         "AIRFLOW__CORE__DAGS_FOLDER": str(dags),
+        f"AIRFLOW_CONN_{lakes.CATALOG.upper()}": json.dumps(
+            {"conn_type": "iceberg", "extra": lakes.catalog_properties(LAKES)}
+        ),
         "AIRFLOW__CORE__EXECUTOR": "LocalExecutor",
     }
 

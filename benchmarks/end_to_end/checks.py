@@ -6,6 +6,8 @@ combines the row's other values, so a lost, repeated or altered row changes the 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 import numpy as np
 import psycopg
 import pyarrow as pa
@@ -56,9 +58,14 @@ def check_topic(topic: str, backlog: Backlog) -> None:
     with Kafka(backlog.kafka) as client:
         ranges = [OffsetRange(topic, p, 0, until) for p, until in client.offsets(topic).stable.items() if until]
     decoder = decoder_of(Json(COLUMNS), Use())
+    batches = ColumnarSource(backlog.kafka).read(ranges)
+    check_batches(topic, (decoder.decode(batch.column("_value")).columns for batch in batches), backlog)
+
+
+def check_batches(output: str, batches: Iterable[pa.RecordBatch], backlog: Backlog) -> None:
+    """Raise WrongOutput unless the batches hold each narrow record of the backlog once."""
     count = checksum = 0
-    for batch in ColumnarSource(backlog.kafka).read(ranges):
-        rows = decoder.decode(batch.column("_value")).columns
+    for rows in batches:
         columns = (
             rows["id"],
             pc.round(pc.multiply(rows["amount"], 100)),
@@ -66,9 +73,9 @@ def check_topic(topic: str, backlog: Backlog) -> None:
             pc.index_in(rows["account"], _ACCOUNT_NAMES),
             pc.index_in(rows["kind"], pa.array(KINDS)),
         )
-        count += batch.num_rows
+        count += rows.num_rows
         checksum += _narrow_checksum(*(column.cast(pa.int64()).fill_null(-1).to_numpy() for column in columns))
-    _compare(topic, (count, checksum), backlog)
+    _compare(output, (count, checksum), backlog)
 
 
 def _compare(output: str, actual: tuple[int, int] | None, backlog: Backlog) -> None:

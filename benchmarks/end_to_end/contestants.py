@@ -6,19 +6,20 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
+from pathlib import Path
 from typing import LiteralString
 
 import psycopg
 from psycopg import sql
 
-from benchmarks import wide
+from benchmarks import lakes, wide
 from benchmarks.backlog import CAP, PARTITIONS, Backlog
 from benchmarks.bench import Bench
 from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
-from benchmarks.end_to_end.workloads import FLINK, RATCHET, STREAMING, THREADS, Workload
+from benchmarks.end_to_end.workloads import DELTA, FLINK, RATCHET, STREAMING, THREADS, WORKLOADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, make, renew, spec_of
 from benchmarks.works.accumulate import check_totals
@@ -60,6 +61,7 @@ class Contest(Bench):
             is_warmup = records is warmup
             ratchet = partial(self._run_ratchet, is_warmup=is_warmup)
             run = {RATCHET: ratchet, FLINK: self._run_flink, STREAMING: self._run_streaming, THREADS: self._run_threads}
+            run[DELTA] = lambda _, records: ratchet(WORKLOADS[DELTA], records)
             measurement = run[name](workload, records)
             if not is_warmup:
                 measurements[name].append(measurement)
@@ -78,12 +80,15 @@ class Contest(Bench):
         topic = OUTPUT_PREFIX + spec.name
         if workload.name == "kafka":
             self._create_topic(topic)
+        lakes.empty(airflow_runs.LAKES)
         renew(self.url, spec)
         measurement = Measurement(*airflow_runs.drain(self.stack, spec, backlog.records))
         if workload.name == "kafka":
             checks.check_topic(topic, backlog)
             # The next run reuses the topic's name, so the commit marker must go too.
             self._delete_topics([topic, MARKS])
+        elif workload.name in lakes.KINDS:
+            self._check_lake(workload, backlog)
         else:
             self._check_table(workload, spec.sinks[0].name, backlog)
         self._drop_pipeline(spec)
@@ -121,6 +126,13 @@ class Contest(Bench):
                 seconds = self.driver.send(backlog, "kafka", topic)
             checks.check_topic(topic, backlog)
             return Measurement(seconds, cpu.seconds)
+        if workload.name in ("parquet", "delta"):
+            # Spark caches a Delta table's log by its path.
+            folder = airflow_runs.LAKES / str(time.time_ns())
+            with cpu:
+                seconds = self.driver.send(backlog, workload.name, str(folder / workload.name))
+            self._check_lake(workload, backlog, folder)
+            return Measurement(seconds, cpu.seconds)
         is_wide = backlog.form == "wide"
         columns = f"{wide.POSTGRES_COLUMNS}, _partition int, _offset bigint" if is_wide else PLAIN_COLUMNS
         make(self.url, {APPENDED: columns, STAGING: columns})
@@ -131,6 +143,10 @@ class Contest(Bench):
         self._check_table(workload, APPENDED, backlog)
         self._execute("drop table {}, {}", APPENDED, STAGING)
         return Measurement(seconds, cpu.seconds)
+
+    def _check_lake(self, workload: Workload, backlog: Backlog, folder: Path = airflow_runs.LAKES) -> None:
+        checks.check_batches(workload.name, lakes.batches(workload.name, folder), backlog)
+        lakes.empty(airflow_runs.LAKES)
 
     def _check_table(self, workload: Workload, table: str, backlog: Backlog) -> None:
         if workload.name == "accumulate":

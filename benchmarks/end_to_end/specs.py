@@ -5,14 +5,15 @@ Airflow's tasks import this module, so it must import no more than a user's spec
 
 from __future__ import annotations
 
+from benchmarks import lakes
 from ratchet import Accumulate, Append, Json, KafkaTopic, Pipeline, Topic, Upsert
 
 OUTPUT_PREFIX = "bench_output_"
 """The prefix of the topics that contestants write to."""
 
 
-def build_spec(name: str, workload: str, topic: str, columns: str) -> Pipeline:
-    """Return a pipeline that runs `workload` on a JSON topic and fills the table `NAME_rows`."""
+def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: str) -> Pipeline:
+    """Return a pipeline that runs `workload` on a JSON topic and fills the sink `NAME_rows`."""
     table = f"{name}_rows"
     match workload:
         case "accumulate":
@@ -21,6 +22,8 @@ def build_spec(name: str, workload: str, topic: str, columns: str) -> Pipeline:
             sink = Upsert(table, key="id bigint", columns=columns.removeprefix("id bigint, "), order="score")
         case "kafka":
             sink = Append(table, columns=columns, to=KafkaTopic(OUTPUT_PREFIX + name, key="account"))
+        case "parquet" | "delta" | "iceberg":
+            sink = Append(table, columns=columns, into=lakes.destination(workload, lake_folder))
         case _:
             sink = Append(table, columns=columns)
     transform = f"benchmarks.end_to_end.transforms:{name}" if workload == "dataframe" else None

@@ -8,8 +8,8 @@ from benchmarks import wide
 from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
 from benchmarks.bench import WARM_RECORDS, Aim
 
-RATCHET, FLINK, STREAMING, THREADS = CONTESTANTS = ("ratchet", "flink", "streaming", "threads")
-"""ratchet through Airflow, Apache Flink, Spark Structured Streaming, and ratchet with threads in place of Airflow."""
+RATCHET, FLINK, STREAMING, THREADS, DELTA = CONTESTANTS = ("ratchet", "flink", "streaming", "threads", "delta")
+"""ratchet through Airflow, Flink, Structured Streaming, ratchet with threads for Airflow, and its `delta` workload."""
 STRETCH_RECORDS = 40_000_000
 STRETCH_AIM = Aim(RATCHET, "times as fast as", 2, FLINK)
 """An additional target for `append`, from STRETCH_RECORDS on."""
@@ -61,6 +61,9 @@ WORKLOADS = {
         Workload("wide", {STREAMING: 3}, divisor=8, form="wide"),
         Workload("accumulate", {FLINK: 1}),
         Workload("upsert", {FLINK: 1}, divisor=4),
+        Workload("parquet", {STREAMING: 2.5}),
+        Workload("delta", {STREAMING: 2.5}),
+        Workload("iceberg", {DELTA: 0.834}),
         Workload("kafka", {STREAMING: 1}),
     )
 }

@@ -1,7 +1,21 @@
 """The measured works, a module each: what is done, by whom, and what is wanted of it."""
 
 from benchmarks.bench import Work
-from benchmarks.works import accumulate, append, avro, commit, memory, revision, sent, sinks, upsert, view
+from benchmarks.works import (
+    accumulate,
+    append,
+    avro,
+    commit,
+    direct,
+    executors,
+    memory,
+    revision,
+    sent,
+    serial,
+    sinks,
+    upsert,
+    view,
+)
 
 WORKS: dict[str, Work] = {
     "append": append.WORK,
@@ -17,5 +31,8 @@ WORKS: dict[str, Work] = {
     "parquet": sent.PARQUET,
     "delta": sent.DELTA,
     "iceberg": sent.ICEBERG,
+    "direct": direct.WORK,
+    "executors": executors.WORK,
+    "serial": serial.WORK,
 }
 """By the name that `make bench-threads WORKS=…` knows, in the order in which they are measured."""

@@ -1,4 +1,4 @@
-"""What a Spark worker holds at most: slices of 100,000 and of 5,000,000 records, in an Append and in an Upsert."""
+"""What a Spark worker holds at most: slices of 100,000 and of 5,000,000 records, in sinks of each kind."""
 
 from __future__ import annotations
 
@@ -9,10 +9,12 @@ from pathlib import Path
 
 import psutil
 
+from benchmarks import lakes
 from benchmarks.backlog import Backlog
 from benchmarks.bench import Aim, Bench, Figures, Work
 from benchmarks.drain import drained
 from benchmarks.table import append, check_rows, check_sums, renew, spec_of
+from benchmarks.works.direct import drain_into
 from benchmarks.works.upsert import latest
 from ratchet.spec.parts import DeclaredSink
 
@@ -38,19 +40,31 @@ def measure(bench: Bench) -> Figures:
                 if number:
                     figures.setdefault(_name(kind, size), []).append(held)
                     bench.tell(f"run {number}, {_name(kind, size)}: a worker held at most {held:.0f} MiB")
+        for kind in lakes.KINDS:
+            _reset_peaks(bench)
+            drain_into(bench, kind, backlogs[LARGE])
+            if number:
+                figures.setdefault(_name(kind, LARGE), []).append(_largest_peak(bench))
     return figures
+
+
+def _reset_peaks(bench: Bench) -> None:
+    for worker in _workers(bench):
+        Path(f"/proc/{worker.pid}/clear_refs").write_text("5")
+
+
+def _largest_peak(bench: Bench) -> float:
+    return max(_peak(worker) for worker in _workers(bench)) / 1024
 
 
 def _held(bench: Bench, backlog: Backlog, sink: DeclaredSink) -> float:
     """Drain the backlog, all of it in one slice, and say what the worker that has held most has held."""
-    for worker in _workers(bench):
-        # What it has held at most counts from here.
-        Path(f"/proc/{worker.pid}/clear_refs").write_text("5")
+    _reset_peaks(bench)
     spec = spec_of(f"bench_memory_{time.time_ns() // 10**6}", backlog, sink)
     spec = spec.model_copy(update={"max_records": backlog.records, "slice_records": backlog.records})
     renew(bench.url, spec)
     drained(bench.stack, backlog, spec=spec)
-    return max(_peak(worker) for worker in _workers(bench)) / 1024
+    return _largest_peak(bench)
 
 
 def _workers(bench: Bench) -> list[psutil.Process]:
@@ -92,6 +106,7 @@ WORK = Work(
             Aim(_name(kind, LARGE), "MiB", 400),
             Aim(_name(kind, LARGE), "times the memory of", 1.1, _name(kind, SMALL)),
         )
-    ),
+    )
+    + tuple(Aim(_name(kind, LARGE), "MiB", 400) for kind in lakes.KINDS),
     unit="MiB",
 )

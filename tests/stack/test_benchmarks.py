@@ -39,7 +39,14 @@ def test_every_curve_is_measured_and_drawn():
 
 @pytest.mark.all
 @pytest.mark.parametrize(
-    "works", ["append", "upsert,accumulate,sinks", "commit,view,revision", "avro,kafka,parquet,delta,iceberg"]
+    "works",
+    [
+        "append",
+        "upsert,accumulate,sinks",
+        "commit,view,revision",
+        "avro,kafka,parquet,delta,iceberg",
+        "direct,executors,serial",
+    ],
 )
 def test_every_contestant_is_measured_and_every_aim_is_judged(works):
     names = works.split(",")

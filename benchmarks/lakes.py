@@ -1,0 +1,63 @@
+"""The destinations that Spark writes directly in the benchmarks, and how their rows are read back for checking.
+
+Airflow's tasks import this module, so it must import no more than a user's spec would.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from ratchet import DeltaLake, Files, Iceberg
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+    from ratchet.destinations.port import Destination, Owner, Reach
+
+KINDS = ("parquet", "delta", "iceberg")
+CATALOG = "bench_lakehouse"
+
+
+def destination(kind: str, folder: str) -> Destination:
+    """Return a destination of the kind, all of whose files are in the folder."""
+    if kind == "iceberg":
+        return Iceberg("bench.rows", catalog=CATALOG)
+    return (Files if kind == "parquet" else DeltaLake)(f"{folder}/{kind}")
+
+
+def catalog_properties(folder: Path) -> dict[str, str]:
+    """Return the properties of a SQLite catalog in the folder."""
+    return {"type": "sql", "uri": f"sqlite:///{folder}/catalog.db", "warehouse": f"file://{folder}/iceberg"}
+
+
+def open_in(folder: Path, target: Destination, owner: Owner) -> Reach:
+    """Open a destination from `destination`."""
+    return target.open(owner, json.dumps(catalog_properties(folder)))
+
+
+def empty(folder: Path) -> None:
+    """Remove all destinations in the folder, and its catalog."""
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(parents=True)
+
+
+def batches(kind: str, folder: Path) -> Iterator[pa.RecordBatch]:
+    """Read a destination's rows with the format's own library."""
+    if kind == "iceberg":
+        from pyiceberg.catalog import load_catalog
+
+        return (
+            load_catalog(CATALOG, **catalog_properties(folder)).load_table("bench.rows").scan().to_arrow_batch_reader()
+        )
+    if kind == "delta":
+        from deltalake import DeltaTable
+
+        return DeltaTable(folder / kind).to_pyarrow_dataset().to_batches()
+    import pyarrow.dataset as ds
+
+    # Hidden directories, such as _ratchet and _spark_metadata, are ignored.
+    return ds.dataset(folder / kind).to_batches()

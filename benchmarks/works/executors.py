@@ -1,0 +1,34 @@
+"""A direct write to Delta Lake on a standalone Spark cluster, with one executor and then with two."""
+
+from __future__ import annotations
+
+from functools import partial
+
+from benchmarks.backlog import Backlog
+from benchmarks.bench import Bench, Figures, Work
+from benchmarks.works.direct import drain_into
+from ratchet.dev.stack import Stack
+from ratchet.dev.stack.connect import run_on_cluster
+from ratchet.dev.stack.server import Server
+
+
+def _measure(bench: Bench) -> Figures:
+    return _with_executors(bench, 1) | _with_executors(bench, 2)
+
+
+def _with_executors(bench: Bench, executors: int) -> Figures:
+    def join_cluster(server: Server) -> None:
+        if server.name == "connect":
+            url, conf = cluster.spark_master
+            run_on_cluster(server, url, {**conf, "spark.cores.max": str(executors)})
+
+    cluster = Stack(bench.stack.home / "cluster", {"standalone", "connect"}, lasting=True, alter=join_cluster)
+    with cluster:
+        return bench.alternate(bench.backlog(bench.records), [partial(_drain, bench, cluster, executors)])
+
+
+def _drain(bench: Bench, cluster: Stack, executors: int, backlog: Backlog) -> dict[str, float]:
+    return {f"{executors} × one core": drain_into(bench, "delta", backlog, cluster.spark)[0]}
+
+
+WORK = Work("Direct write on a standalone cluster", frozenset({"postgres", "kafka"}), _measure, ())
