@@ -2,7 +2,8 @@
 
 `SEED=7 PART=2/10 make campaign` does one part of ten, with a tenth of both, in an hour at most; a part that is done
 is not done again. The report joins all parts of a commit and a seed. FAULTS and RECORDS ask for other numbers.
-MINUTES is the time over which the records of a part are produced.
+MINUTES is the time over which the records of a part are produced. SPECULATION=1 runs Spark on a standalone cluster
+that duplicates slow tasks.
 """
 
 from __future__ import annotations
@@ -42,7 +43,9 @@ def main() -> int:
         home = STATE / f"servers-{part.number}"
         shutil.rmtree(home, ignore_errors=True)
         seconds = float(os.environ.get("MINUTES") or MINUTES) * 60
-        Campaign(home, part, faults, records, seconds, say).run().save(file)
+        Campaign(home, part, faults, records, seconds, say, speculation=bool(os.environ.get("SPECULATION"))).run().save(
+            file
+        )
     done = Report(map(PartRecord.load, sorted(of.glob(f"part-*-of-{part.of}.json"))))
     page = of / f"report-of-{part.of}.html"
     done.save(page)

@@ -4,7 +4,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.proof.campaign.shapes import MOST, plain_events, plain_sent
+from tests.proof.campaign.shapes import MOST, SENT_ROWS, plain_events, plain_sent
 
 __all__ = ["events", "plain_events", "plain_sent", "sent"]
 
@@ -12,7 +12,7 @@ __all__ = ["events", "plain_events", "plain_sent", "sent"]
 def sent(records: pa.Table) -> dict[str, pa.Table]:
     living = records.filter(~pc.field("_deleted"))
     summed = living.append_column("shard", pc.bit_wise_and(living["id"], 15).cast(pa.int32()))
-    return {"sent_rows": living, "sent_last": records, "sent_sums": summed}
+    return {**dict.fromkeys(SENT_ROWS, living), "sent_last": records, "sent_sums": summed}
 
 
 def events(records: pa.Table) -> dict[str, pa.Table]:

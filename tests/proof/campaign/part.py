@@ -32,7 +32,7 @@ from tests.proof.faults.world import World
 from tests.proof.parts import Part, commit
 from tests.proof.points import inject
 from tests.proof.points.inject.ratchet_points import points
-from tests.proof.witness.comparison import Testimony, examine
+from tests.proof.witness.comparison import Testimony, examine, in_postgresql
 from tests.proof.witness.console import Unread
 from tests.until import until
 
@@ -68,7 +68,18 @@ late and a driver that is submitted takes minutes."""
 class Campaign:
     """One part: at least so many faults, while at least so many records are committed by producers."""
 
-    def __init__(self, home: Path, part: Part, faults: int, records: int, seconds: float, say: Callable[[str], None]):
+    def __init__(
+        self,
+        home: Path,
+        part: Part,
+        faults: int,
+        records: int,
+        seconds: float,
+        say: Callable[[str], None],
+        *,
+        speculation: bool = False,
+    ):
+        self._speculation = speculation
         self._home, self._part, self._wanted, self._records, self._say = home, part, faults, records, say
         self._seconds = seconds
         self._began, self._started = datetime.now(UTC), time.monotonic()
@@ -93,7 +104,9 @@ class Campaign:
         }
         with (
             patch.dict(os.environ, {HOLDS: str(self._home.resolve() / "holds")}),
-            World(self._home, PIPELINES, env=env, disk_mb=DISK_MB, say=lambda line: None) as world,
+            World(
+                self._home, PIPELINES, env=env, disk_mb=DISK_MB, say=lambda line: None, speculation=self._speculation
+            ) as world,
             ExitStack() as open_,
         ):
             stack = world.stack
@@ -106,7 +119,7 @@ class Campaign:
             lines[0].find_dag(MAINTENANCE)
             commits = open_.enter_context(Commits(stack.ledger_url, self.clock))
             people = People(lines, random.Random(f"people {self._seed}"), self._is_over, self.clock)
-            specs = [line.widest() for line in lines]
+            specs = [in_postgresql(line.widest()) for line in lines]
             readers = open_.enter_context(Readers(stack.ledger_url, stack.kafka, specs, READERS, self._seed))
             with Producers(stack.kafka, self._seed, self._rates()) as producers:
                 for line in lines:
@@ -122,6 +135,8 @@ class Campaign:
                 self._strike(world, steps, restore, commits, people, producers)
             self._say(f"{self._struck()} faults are over; what is left is committed")
             left = self._drain(world, lines)
+            if self._speculation:
+                self._say(f"Spark killed {world.speculated()} task attempts because another one had succeeded")
             return self._record(world, lines, sent, commits, producers, readers, people, left)
 
     def _rates(self) -> dict[str, float]:
@@ -265,7 +280,10 @@ class Campaign:
             with ledger.snapshot() as conn:
                 chain = [f"{spec.name}: {fault}" for spec in specs for fault in history.verify(conn, spec.name)]
             found = [
-                f"{spec.name}: {fault}" for spec in specs for check in verify(ledger, spec) for fault in check.faults
+                f"{spec.name}: {fault}"
+                for spec in specs
+                for check in verify(ledger, in_postgresql(spec))
+                for fault in check.faults
             ]
         self._say(f"{sent.name}: the destinations are held against the sinks")
         found += sent.counted()

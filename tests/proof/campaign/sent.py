@@ -14,9 +14,10 @@ from ratchet import KafkaTopic
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.destination import DeclaredDestination
 from tests.proof.faults.world import World
-from tests.proof.witness.outside import Reach, unlike
+from tests.proof.witness.outside import Reach, unlike, unlike_all
 from tests.until import until
 
+from .direct import delete_rows_after
 from .line import GIVEN_UP, CampaignLine
 from .producers import SENT, create_topics
 from .record import SentRecord
@@ -41,6 +42,9 @@ class SentLine(CampaignLine):
         self._by_proxy = re.sub(r":\d+/", f":{world.network.proxies['postgres'].port}/", self._url_there)
         self._warehouse = f"file://{world.holds}/warehouse"
         self._to_attach: dict[str, DeclaredDestination] = {}
+        self._direct = {sink.into.address for sink in self.spec.sinks if sink.is_direct}
+        self._to_replay: dict[int, int] | None = {}
+        """The revision at which each transaction differed after a restore; None until that has been looked at."""
 
     def ready(self) -> None:
         with psycopg.connect(self._url, autocommit=True) as conn:
@@ -65,6 +69,7 @@ class SentLine(CampaignLine):
     def restored(self) -> None:
         super().restored()
         self._to_attach = {to.address: to for sink in self.spec.sinks for to in sink.destinations}
+        self._to_replay = None
 
     def attach(self) -> str | None:
         """Attach one anew that may have steps of the ledger that is gone, as the docs tell people; None if none may.
@@ -75,10 +80,44 @@ class SentLine(CampaignLine):
             if isinstance(to, KafkaTopic):
                 self._remove(to.name)
                 self._make_topics()
-            self.command("attach", self.name, address, "--anew", "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
+            if address in self._direct:
+                if not self._is_detached(address):
+                    self.command("detach", self.name, address, "--reason", GIVEN_UP)
+                delete_rows_after(self._head(), to, self._reach().catalogs)
+            how = "--from-here" if address in self._direct else "--anew"
+            self.command("attach", self.name, address, how, "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
             del self._to_attach[address]
             return address
-        return None
+        return self._replay_differing()
+
+    def _replay_differing(self) -> str | None:
+        """Replay the transactions whose rows in a direct sink are not the restored ledger's, once for each restore."""
+        query = (
+            "select txid, max(revision) as revision from ratchet.transactions "
+            "where pipeline = %s and applied is not null group by txid"
+        )
+        revisions = {row.txid: row.revision for row in self._ledger.execute(query, [self.name])}
+        if self._to_replay is None:
+            head, sinks, by = self._head(), sinks_of(self.spec), self._reach()
+            lines = [line for sink in sinks if sink.is_direct for line in unlike(sinks[0], sink.into, by).said]
+            txids = {int(re.search(r"(\d+)\), \d+ times", line)[1]) for line in lines}
+            self._to_replay = {txid: revisions.get(txid, 0) for txid in txids if txid <= head}
+        self._to_replay = {txid: seen for txid, seen in self._to_replay.items() if revisions.get(txid, 0) <= seen}
+        if self._to_replay and not self.waiting_replays() and not self.unfinished():
+            self.command("replay", self.name, "--from", str(min(self._to_replay)), "--voided", "--reason", GIVEN_UP)
+        return f"transactions {sorted(self._to_replay)} await a replay" if self._to_replay else None
+
+    def _head(self) -> int:
+        row = self._ledger.execute("select txid from ratchet.heads where pipeline = %s", [self.name]).fetchone()
+        return row.txid if row else 0
+
+    def _is_detached(self, address: str) -> bool:
+        query = "select from ratchet.destinations where destination = %s and detached_at is not null"
+        return self._ledger.execute(query, [address]).fetchone() is not None
+
+    def _reach(self) -> Reach:
+        by_psycopg = self._url_there.replace("postgresql:", "postgresql+psycopg:", 1)
+        return Reach(self._url, self._kafka, {DATABASE: self._url_there}, {CATALOG: self._catalog(by_psycopg)})
 
     # What they have.
 
@@ -87,14 +126,10 @@ class SentLine(CampaignLine):
 
     def sent(self) -> list[SentRecord]:
         """What each destination has, held against what readers see in the ledger's database."""
-        by_psycopg = self._url_there.replace("postgresql:", "postgresql+psycopg:", 1)
-        by = Reach(self._url, self._kafka, {DATABASE: self._url_there}, {CATALOG: self._catalog(by_psycopg)})
-        found = []
-        for sink in sinks_of(self.spec):
-            for to in sink.destinations:
-                other = unlike(sink, to, by)
-                found.append(SentRecord(f"{sink.name} to {to.kind}", other.rows, len(other.said), other.said[:FIRST]))
-        return found
+        return [
+            SentRecord(f"{sink.name} to {to.kind}", other.rows, len(other.said), other.said[:FIRST])
+            for sink, to, other in unlike_all(self.spec, self._reach())
+        ]
 
     def counted(self) -> list[str]:
         """What `ratchet verify --destinations` has found, in a line; nothing where it finds nothing."""

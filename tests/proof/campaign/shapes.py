@@ -78,11 +78,15 @@ def plain_accounts_owed(key: bytes | None, value: bytes | None) -> Made:
     return _plain_measured(plain_accounts(key, value), "owner", sign=-1)
 
 
+SENT_ROWS = ("sent_rows", "sent_files", "sent_delta", "sent_iceberg")
+"""The sinks that get the same rows."""
+
+
 def sent(df: DataFrame, first: int = 0, shards: int = 16) -> dict[str, DataFrame]:
     """The records as they are, with sums by some of many shards; a deletion is no row of the others."""
     living = df.where(~F.col("_deleted"))
     summed = living.withColumn("shard", (F.pmod(F.col("id"), F.lit(shards)) + first).cast("int"))
-    return {"sent_rows": living, "sent_last": df, "sent_sums": summed}
+    return {**dict.fromkeys(SENT_ROWS, living), "sent_last": df, "sent_sums": summed}
 
 
 def plain_sent(key: bytes | None, value: bytes | None, first: int = 0, shards: int = 16) -> Made:

@@ -19,7 +19,6 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begun import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
-from ratchet.sinks.lookup import sinks_of
 from ratchet.source.kafka import Kafka
 from ratchet.spark.engine import connect_session
 from ratchet.spark.servers import Servers
@@ -27,7 +26,7 @@ from ratchet.spark.slice import run_slice
 from ratchet.spec.pipeline import Pipeline
 from tests.proof.witness.comparison import examine
 from tests.proof.witness.console import is_decided
-from tests.proof.witness.outside import Reach, unlike
+from tests.proof.witness.outside import Reach, unlike_all
 from tests.proof.witness.plain import plain_of
 from tests.until import until
 
@@ -70,9 +69,8 @@ def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, s
     assert testimony.is_exact, testimony
     assert transactions >= 1 and testimony.records > 1_000 and min(testimony.rows.values()) > 5
     assert len({kind for counts in testimony.bad_rows.values() for kind in counts}) == BAD_KINDS.get(name, 0)
-    for sink in sinks_of(last):
-        for to in sink.destinations:
-            assert unlike(sink, to, Reach(ledger_url, produced, {})).said == []
+    for _, _, difference in unlike_all(last, Reach(ledger_url, produced, {})):
+        assert difference.said == []
     # And it would see which version has made what.
     codes = list(plains)
     swapped = dict(zip(codes, map(plains.get, [*codes[1:], codes[0]]), strict=True))
@@ -81,7 +79,9 @@ def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, s
 
 def _with_limiting_destinations(sink, directory):
     """Keep the destinations whose limits some records exceed."""
-    files = [to.model_copy(update={"name": str(directory)}) for to in sink.destinations if isinstance(to, Files)]
+    if sink.is_direct:
+        return sink.model_copy(update={"into": Files(str(directory / sink.name))})
+    files = [to.model_copy(update={"name": str(directory / "to")}) for to in sink.destinations if isinstance(to, Files)]
     return sink.model_copy(update={"to": (*files, *(to for to in sink.destinations if isinstance(to, KafkaTopic)))})
 
 

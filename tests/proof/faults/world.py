@@ -11,7 +11,9 @@ from unittest.mock import patch
 import psutil
 
 from ratchet.dev.stack import Stack
+from ratchet.dev.stack.connect import run_on_cluster
 from ratchet.dev.stack.server import Server
+from ratchet.dev.stack.stack import SERVERS
 from ratchet.operate.migrate import migrate
 from ratchet.spec.loading import load_pipelines
 from tests.acceptance.transforms import HOLDS
@@ -24,6 +26,8 @@ from .network import Network
 PIPELINES = f"{__package__}.pipelines"
 TASKS, SPARK_WORKERS, TEST = "tasks", "Spark workers", "test"
 """Callers that are no servers: processes of Airflow's tasks, Spark's Python workers, and whoever started the stack."""
+SPECULATION = {"spark.speculation": "true", "spark.speculation.task.duration.threshold": "300ms"}
+"""Spark never speculates in local mode, and needs the threshold to do so for a stage of one task."""
 
 
 class World:
@@ -43,6 +47,7 @@ class World:
         env: dict[str, str] | None = None,
         disk_mb: int = 1024,
         say: Callable[[str], None] | None = None,
+        speculation: bool = False,
     ):
         self.home, self._pipelines, self._open = Path(home).resolve(), pipelines, ExitStack()
         self.holds = self.home / "holds"
@@ -51,7 +56,13 @@ class World:
         self.disk = Disk(self.home / "postgres", disk_mb * 2**20)
         self.network = Network(self.who)
         self.stack = Stack(
-            self.home, env=env, say=say, before_airflow=self._migrate, advertise=self.network.before, alter=self._alter
+            self.home,
+            {*SERVERS, *(["standalone"] if speculation else [])},
+            env=env,
+            say=say,
+            before_airflow=self._migrate,
+            advertise=self.network.before,
+            alter=self._alter,
         )
 
     def __enter__(self) -> World:
@@ -94,7 +105,13 @@ class World:
             return TEST if os.getpid() in line else ""
         if pid in leaders:
             return server
+        if server.startswith("spark-worker"):
+            return SPARK_WORKERS
         return {"scheduler": TASKS, "connect": SPARK_WORKERS}.get(server, server)
+
+    def speculated(self) -> int:
+        """How many task attempts Spark has killed in favor of a duplicate."""
+        return self.servers["connect"].log.read_text(errors="replace").count("another attempt succeeded")
 
     def strays(self) -> list[psutil.Process]:
         """What a server has left behind, and what stands still."""
@@ -120,6 +137,9 @@ class World:
     def _alter(self, server: Server) -> None:
         self.servers[server.name] = server
         self.clocks.fit(server)
+        if server.name == "connect" and "standalone" in self.stack.servers:
+            master, conf = self.stack.spark_master
+            run_on_cluster(server, master, {**conf, **SPECULATION, "spark.driver.memory": "1g"})
         if server.name == "postgres":
             # By default as much as the whole disk.
             server.command += ["-c", "max_wal_size=128MB", "-c", "min_wal_size=32MB"]

@@ -23,6 +23,7 @@ SEQUENCES: dict[str, tuple[str, ...]] = {
     "connect_3": ("failed", "grown", "late", "aborted", "retried"),
     "compacting": ("flow", "lost"),
     "sending": ("flow", "revised", "released"),
+    "direct": ("flow", "revised", "released"),
     "keyed_1": ("flow", "rekeyed"),
     "keyed_2": ("flow", "rekeyed"),
     "chained": ("flow", "released"),
@@ -32,7 +33,7 @@ SEQUENCES: dict[str, tuple[str, ...]] = {
 
 
 def shape_of(pipeline: str) -> str:
-    """`connect`, `compacting`, `sending`, `keyed`, `chained` or `submit`."""
+    """`connect`, `compacting`, `sending`, `direct`, `keyed`, `chained` or `submit`."""
     return pipeline.partition("_")[0]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -18,7 +19,7 @@ from tests.acceptance.runs import LASTING_DAGS
 
 from . import inject
 from .inject.ratchet_points import hook, points
-from .lines.shape import GATE
+from .lines.shape import CATALOG, GATE, catalog_in
 from .points import Armoury
 from .transforms import ASKED
 from .victim import LINES, Victim
@@ -48,6 +49,7 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
     asked.mkdir(parents=True, exist_ok=True)
     steered = {"RATCHET_PIPELINES": LINES, ASKED: str(asked), points.DIRECTORY: str(armoury.directory)}
     env = {**steered, **LASTING_DAGS, "PYTHONPATH": str(INJECT)}
+    env[f"AIRFLOW_CONN_{CATALOG.upper()}"] = json.dumps({"conn_type": "iceberg", "extra": catalog_in(asked)})
     with patch.dict(os.environ, steered):
         specs = load_pipelines()
     hook.install(str(armoury.directory), "runner")

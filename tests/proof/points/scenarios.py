@@ -172,7 +172,7 @@ def scenarios_of(pipeline: str) -> dict[str, Scenario]:
     """What a pipeline can be asked to do."""
     if pipeline == "compacting":
         return {"flow": flow, "lost": lost}
-    if pipeline == "sending":
+    if pipeline in ("sending", "direct"):
         return {"flow": flow, "revised": revised, "released": released}
     if pipeline.startswith("keyed"):
         return {"flow": flow, "rekeyed": rekeyed}

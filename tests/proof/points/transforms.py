@@ -29,7 +29,8 @@ KEYED = {"": (0, 3), "_otherwise": (4, 5)}
 
 def transform(pipeline: str, df: DataFrame) -> dict[str, DataFrame]:
     _obey(pipeline, df)
-    return {f"{pipeline}_{sink}": df for sink in ("rows", "sums", "last")}
+    sinks = ("rows", "files", "delta_lake", "iceberg") if pipeline == "direct" else ("rows", "sums", "last")
+    return {f"{pipeline}_{sink}": df for sink in sinks}
 
 
 def keyed(pipeline: str, shift: int, every: int, df: DataFrame) -> dict[str, DataFrame]:
@@ -76,7 +77,8 @@ def _take(pipeline: str, what: str) -> Path | None:
 
 
 def plain(pipeline: str, _: bytes | None, value: bytes) -> Made:
-    return plain_numbers(pipeline, value)
+    made = plain_numbers(pipeline, value)
+    return {sink: rows for sink, rows in made.items() if sink not in ("direct_sums", "direct_last")}
 
 
 def __getattr__(name: str):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import subprocess
 import sys
@@ -25,11 +26,11 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.source.kafka import Kafka
 from tests.acceptance.line import Line
 from tests.proof.witness.comparison import compare
-from tests.proof.witness.outside import Reach, unlike
+from tests.proof.witness.outside import Reach, unlike_all
 from tests.proof.witness.plain import plain_of
 from tests.until import until
 
-from .lines.shape import GATE, otherwise
+from .lines.shape import CATALOG, GATE, catalog_in, otherwise
 
 LINES = f"{__package__}.lines"
 WANTED = "the test wants it so"
@@ -150,12 +151,14 @@ class Victim(Line):
 
     def faults(self) -> list[str]:
         """What is lost, doubled, or not as the ledger says, in lines; empty if all is as it should be."""
+        catalog = catalog_in(self.holds)
         with Ledger(self._url) as ledger:
-            said = [fault for check in verify(ledger, self.spec) for fault in check.faults]
+            checks = verify(ledger, self.spec, opens=lambda to, owner: to.open(owner, json.dumps(catalog)))
+            said = [fault for check in checks for fault in check.faults]
         # Of what is voided nothing is asked, so it must be what a person has said.
         said += [voided for voided in self.voided() if not voided.endswith(WANTED)]
-        by = Reach(self._url, self._kafka, {"ratchet_ledger": self._url})
-        said += [f for sink in sinks_of(self.spec) for to in sink.destinations for f in unlike(sink, to, by).said]
+        by = Reach(self._url, self._kafka, {"ratchet_ledger": self._url}, {CATALOG: catalog})
+        said += [fault for _, _, difference in unlike_all(self.spec, by) for fault in difference.said]
         versions = getattr(import_module(f"{LINES}.{self.name}"), "VERSIONS", (self.spec,))
         plains = {spec.code_hash: plain_of(spec) for spec in versions}
         return compare(self.spec, self.topic(), self._url, plains=plains).faults() + said

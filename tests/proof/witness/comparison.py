@@ -85,6 +85,11 @@ class Testimony:
         return {**asdict(self), "is_exact": self.is_exact}
 
 
+def in_postgresql(spec: Pipeline) -> Pipeline:
+    """The spec without its direct sinks. Each has the same rows as the first sink, and is compared with that."""
+    return spec.model_copy(update={"sinks": [sink for sink in spec.sinks if not sink.is_direct]})
+
+
 def examine(
     spec: Pipeline,
     kafka: Mapping[str, str],
@@ -113,6 +118,7 @@ def compare(
     the ledger says. Records of voided transactions should be nowhere. Records must be in order within each partition.
     """
     testimony, plain, began = Testimony(spec.name), plain or plain_of(spec), time.monotonic()
+    spec = in_postgresql(spec)
     plains = defaultdict(lambda: plain, plains or {})
     wanted = {name: _Rows() for name in [DEAD_LETTERS, *(s.name for s in spec.sinks if isinstance(s, Append))]}
     folds = {s.name: _Sums(s) if isinstance(s, Accumulate) else _Last(s) for s in spec.sinks if s.name not in wanted}

@@ -14,7 +14,8 @@ from deltalake import DeltaTable
 from psycopg import sql
 from pyiceberg.catalog import load_catalog
 
-from ratchet import DeltaLake, Files, Iceberg, KafkaTopic, Table
+from ratchet import DeltaLake, Files, Iceberg, KafkaTopic, Pipeline, Table
+from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.destination import DeclaredDestination
 from tests.acceptance.line import committed
@@ -52,6 +53,14 @@ def unlike(sink: Sink, to: DeclaredDestination, by: Reach) -> Unlike:
     lacks = [f"{to.address} lacks {row}, {n} times" for row, n in (here - there).items()]
     too_many = [f"{to.address} has {row}, {n} times too often" for row, n in (there - here).items()]
     return Unlike(there.total(), lacks + too_many)
+
+
+def unlike_all(spec: Pipeline, by: Reach) -> Iterator[tuple[Sink, DeclaredDestination, Unlike]]:
+    """Compare every destination with its sink, or with the first sink if its own is a direct one."""
+    sinks = sinks_of(spec)
+    for sink in sinks:
+        for to in sink.destinations:
+            yield sink, to, unlike(sinks[0] if sink.is_direct else sink, to, by)
 
 
 def _sent(to: DeclaredDestination, columns: list[str], by: Reach) -> Iterator[Row]:

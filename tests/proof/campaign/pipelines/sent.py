@@ -1,4 +1,4 @@
-"""Rows, last rows of keys, and sums go to a destination of every kind; the campaign alone gives it connections."""
+"""Rows, last rows of keys, and sums go to a destination of every kind, and Spark writes the rows directly too."""
 
 import os
 
@@ -45,6 +45,9 @@ _FIRST = Pipeline(
                 Table("sent.sums", database="elsewhere"), DeltaLake(f"{_HOME}/sums"),
             ],
         ),
+        Append("sent_files", columns=_ROWS, into=Files(f"{_HOME}/direct-files", partition_by="region")),
+        Append("sent_delta", columns=_ROWS, into=DeltaLake(f"{_HOME}/direct-delta")),
+        Append("sent_iceberg", columns=_ROWS, into=Iceberg("sent.direct", catalog="lakehouse")),
     ],
     on_bad_row="dead_letter",
     max_records=40_000,

@@ -13,6 +13,7 @@ from ratchet import (
     Condition,
     DeltaLake,
     Files,
+    Iceberg,
     Json,
     KafkaTopic,
     MaxDeadLetters,
@@ -24,6 +25,7 @@ from ratchet import (
 from ratchet.destinations.port import Destination
 from tests.proof.points.transforms import ASKED
 
+CATALOG = "lakehouse"
 GATE = "faults_gate"
 """The table by which a runner lets a pipeline's gate say no for a while."""
 
@@ -64,6 +66,19 @@ def sending(name: str) -> Pipeline:
     return _sent(
         name, Table(f"elsewhere.{name}", database="ratchet_ledger"), DeltaLake(f"{home}/lake"), Files(f"{home}/files")
     )
+
+
+def direct(name: str) -> Pipeline:
+    """A pipeline whose rows Spark also writes directly into files, a Delta Lake table and an Iceberg table."""
+    home, rows = f"{os.environ[ASKED]}/{name}", through_connect(name).sinks[0]
+    homes = Files(f"{home}/files"), DeltaLake(f"{home}/lake"), Iceberg(f"faults.{name}", catalog=CATALOG)
+    sinks = [Append(f"{name}_{into.kind}", columns=rows.columns, into=into) for into in homes]
+    return through_connect(name, sinks=[rows, *sinks])
+
+
+def catalog_in(directory: Path) -> dict[str, str]:
+    """The properties of the Iceberg catalog."""
+    return {"type": "sql", "uri": f"sqlite:///{directory}/catalog.db", "warehouse": f"file://{directory}/warehouse"}
 
 
 def keyed(name: str) -> tuple[Pipeline, Pipeline]:

@@ -5,7 +5,7 @@ functions that all of it goes through are wrapped when their modules are importe
 
 - psycopg: each statement, each COMMIT, ROLLBACK and savepoint, each block of a COPY, each connect;
 - Spark's Python workers: the start and the end of a task that writes;
-- destinations: each version of a Delta Lake table, each record and name of files, each step of a Kafka transaction;
+- destinations: each version of a lake table, each manifest, record and name of files, each step of a Kafka transaction;
 - kafka-python: the one write to Kafka, a consumer group's offsets;
 - the start and the end of each Airflow task, of the trigger's wait, of the job, and of asking for another run.
 
@@ -127,6 +127,7 @@ def _lakes(module: ModuleType) -> None:
 
     wrap(module, "write_deltalake", lambda *_: "WRITE a version")
     wrap(TableMerger, "execute", lambda *_: "MERGE a version")
+    wrap(module.DeltaTable, "create_write_transaction", lambda *_: "PUBLISH a version")
     create = module.DeltaTable.create.__func__
 
     @functools.wraps(create)
@@ -139,8 +140,14 @@ def _lakes(module: ModuleType) -> None:
 
 def _trees(module: ModuleType) -> None:
     wrap(module.FilesClient, "_write", lambda *_: "WRITE files")
+    wrap(module.FilesClient, "_link", lambda *_: "LINK staged files")
     wrap(module, "_rename", lambda *_: "RENAME a directory")
     wrap(module, "_remove", lambda *_: "REMOVE what nobody sees")
+
+
+def _manifests(module: ModuleType) -> None:
+    wrap(module, "save", lambda *_: "WRITE a manifest")
+    wrap(module, "after_publishing", lambda *_: "REMOVE manifests")
 
 
 def _producers(module: ModuleType) -> None:
@@ -161,6 +168,10 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.destinations.delta_lake.client": _lakes,
     "ratchet.destinations.files.log": lambda module: wrap(module.FileLog, "add", lambda *_: "LINK a record"),
     "ratchet.destinations.files.client": _trees,
+    "ratchet.destinations.iceberg.client": lambda module: wrap(
+        module.SingleAttempt, "commit_once", lambda *_: "COMMIT a snapshot"
+    ),
+    "ratchet.destinations.manifests": _manifests,
     "ratchet.destinations.kafka.producer": _producers,
     "ratchet.source.client": lambda module: wrap(
         module.KafkaAdminClient, "alter_group_offsets", lambda _, group, *__: "SET the offsets of a consumer group"
