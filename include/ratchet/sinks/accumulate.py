@@ -166,6 +166,9 @@ class Accumulate(Keyed, frozen=True):
         ending = measure.rpartition("_")[2]
         return ending if measure != self.count and ending in PARTS else "sum"
 
+    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select:
+        return self.living(merged)
+
     def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
         into, keys = self.target, self.key_names
         names = [c.name for c in into.columns]

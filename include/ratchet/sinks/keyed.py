@@ -24,10 +24,11 @@ from sqlalchemy import (
 )
 from sqlalchemy.dialects.postgresql import ARRAY
 from sqlalchemy.dialects.postgresql import insert as upsert
+from sqlalchemy.exc import IntegrityError
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
-from ratchet.sinks import delta, exchanged
+from ratchet.sinks import delta, exchanged, new_keys
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.keys import count_rows, has_null, key_hash, record_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
@@ -83,6 +84,13 @@ class Keyed(Sink, frozen=True):
     @abstractmethod
     def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
         """The statements that fold a transaction's delta, one row a key, into the state; the last inserts."""
+
+    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select | None:
+        """Select the rows that `_changes` inserts if the state has none of these keys.
+
+        A sink that returns None has all its keys merged by `_changes`.
+        """
+        return None
 
     def living(self, reduced: FromClause) -> sa.Select:
         """The rows of the state, with the columns of the target, that come from these, which are one a key."""
@@ -168,15 +176,32 @@ class Keyed(Sink, frozen=True):
     def fold(self, conn: Connection, of: Delta) -> Applied:
         _make_room(conn)
         self._check_delta(conn, of)
+        if of.rows.count >= new_keys.MIN_ROWS and new_keys.has_ordered_index(conn, self.target, self.key_names):
+            try:
+                with conn.begin_nested():
+                    return self._fold(conn, of, insert_new=True)
+            except IntegrityError as error:
+                # A trigger that rewrites keys, or another session, can make a new key conflict after all.
+                if not new_keys.is_conflict(error):
+                    raise
+        return self._fold(conn, of, insert_new=False)
+
+    def _fold(self, conn: Connection, of: Delta, *, insert_new: bool) -> Applied:
+        """Merge a delta in one statement. With `insert_new`, keys above all those of the state get a plain INSERT."""
         mine = select(self.delta).where(self.delta.c._txid == of.txid)
         merged = self.reduced(mine.subquery("mine"), self._names).cte("merged").prefix_with("MATERIALIZED")
-        changes = self._changes(conn, merged, of)
+        remaining, inserts = merged, []
+        if insert_new and (rows := self._first_rows(conn, merged, of)) is not None:
+            remaining, inserted = new_keys.split(merged, rows, self.target, self.key_names)
+            inserts = [inserted]
+        changes = self._changes(conn, remaining, of)
+        counts = [select(func.count()).select_from(written).scalar_subquery() for written in (changes[-1], *inserts)]
         asked = select(
             self._fingerprint(merged, self._names),
             select(func.count()).select_from(mine.subquery()).scalar_subquery(),
             select(func.count()).select_from(self.living(merged).subquery()).scalar_subquery(),
-            select(func.count()).select_from(changes[-1]).scalar_subquery(),
-        ).add_cte(*changes)
+            sum(counts[1:], counts[0]),
+        ).add_cte(*changes, *inserts)
         fingerprint, found, living, changed = conn.execute(asked).one()
         delta.counted(of, self, found)
         self._check_folded(conn, of, living, changed)

@@ -180,11 +180,7 @@ class Upsert(Keyed, frozen=True):
         ]
         # Step 2: the rows that live.
         names = [c.name for c in into.columns]
-        living = self.living(merged)
-        # Where nothing was ever deleted, no row has to be held against that.
-        if self.order and self._has_deleted(conn, of.txid):
-            living = self._not_deleted_later(living, merged, self.order, of.txid)
-        folding = upsert(into).from_select(names, living)
+        folding = upsert(into).from_select(names, self._first_rows(conn, merged, of))
         new = folding.excluded
         follows = or_(into.c._partition == new._partition, into.c._txid < of.since)
         wins = _is_later(into.c[self.order], new[self.order]) if self.order else follows
@@ -192,6 +188,13 @@ class Upsert(Keyed, frozen=True):
             index_elements=keys, set_={n: new[n] for n in names if n not in keys}, where=wins
         )
         return [*deletions, folding.returning(into.c._txid).cte("folded")]
+
+    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select:
+        living = self.living(merged)
+        # Where nothing was ever deleted, no row has to be held against that.
+        if self.order and self._has_deleted(conn, of.txid):
+            living = self._not_deleted_later(living, merged, self.order, of.txid)
+        return living
 
     def _has_deleted(self, conn: Connection, txid: int) -> bool:
         """Whether an earlier transaction has deleted anything."""
