@@ -108,7 +108,10 @@ for module in {modules}:
     monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path))
     output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     failed = {line.split()[1] for line in output.splitlines() if line.startswith("FAILED")}
-    backends = [f"iceberg.{name}" for name in ("catalog", "client", "deletes", "files", "marks", "types")]
-    backends += ["delta_lake.client", "delta_lake.statistics"]
+    backends = [
+        f"iceberg.{name}"
+        for name in ("catalog", "client", "deletes", "files", "marks", "publisher", "staging", "types")
+    ]
+    backends += ["delta_lake.client", "delta_lake.publisher", "delta_lake.statistics"]
     assert failed == {f"ratchet.destinations.{name}" for name in backends}, output
     assert "iceberg.catalog An Iceberg destination needs the iceberg extra" in output

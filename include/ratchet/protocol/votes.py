@@ -299,9 +299,8 @@ def _release_fault(
         return f"{counted(vote.records, 'dead letter was', 'dead letters were')} read, and {held:,} are there"
     for sink in sinks:
         if sink.has_positions:
-            fault = (positions if sink.is_direct else delta).beside_letters(
-                conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors)
-            )
+            stored = positions if sink.is_direct else delta
+            fault = stored.beside_letters(conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors))
             if fault:
                 return f"{sink.name}: {fault}"
     return None

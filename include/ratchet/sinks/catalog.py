@@ -65,9 +65,9 @@ def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation
         " left join pg_collation l on l.oid = a.attcollation and a.attcollation <> t.typcollation"
         " order by c.oid, a.attnum"
     )
-    schemas, names = zip(*relations, strict=True)
+    schemas, names = [schema for schema, _ in relations], [name for _, name in relations]
     found: dict[Relation, dict[str, Held]] = {}
-    for row in conn.execute(asked, {"schemas": list(schemas), "names": list(names)}):
+    for row in conn.execute(asked, {"schemas": schemas, "names": names}):
         held = Held(row.type, row.nullable, row.is_key, row.has_default, row.is_filled)
         found.setdefault((row.nspname, row.relname), {})[row.attname] = held
     return found
@@ -83,9 +83,9 @@ def unseen(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, li
         " join pg_namespace n on n.nspname = wanted.schema"
         " join pg_class c on c.relnamespace = n.oid and c.relname = wanted.name order by 1, 2"
     )
-    schemas, names = zip(*relations, strict=True)
+    schemas, names = [schema for schema, _ in relations], [name for _, name in relations]
     found: dict[Relation, list[str]] = {}
-    for row in conn.execute(asked, {"schemas": list(schemas), "names": list(names)}):
+    for row in conn.execute(asked, {"schemas": schemas, "names": names}):
         grants = [] if row.enters else [f"GRANT USAGE ON SCHEMA {row.schema} TO {row.quoted}"]
         grants += [] if row.reads else [f"GRANT SELECT ON {row.schema}.{row.name} TO {row.quoted}"]
         if grants:

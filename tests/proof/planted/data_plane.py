@@ -141,7 +141,7 @@ PLANTS = [
     plant(
         "a pipeline writes into the table of another line",
         "sinks/meaning.py",
-        "    if existing and has_line:",
+        '    if has_line and (existing or sink.is_direct or (known and "into" in known.fold)):',
         "    if False:",
     ),
     plant(

@@ -50,7 +50,7 @@ PLANTS = [
     plant(
         "a revision's rows are written under its txid before its commit",
         "sinks/stage.py",
-        "    return row.revision > 0 or sink.stages",
+        "    return not sink.is_direct and (row.revision > 0 or sink.stages)",
         "    return sink.stages",
     ),
     plant(
@@ -159,7 +159,7 @@ PLANTS = [
     plant(
         "rows of other records than its dead letters come in by a release",
         "protocol/votes.py",
-        "            fault = delta.beside_letters(conn, sink, rows[sink.name], "
+        "            fault = stored.beside_letters(conn, sink, rows[sink.name], "
         "letters.taken(row.pipeline, row.txid, errors))",
         "            fault = None",
         layers=("ledger",),
