@@ -53,9 +53,9 @@ class Publisher(Outside, ABC):
     def scan(self, first: int) -> Iterator[pa.RecordBatch]:
         """Yield the rows of transactions from `first` on, under the sink's column names. Others may be included."""
 
-    def sweep(self, needed: Callable[[], Epochs]) -> int:
+    def sweep(self, finished: Callable[[Epochs], Epochs]) -> int:
         """Delete the staged files of finished epochs, and return the number of attempts that they belonged to.
 
-        `needed` must be called after the staged files are listed. The default leaves them to the owner's cleanup.
+        `finished` selects them from the epochs that have staged files. The default leaves all to the owner's cleanup.
         """
         return 0

@@ -74,7 +74,12 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             direct_sinks.pause(conn, line, who)
         last = line.step if line else of.step
         lacks = f"{counted(last - of.step, 'undelivered commit')}" if last > of.step else "no undelivered commits"
-        paused = " Until then the pipeline is paused, and only replays run." if of.direct and line else ""
+        paused = (
+            " Until then the pipeline is paused, and only replays run. If the spec no longer has the sink, run "
+            f"`ratchet resume {pipeline} --reason …` instead."
+            if of.direct and line
+            else ""
+        )
         return Moved(
             pipeline,
             address,
@@ -144,8 +149,11 @@ def attach(
                         direct_sinks.check_no_later_rows(outside, of, since)
                         if skipped := steps.unpublished(conn, spec.name, address):
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, of.sink)}
-                            txids = ", ".join(map(str, sorted({row.txid for row in skipped})))
-                            omitted = [f"WARNING: the unpublished rows of transactions {txids} are recorded as lost"]
+                            named = direct_sinks.transactions_named({row.txid for row in skipped})
+                            omitted = [
+                                f"WARNING: the unpublished rows of {named} are recorded as lost; `ratchet replay` "
+                                "writes them again if Kafka still has their records"
+                            ]
                     if not dry_run and not outside.restart(at, to, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
@@ -187,7 +195,7 @@ def attach(
         if of.direct and not dry_run:
             with ledger.begin() as conn:
                 now, _ = _locked(conn, spec.name, address)
-                sent += ["the pipeline is resumed"] if now and direct_sinks.resume(conn, now) else []
+                sent += ["the pipeline is resumed"] if now and direct_sinks.resume(conn, spec, now) else []
         lacks = last - to.step
         mode = {How.ON: "resumed", How.ANEW: "rebuilt", How.FROM_HERE: "future commits only"}[how]
         backlog = [f"{counted(lacks, 'commit')} to deliver"] if lacks else []

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
+
 from sqlalchemy import Connection, func, select, update
 
 from ratchet.destinations.port import Outside
@@ -11,8 +13,10 @@ from ratchet.ledger.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.schema import events, pipelines
 from ratchet.ledger.work import counted
+from ratchet.protocol.halt import command_for
+from ratchet.protocol.pause import DETACHED
+from ratchet.spec.pipeline import Pipeline
 
-PAUSE_REASON = "a destination that Spark writes directly is detached"
 LOST = "lost"
 """The key under which an attach event lists the unpublished commits that it gave up."""
 
@@ -21,19 +25,41 @@ def pause(conn: Connection, line: Line, who: str) -> None:
     """Stop commits at the head, because their files would wait unpublished. The caller has the pipeline's lock."""
     values: dict[str, object] = {"paused_behind": line.head}
     if line.pause is None:
-        values |= {"paused_by": who, "paused_why": PAUSE_REASON, "paused_at": func.clock_timestamp()}
+        values |= {"paused_by": who, "paused_why": DETACHED, "paused_at": func.clock_timestamp()}
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(values))
 
 
-def resume(conn: Connection, line: Line) -> bool:
+def resume(conn: Connection, spec: Pipeline, line: Line) -> bool:
     """End a pause that `pause` began once all direct destinations are attached, and return whether it did."""
-    is_detached = any(of.direct and not of.is_attached for of in steps.destinations_of(conn, line.pipeline))
-    if is_detached or line.paused_why != PAUSE_REASON:
+    if _detached(conn, spec) or line.paused_why != DETACHED:
         return False
     cleared = dict.fromkeys(("paused_behind", "paused_by", "paused_why", "paused_at"))
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(cleared))
     notify(conn, line.pipeline)
     return True
+
+
+def check_all_attached(conn: Connection, spec: Pipeline) -> None:
+    """Raise IllegalMove if the pipeline has to stay paused for a detached destination."""
+    if detached := _detached(conn, spec):
+        raise IllegalMove(
+            f"{spec.name}: {detached[0]} is detached and has the only copy of its rows, so the pipeline cannot "
+            f"continue without it; nothing was changed. Run `{command_for('attach', spec.name, detached[0])}`, or "
+            "remove its sink from the spec."
+        )
+
+
+def _detached(conn: Connection, spec: Pipeline) -> list[str]:
+    declared = {each.address for sink in spec.sinks if sink.is_direct for each in sink.destinations}
+    known = steps.destinations_of(conn, spec.name)
+    return [of.destination for of in known if of.destination in declared and not of.is_attached]
+
+
+def transactions_named(txids: Collection[int]) -> str:
+    """List the first few txids."""
+    first = sorted(txids)[:10]
+    more = f" and {len(txids) - len(first):,} more" if len(txids) > len(first) else ""
+    return f"transaction{'s' if len(txids) > 1 else ''} {', '.join(map(str, first))}{more}"
 
 
 def refuse_rebuild(of: DestinationRow) -> IllegalMove:

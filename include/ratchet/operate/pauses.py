@@ -16,6 +16,7 @@ from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import name_of
 from ratchet.operate.decisions import Decided, advanced, finish, lock
+from ratchet.operate.direct_sinks import check_all_attached
 from ratchet.operate.outcome import Move, Outcome
 from ratchet.protocol.commit import is_voided
 from ratchet.spec.pipeline import Pipeline
@@ -38,6 +39,8 @@ def pause_at(
                 f"{spec.name}: cannot pause after {name_of(behind)} because the head is already {line.head}; nothing "
                 "was changed. Omit the txid to pause after the latest transaction started."
             )
+        if behind > line.head:
+            check_all_attached(conn, spec)
         said = {"paused_behind": behind, "paused_by": who, "paused_why": reason}
         return _set(
             conn, spec, line, Move.PAUSE_AT, {**said, "paused_at": func.clock_timestamp()}, reason, who, dry_run
@@ -53,6 +56,7 @@ def resume(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bo
         line = lock(conn, spec)
         if line.pause is None:
             raise IllegalMove(f"{spec.name} is not paused, so nothing was changed. See `ratchet status {spec.name}`.")
+        check_all_attached(conn, spec)
         nothing = {"paused_behind": None, "paused_by": None, "paused_why": None, "paused_at": None}
         return _set(conn, spec, line, Move.RESUME, nothing, reason, who, dry_run)
 

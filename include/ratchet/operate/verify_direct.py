@@ -20,7 +20,7 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
-from ratchet.operate.direct_sinks import accepted_losses
+from ratchet.operate.direct_sinks import accepted_losses, transactions_named
 from ratchet.protocol.applied import newest_whole, voted
 from ratchet.protocol.follow import Open, opened
 from ratchet.protocol.sending import to_publish
@@ -62,15 +62,15 @@ def verify_direct(
             )
     except RatchetError as error:
         return Check(title, 0, (str(error),))
-    changing, accepted = _published_since(ledger, of), 0
+    changing, accepted = _published_since(ledger, of), list[int]()
     for txid in sorted((votes.keys() | stored.keys()) - changing):
         fault = _fault(votes.get(txid), stored.get(txid, (0, 0)))
         if fault and txid in lost:
-            accepted += 1
+            accepted.append(txid)
         elif fault:
             faults.add(f"{sink.name}: transaction {txid} {fault}")
     if accepted:
-        title += f"; the loss of {counted(accepted, 'transaction')} was accepted"
+        title += f"; the loss of {transactions_named(accepted)} was accepted, and only a replay restores the rows"
     return Check(title, sum(rows for rows, _ in stored.values()), tuple(faults.lines))
 
 

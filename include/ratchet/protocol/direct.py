@@ -10,6 +10,7 @@ from functools import partial
 from sqlalchemy import Connection, func, select
 
 from ratchet.destinations.direct import Epochs, Publisher
+from ratchet.destinations.port import Undecided
 from ratchet.errors import DestinationRefused, MarkMoved, NotMigrated, RatchetError, RecordsLost, StagedFilesUnusable
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
@@ -21,7 +22,7 @@ from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
 from ratchet.protocol import sending, sources
 from ratchet.protocol.failures import record_commit_failure
-from ratchet.protocol.follow import Open, current_mark, opened
+from ratchet.protocol.follow import Open, current_mark, look, opened
 from ratchet.protocol.plan import voted_and_gone
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.lookup import sinks_of
@@ -51,7 +52,7 @@ def stagings(ledger: Ledger, spec: Pipeline, opens: Open) -> dict[str, Staging]:
     """Create or extend the tables of the direct sinks, and return what workers need to write each, by sink."""
     with _targets(ledger, spec, opens) as targets:
         for target in targets:
-            _check_marker(ledger, target)
+            _check_marker(ledger, target, unless_detached=True)
         return {target.sink.name: target.publisher.staging() for target in targets}
 
 
@@ -80,7 +81,7 @@ def check_files(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open, logs:
     try:
         with _targets(ledger, spec, opens) as targets:
             for target in targets:
-                _check_marker(ledger, target)
+                _check_marker(ledger, target, unless_detached=bool(claim.revision))
             for row in candidates:
                 problem = _problem(ledger, targets, row)
                 if problem and (row.txid != claim.txid or not _is_tolerated(ledger, row, problem, logs)):
@@ -98,7 +99,8 @@ def sweep(ledger: Ledger, spec: Pipeline, opens: Open) -> int:
         return 0
     try:
         with _targets(ledger, spec, opens) as targets:
-            return sum(each.publisher.sweep(partial(_needed, ledger, each.destination)) for each in targets)
+            finished = partial(_finished, ledger, spec, opens)
+            return sum(each.publisher.sweep(partial(finished, each.destination)) for each in targets)
     except RatchetError as error:
         get_logger().warning(f"Staged files were not removed, and will be after a later commit: {error}")
         return 0
@@ -123,9 +125,9 @@ def _targets(ledger: Ledger, spec: Pipeline, opens: Open) -> Generator[list[_Tar
         yield targets
 
 
-def _check_marker(ledger: Ledger, target: _Target) -> None:
-    """Create a new table, and refuse one that is not this ledger's. A detached one is compared when it is attached."""
-    if target.destination.is_attached or not target.destination.started:
+def _check_marker(ledger: Ledger, target: _Target, *, unless_detached: bool) -> None:
+    """Create a new table, and refuse one that is not this ledger's. Replays may repair a detached one."""
+    if target.destination.is_attached or not target.destination.started or not unless_detached:
         current_mark(ledger, target.publisher, target.destination)
 
 
@@ -197,12 +199,22 @@ def _gone_from_kafka(ledger: Ledger, row: Transaction, logs: Logs | None) -> str
         return ", ".join(map(str, voted_and_gone(conn, row, offsets)))
 
 
-def _needed(ledger: Ledger, destination: DestinationRow) -> Epochs:
-    """Return the epochs that can still be committed, or are committed and may be unpublished."""
+def _finished(ledger: Ledger, spec: Pipeline, opens: Open, destination: DestinationRow, staged: Epochs) -> Epochs:
+    """Select the epochs that this ledger has started, and that can no longer be committed or published.
+
+    Files of unknown epochs, or in a directory whose marker is unknown, may belong to a copy of this ledger.
+    """
+    try:
+        if look(ledger, spec, opens, destination) is None:
+            return ()
+    except Undecided:
+        return ()
     c = transactions.c
-    undecided = select(c.txid, c.epoch).where(
-        c.pipeline == destination.pipeline, c.state.in_([State.OPEN, State.PREPARED])
-    )
+    known = select(c.txid, c.epoch, c.state).where(c.pipeline == spec.name, c.txid.in_({txid for txid, _ in staged}))
     with ledger.snapshot() as conn:
-        committed = steps.unpublished(conn, destination.pipeline, destination.destination)
-        return {*((row.txid, row.epoch) for row in committed), *map(tuple, conn.execute(undecided))}
+        line, rows = read_line(conn, spec.name), conn.execute(known.order_by(c.epoch)).all()
+        unpublished = steps.unpublished(conn, spec.name, destination.destination)
+    undecided = [row for row in rows if row.state in (State.OPEN, State.PREPARED)]
+    needed = {(row.txid, row.epoch) for row in (*unpublished, *undecided)}
+    latest, pruned = {row.txid: row.epoch for row in rows}, line.pruned if line else 0
+    return {(txid, epoch) for txid, epoch in staged if txid <= pruned or epoch <= latest.get(txid, 0)} - needed

@@ -142,7 +142,7 @@ class Condition(Gate, frozen=True):
     def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
         for name in (sink.name for sink in sinks if sink.is_direct):
             table = re.escape(name.replace(".", "_"))
-            if re.search(rf"""(\bfrom|\bjoin|\btable|,)[\s(]*"?{table}\b(?!"?\.)""", self.sql, re.IGNORECASE):
+            if re.search(rf"""(\bfrom|\bjoin|\btable)[\s(]*"?{table}\b(?!"?\.)""", self.sql, re.IGNORECASE):
                 return (
                     f"Condition {self.name!r} reads sink {name!r}, whose rows are not in PostgreSQL. Add an Accumulate "
                     "with the totals that it needs, and read that"

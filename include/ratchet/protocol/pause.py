@@ -5,6 +5,9 @@ from __future__ import annotations
 from ratchet.ledger.rows import Pause
 from ratchet.ledger.work import name_of, utc
 
+DETACHED = "a destination that Spark writes directly is detached"
+"""The reason of a pause that `detach` begins."""
+
 
 def behind_of(pause: Pause) -> str:
     """Where it stops: "after transaction 5"."""
@@ -13,7 +16,8 @@ def behind_of(pause: Pause) -> str:
 
 def why_paused(pipeline: str, pause: Pause) -> str:
     """Where, by whom, since when, why, and the way out, in a line."""
+    command = f"attach {pipeline} DESTINATION" if pause.reason == DETACHED else f"resume {pipeline}"
     return (
         f"{pipeline} is paused {behind_of(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; run `ratchet "
-        f"resume {pipeline} --reason …` to continue"
+        f"{command} --reason …` to continue"
     )

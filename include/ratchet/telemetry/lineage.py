@@ -155,16 +155,28 @@ class Lineage:
             places = destinations_of(conn, of.pipeline)
         sent = [place.destination for place in places if place.is_attached and place.sink in row.rows]
         names = self._named(of.pipeline) if sent else {}
-        made = {names[address]: None for address in sent if address in names}
-        return [*_tables(ledger, row), *(OutputDataset(each.namespace, each.name) for each in made)]
+        direct = {place.destination: place.sink for place in places if place.direct}
+        made = {
+            names[address]: _row_count(row.rows[direct[address]]) if address in direct else {}
+            for address in sent
+            if address in names
+        }
+        in_postgres = {sink: rows for sink, rows in row.rows.items() if sink not in direct.values()}
+        outside = (OutputDataset(each.namespace, each.name, facets) for each, facets in made.items())
+        return [*_tables(ledger, in_postgres), *outside]
 
 
-def _tables(ledger: Ledger, row: Revision) -> list[OutputDataset]:
+def _row_count(rows: int) -> dict[str, OutputDatasetFacet]:
+    count = output_statistics_output_dataset.OutputStatisticsOutputDatasetFacet(rowCount=rows)
+    return {"outputStatistics": cast(OutputDatasetFacet, count)}
+
+
+def _tables(ledger: Ledger, counts: dict[str, int]) -> list[OutputDataset]:
     """The tables that readers see, with their columns of today, and the rows that the transaction has in each."""
     made: list[OutputDataset] = []
     with ledger.begin() as conn:
         info = driver_of(conn).info
-        for sink, rows in row.rows.items():
+        for sink, rows in counts.items():
             schema, _, name = (f"{SCHEMA}.{sink}" if sink == DEAD_LETTERS else sink).rpartition(".")
             where = {"schema": schema or "public", "name": name}
             columns = schema_dataset.SchemaDatasetFacet(
@@ -173,13 +185,12 @@ def _tables(ledger: Ledger, row: Revision) -> list[OutputDataset]:
                     for column, kind in conn.execute(_COLUMNS, where)
                 ]
             )
-            count = output_statistics_output_dataset.OutputStatisticsOutputDatasetFacet(rowCount=rows)
             named = Dataset.of_table(info.host, info.port, info.dbname, (where["schema"], name))
             made.append(
                 OutputDataset(
                     named.namespace,
                     named.name,
-                    {"outputStatistics": cast(OutputDatasetFacet, count)},
+                    _row_count(rows),
                     facets={"schema": cast(DatasetFacet, columns)},
                 )
             )

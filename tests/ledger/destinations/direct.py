@@ -26,7 +26,7 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
-from ratchet.operate import destinations, replay
+from ratchet.operate import destinations, pauses, replay
 from ratchet.operate.destinations import How
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
@@ -308,6 +308,11 @@ class DirectPipeline:
 
     def detach(self):
         return destinations.detach(self.ledger, "line", self.address, "a test", "me")
+
+    def resume_as_if_retired(self):
+        """Resume with a spec that lacks the direct sink, after which this one commits without publishing."""
+        retired = self.spec.model_copy(update={"sinks": self.spec.sinks[1:]})
+        return pauses.resume(self.ledger, retired, "a test", "me")
 
     def attach(self, how: How = How.ON):
         return destinations.attach(self.ledger, self.spec, self.address, how, "a test", "me", self.opens)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from sqlalchemy import text
 
+from ratchet import Append, Json, Pipeline, Topic
 from ratchet.destinations.storage.volume import Bucket
 from ratchet.errors import (
     DestinationUnreachable,
@@ -25,14 +26,18 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.operate import pauses
 from ratchet.operate.actions import abort, void
+from ratchet.operate.committed_files import committed_files
 from ratchet.operate.destinations import How
+from ratchet.operate.migrate import migrate
 from ratchet.operate.prune import prune
 from ratchet.operate.upkeep import upkeep
+from ratchet.operate.verify import verify
 from ratchet.protocol import direct
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Waits
 from ratchet.protocol.compact import compact
 from ratchet.protocol.follow import follow
+from ratchet.protocol.pause import why_paused
 
 from ..staging import a_try, always_active, positions
 from .direct import DirectPipeline, FilesHome, first, rows_of, second
@@ -96,7 +101,7 @@ def test_files_are_checked_again_after_a_pause(pipeline: DirectPipeline):
     removed = pipeline.home.where.delta().vacuum(0, dry_run=False, enforce_retention_duration=False, full=True)
     # The owner's cleanup reaches every orphan, including the manifests.
     assert len(removed) == 4 and not pipeline.home.data_files() | pipeline.home.manifests()
-    assert pauses.resume(pipeline.ledger, pipeline.spec, "a test", "me").committed == ()
+    assert pipeline.resume_as_if_retired().committed == ()
     with pytest.raises(Refused, match="was deleted"):
         pipeline.commit(begun)
 
@@ -225,7 +230,9 @@ def test_an_operator_can_accept_a_loss_but_not_rebuild(pipeline: DirectPipeline)
     pipeline.detach()
     with pytest.raises(IllegalMove, match="--anew would empty it"):
         pipeline.attach(How.ANEW)
-    assert "rows of transactions 2 are recorded as lost" in pipeline.attach(How.FROM_HERE).said
+    assert "rows of transaction 2 are recorded as lost" in pipeline.attach(How.FROM_HERE).said
+    titles = [check.what for check in verify(pipeline.ledger, pipeline.spec, opens=pipeline.opens)]
+    assert any("the loss of transaction 2 was accepted" in title for title in titles)
     pipeline.run()
     pipeline.assert_exact()
     # The acceptance does not cover a later replay.
@@ -242,7 +249,7 @@ def test_an_unpublished_transaction_stays_replayable(pipeline: DirectPipeline, m
     pipeline.settings = {"keep_deltas": timedelta(0)}
     pipeline.run()
     pipeline.detach()
-    pauses.resume(pipeline.ledger, pipeline.spec, "a test", "me")
+    pipeline.resume_as_if_retired()
     for _ in range(3):
         pipeline.run()
     compact(pipeline.ledger, pipeline.spec)
@@ -271,7 +278,65 @@ def test_a_restored_ledger_cannot_publish_rows_a_second_time(pipeline: DirectPip
         restored.attach(How.FROM_HERE)
         settle(backup, restored.spec, restored._run_of[2], succeeded=False)
         restored.run(second)
-        assert restored.faults() == []
+        restored.assert_exact()
+        if isinstance(pipeline.home, FilesHome):
+            assert len(committed_files(restored.spec, None, restored.opens)) == len(pipeline.home.data_files())
+
+
+@in_delta
+def test_a_restored_ledger_cannot_commit_past_a_detached_destination(pipeline: DirectPipeline, databases):
+    pipeline.run()
+    with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
+        pipeline.ledger = original
+        pipeline.run()
+        restored = replace(pipeline, ledger=backup)
+        restored.detach()
+        assert "run `ratchet attach line " in why_paused("line", restored.line.pause)
+        with pytest.raises(IllegalMove, match="cannot continue without it"):
+            pauses.resume(backup, restored.spec, "a test", "me")
+        with pytest.raises(IllegalMove, match="cannot continue without it"):
+            pauses.pause_at(backup, restored.spec, 2, "a test", "me")
+        restored.resume_as_if_retired()
+        with pytest.raises(MarkMoved):
+            restored.run()
+        assert restored.line.head == 1
+
+
+@on_disk
+def test_a_copy_of_the_ledger_sweeps_none_of_the_originals_files(pipeline: DirectPipeline, databases):
+    pipeline.run()
+    with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
+        pipeline.ledger = original
+        for _ in range(2):
+            begun = pipeline.prepare()
+            pipeline.decide(begun)
+            assert direct.sweep(backup, pipeline.spec, pipeline.opens) == 0
+            follow(original, pipeline.spec, pipeline.opens)
+            pipeline.expect(begun)
+        pipeline.assert_exact()
+
+
+@on_disk
+def test_a_pipeline_with_only_a_direct_sink_sweeps_none_of_another_pipelines_files(pipeline: DirectPipeline):
+    begun = pipeline.prepare()
+    sink = Append("others", columns="a bigint", into=pipeline.home.declared())
+    other = Pipeline(name="other", source=Topic("t", value=Json("a bigint")), sinks=[sink])
+    for _ in range(2):
+        migrate(pipeline.ledger.url, [pipeline.spec, other])
+    assert direct.sweep(pipeline.ledger, other, pipeline.opens) == 0
+    assert pipeline.commit(begun).txids == (1,)
+
+
+@on_disk
+def test_a_directory_that_has_lost_its_log_can_be_attached_again(pipeline: DirectPipeline):
+    pipeline.run()
+    shutil.rmtree(Path(pipeline.home.where.name, "_ratchet"))
+    pipeline.attach(How.FROM_HERE)
+    pipeline.run()
+    again = pipeline.replay(1)
+    pipeline.commit(again)
+    pipeline.expect(again, second)
+    pipeline.assert_exact()
 
 
 @pytest.mark.parametrize("home", ["files", pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
@@ -284,7 +349,7 @@ def test_staging_is_swept_only_for_finished_epochs(pipeline: DirectPipeline):
 
     decided = pipeline.prepare()
     pipeline.detach()
-    pauses.resume(pipeline.ledger, pipeline.spec, "a test", "me")
+    pipeline.resume_as_if_retired()
     pipeline.commit(decided)
     _, _, prepared = pipeline.prepare(), pipeline.prepare(), pipeline.prepare()
     maintain()

@@ -96,13 +96,13 @@ class LoggedFiles(Publisher, ABC):
         manifests.warn_of_small_files(files, self._where)
         return True
 
-    def sweep(self, needed: Callable[[], Epochs]) -> int:
+    def sweep(self, finished: Callable[[Epochs], Epochs]) -> int:
         with self._translating_errors():
             attempts = [attempt for name in self._attempts() if (attempt := Attempt.parse(name))]
-            epochs = needed() if attempts else ()
-            finished = [attempt for attempt in attempts if (attempt.txid, attempt.epoch) not in epochs]
-            self._discard(finished)
-            return len(finished)
+            epochs = finished({(attempt.txid, attempt.epoch) for attempt in attempts}) if attempts else ()
+            obsolete = [attempt for attempt in attempts if (attempt.txid, attempt.epoch) in epochs]
+            self._discard(obsolete)
+            return len(obsolete)
 
     def scan(self, first: int) -> Iterator[pa.RecordBatch]:
         with self._translating_errors():

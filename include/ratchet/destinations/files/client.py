@@ -15,11 +15,13 @@ from __future__ import annotations
 
 import os
 import shutil
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path, PurePath
 from secrets import token_hex
+
+import pyarrow.parquet as pq
 
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.direct import Staged
@@ -94,11 +96,24 @@ class FilesClient(LoggedFiles):
     def files(self) -> Iterator[File]:
         with self._translating_errors():
             for directory in sorted(self._versions(), key=_number_of):
-                for file in self._log.read(_number_of(directory)).files:
+                for file in self._files_of(directory):
                     path = f"{DATA_DIRECTORY}/{directory}/{file.path}"
-                    # A replay removes the directory of its transaction from an earlier version.
-                    if (self._data / directory / PurePath(file.path).parts[0]).is_dir():
+                    # A replay or an operator may have removed files of an earlier version.
+                    if (self._root / path).is_file():
                         yield file.model_copy(update={"path": path})
+
+    def _files_of(self, version: str) -> Sequence[File]:
+        """Return the files in a version's record. If the log was lost, Parquet files describe themselves."""
+        try:
+            return self._log.read(_number_of(version)).files
+        except FileNotFoundError:
+            if self._config.format != "parquet":
+                raise
+        directory = self._data / version
+        return [
+            File(path=str(path.relative_to(directory)), rows=pq.read_metadata(path).num_rows, bytes=path.stat().st_size)
+            for path in sorted(directory.rglob("*.parquet"))
+        ]
 
     def _commit(self, newest: Version, to: Mark, staged: Staged, layout: Layout | None, files: list[DataFile]) -> bool:
         replaced = self._directories_of(staged.txid) if staged.replaces else ()

@@ -112,7 +112,11 @@ class StoreFilesClient(LoggedFiles):
                 if content is None or newest.mark != Mark(0, 0):
                     return newest.mark == to
             if content is None:
-                return self._add(self._version(newest.number + 1, to, layout=newest.layout))
+                # After a ledger restore, the operator deletes the files of transactions that it has forgotten.
+                paths = self._paths(newest) if self._owner.direct else ()
+                sizes = concurrently(self._bucket.size, paths, self._bucket)
+                deleted = tuple(path for path, size in zip(paths, sizes, strict=True) if size is None)
+                return self._add(self._version(newest.number + 1, to, layout=newest.layout, takes=deleted))
             return self._deliver(newest, to, content, layout=self._layout(content.fields), takes=self._paths(newest))
 
     def files(self) -> Iterator[File]:
