@@ -87,6 +87,18 @@ def test_the_installed_plugin_preloads_only_what_a_process_forks(tmp_path: Path,
     assert said(tmp_path, f"{setup}\nimport ratchet.airflow.plugin\nprint(json.dumps({modules}))") == expected
 
 
+def test_tasks_inherit_what_they_would_each_load_but_no_catalog_settings(tmp_path: Path):
+    script = """
+runpy.run_path(plugin)
+from airflow.sdk.definitions._internal.contextmanager import DagContext
+from ratchet.spec.code import library_hash
+wanted = "ratchet.checks.postgres_tables", "pyiceberg.table", "pyiceberg.catalog", "deltalake"
+loaded = [name for name in wanted if name in sys.modules]
+print(json.dumps([loaded, library_hash.cache_info().currsize, len(DagContext.autoregistered_dags)]))
+"""
+    assert said(tmp_path, script) == [["ratchet.checks.postgres_tables", "pyiceberg.table"], 1, 0]
+
+
 def said(home: Path, what: str) -> list:
     """What tasks say that are forked from a process which has loaded a copy of this project."""
     shutil.copytree(CHECKOUT / "include" / "ratchet", home / "ratchet", ignore=shutil.ignore_patterns("__pycache__"))

@@ -8,10 +8,11 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cache
 from hashlib import sha256
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 
 DISABLE = "RATCHET_NO_PRELOAD"
@@ -21,14 +22,20 @@ _FOR_PARSING = ("ratchet.airflow.dags", "ratchet.airflow.arrivals")
 _FOR_TASKS = (
     *_FOR_PARSING,
     "airflow.sdk.execution_time.task_runner",
+    "grpc._channel",
+    "jinja2.ext",
     "kafka",
     "pandas",
     "psycopg",
     "pyarrow",
     "pyspark.sql.connect.session",
     "sqlalchemy.dialects.postgresql",
+    "ratchet.airflow.attend",
     "ratchet.airflow.connect",
+    "ratchet.airflow.trigger",
+    "ratchet.checks.postgres_tables",
     "ratchet.operate.attention",
+    "ratchet.operate.effects",
     "ratchet.operate.upkeep",
     "ratchet.protocol.another",
     "ratchet.protocol.begin",
@@ -36,6 +43,11 @@ _FOR_TASKS = (
     "ratchet.source.kafka",
     "ratchet.source.record_size",
 )
+_FOR_ICEBERG = ("pyiceberg.table", "pyiceberg.io.pyarrow")
+"""Without `pyiceberg.catalog`, whose import would fix the catalog settings for the tasks of every DAG.
+
+deltalake is left out altogether: it loads quickly, and its import starts a thread.
+"""
 _PACKAGE = Path(__file__).parents[1]
 
 
@@ -51,6 +63,10 @@ def preload() -> None:
     try:
         for module in modules:
             import_module(module)
+        if modules is _FOR_TASKS:
+            _fill_caches()
+            for module in _FOR_ICEBERG if find_spec("pyiceberg") else ():
+                import_module(module)
     except Exception:
         logging.getLogger(__name__).warning("ratchet could not preload its modules.", exc_info=True)
 
@@ -68,6 +84,30 @@ def _modules_for(command: Sequence[str]) -> tuple[str, ...]:
     return () if conf.getboolean("core", "lazy_load_plugins") else _FOR_TASKS
 
 
+def _fill_caches() -> None:
+    """Do once what each task would otherwise repeat. No server is contacted, and no thread is started."""
+    from jinja2.sandbox import SandboxedEnvironment
+    from sqlalchemy import create_engine, select
+
+    from ratchet.airflow.factory import make_dag
+    from ratchet.formats.json import Json
+    from ratchet.ledger.schema import metadata
+    from ratchet.sinks.append import Append
+    from ratchet.spec.code import library_hash
+    from ratchet.spec.pipeline import Pipeline
+    from ratchet.spec.source import Topic
+
+    library_hash()
+    source, sink = Topic("preload", value=Json("a int")), Append("preload", columns="a int")
+    make_dag(Pipeline(name="preload", source=source, sinks=[sink]), auto_register=False)
+    SandboxedEnvironment().from_string("{{ a.b('c') }}")
+    dialect = create_engine("postgresql+psycopg://").dialect
+    for table in metadata.tables.values():
+        select(table).where(*(column == column for column in table.c)).compile(dialect=dialect)
+        table.insert().compile(dialect=dialect)
+        table.update().compile(dialect=dialect)
+
+
 def _forget_if_changed(stamps: object, digest: bytes) -> None:
     if _stamps() != stamps and _digest() != digest:
         for module in [name for name in sys.modules if name.partition(".")[0] == "ratchet"]:
@@ -77,14 +117,18 @@ def _forget_if_changed(stamps: object, digest: bytes) -> None:
 def _stamps() -> object:
     """Return the times of the source files, which cost less to read than their content."""
     try:
-        return [
-            os.stat(os.path.join(folder, name)).st_ctime_ns
-            for folder, _, names in os.walk(_PACKAGE)
-            for name in names
-            if name.endswith(".py")
-        ]
+        return list(_times(str(_PACKAGE)))
     except OSError:
         return object()
+
+
+def _times(folder: str) -> Iterator[int]:
+    with os.scandir(folder) as entries:
+        for entry in entries:
+            if entry.name.endswith(".py"):
+                yield entry.stat().st_ctime_ns
+            elif entry.name != "__pycache__" and entry.is_dir(follow_symlinks=False):
+                yield from _times(entry.path)
 
 
 def _digest() -> bytes:
