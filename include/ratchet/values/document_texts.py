@@ -17,6 +17,9 @@ import pyarrow.compute as pc
 from ratchet.spec import types
 from ratchet.values.arrow import arrow_type
 
+Parts = list[pa.Array | str]
+"""Columns and constants that give a text when they are joined. A join pays for each part, so it is put off."""
+
 _UUID = r"^[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$"
 _TIME = r"^([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]\.[0-9]{6}$"
 _ESCAPES = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "\t": "\\t"}
@@ -28,59 +31,61 @@ def staged_texts(kind: types.Type, values: pa.Array) -> pa.Array:
     """Return the staged text of a document, UUID or time column. Null values stay null."""
     if isinstance(kind, types.Uuid | types.Time) and values.type == pa.string():
         return _matching(values, _UUID if isinstance(kind, types.Uuid) else _TIME)
-    return _where(values.is_valid(), _texts(kind, values))
+    texts = _joined(*_of_present(kind, values))
+    return _where(values.is_valid(), texts) if values.null_count else texts
 
 
-def _texts(kind: types.Type, values: pa.Array) -> pa.Array:
+def _parts(kind: types.Type, values: pa.Array) -> Parts:
     """Return each value as jsonb prints it inside a document."""
-    texts = _of_present(kind, values)
-    return pc.if_else(values.is_valid(), texts, "null") if values.null_count else texts
+    parts = _of_present(kind, values)
+    return [pc.if_else(values.is_valid(), _joined(*parts), "null")] if values.null_count else parts
 
 
-def _of_present(kind: types.Type, values: pa.Array) -> pa.Array:
+def _of_present(kind: types.Type, values: pa.Array) -> Parts:
     match kind:
         case types.Struct(members) if pa.types.is_struct(values.type) and members:
             fields = dict(zip((field.name for field in values.type), values.flatten(), strict=True))
-            parts: list[pa.Array | str] = []
+            parts: Parts = []
             for member in sorted(members, key=lambda each: (len(each.name.encode()), each.name.encode())):
                 if member.name not in fields or "\0" in member.name:
-                    return pa.nulls(len(values), pa.string())
+                    return [pa.nulls(len(values), pa.string())]
                 name = json.dumps(member.name, ensure_ascii=False)
-                parts += [f"{', ' if parts else '{'}{name}: ", _texts(member.type, fields[member.name])]
-            return _joined(*parts, "}")
+                parts += [f"{', ' if parts else '{'}{name}: ", *_parts(member.type, fields[member.name])]
+            return [*parts, "}"]
         case types.Array(element) if pa.types.is_list(values.type):
             ends = np.cumsum(pc.fill_null(values.value_lengths(), 0).to_numpy())
-            lists = pa.ListArray.from_arrays(np.append(0, ends).astype(np.int32), _texts(element, values.flatten()))
-            return _joined("[", pc.binary_join(lists, ", "), "]")
+            elements = _joined(*_parts(element, values.flatten()))
+            lists = pa.ListArray.from_arrays(np.append(0, ends).astype(np.int32), elements)
+            return ["[", pc.binary_join(lists, ", "), "]"]
         case _ if values.type == arrow_type(kind):
             return _of_scalars(kind, values)
         case _:
-            return pa.nulls(len(values), pa.string())
+            return [pa.nulls(len(values), pa.string())]
 
 
-def _of_scalars(kind: types.Type, values: pa.Array) -> pa.Array:
+def _of_scalars(kind: types.Type, values: pa.Array) -> Parts:
     match kind:
         case types.String():
-            return _joined('"', _escaped(values), '"')
+            return ['"', _escaped(values), '"']
         case types.Uuid() | types.Time():
-            return _joined('"', staged_texts(kind, values), '"')
+            return ['"', staged_texts(kind, values), '"']
         case types.Boolean() | types.Integer():
-            return values.cast(pa.string())
+            return [values.cast(pa.string())]
         case types.Decimal():
             texts = values.cast(pa.string())
-            return _where(pc.invert(pc.match_substring(texts, "E")), texts)
+            return [_where(pc.invert(pc.match_substring(texts, "E")), texts)]
         case types.Floating():
             # Python prints a whole number below 10**16 with a decimal point.
             texts = _matching(values.cast(pa.float64()).cast(pa.string()), r"^(0|-?[1-9][0-9]{0,14}|-?[0-9]+\.[0-9]+)$")
-            return pc.if_else(pc.match_substring(texts, "."), texts, _joined(texts, ".0"))
+            return [pc.if_else(pc.match_substring(texts, "."), texts, _joined(texts, ".0"))]
         case types.Date():
-            return _joined('"', _in_years(values, pa.int32(), 1).cast(pa.string()), '"')
+            return ['"', _in_years(values, pa.int32(), 1).cast(pa.string()), '"']
         case types.Timestamp():
             texts = _in_years(values, pa.int64(), _MICROS_PER_DAY).cast(pa.timestamp("us")).cast(pa.string())
             texts = pc.replace_substring(pc.binary_replace_slice(texts, 10, 11, "T"), ".000000", "")
-            return _joined('"', texts, '+00:00"')
+            return ['"', texts, '+00:00"']
         case _:
-            return pa.nulls(len(values), pa.string())
+            return [pa.nulls(len(values), pa.string())]
 
 
 def _escaped(values: pa.Array) -> pa.Array:
@@ -113,4 +118,11 @@ def _where(mask: pa.Array, values: pa.Array) -> pa.Array:
 
 
 def _joined(*parts: pa.Array | str) -> pa.Array:
-    return pc.binary_join_element_wise(*parts, "")
+    merged: Parts = []
+    for part in parts:
+        if merged and isinstance(merged[-1], str) and isinstance(part, str):
+            merged[-1] += part
+        else:
+            merged.append(part)
+    only = merged[0]
+    return only if len(merged) == 1 and not isinstance(only, str) else pc.binary_join_element_wise(*merged, "")
