@@ -70,6 +70,13 @@ def test_the_depth_limit_counts_an_array_of_rows(rows: RowsOf) -> None:
     assert check("a int", values, rows) == 3 - len(doubtful("a int", values, rows)) == (2 if rows == "object" else 1)
 
 
+@pytest.mark.parametrize("escape", [b"", rb"\\", rb"\u00e9", rb"\u0000"])
+def test_a_string_is_copied_whatever_the_place_of_its_escape(escape: bytes) -> None:
+    texts = [b"abcdefghijklmnopq"[:before] + escape + b"z" * after for before in range(18) for after in range(10)]
+    values = [rb'{"s":"%s","t":"\t"}' % text for text in texts] + [b'{"s":"%s"}' % texts[-1]]
+    assert check("s string, t string", values) == (0 if b"0000" in escape else len(values))
+
+
 def test_a_huge_exponent_that_the_digits_cancel_is_read_exactly() -> None:
     zeros = b"0" * 100_000
     check("d double", [b'{"d":0.%s1e100001}' % zeros, b'{"d":1%se-100000}' % zeros, b'{"d":1e0001}'])

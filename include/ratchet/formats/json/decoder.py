@@ -42,8 +42,10 @@ if TYPE_CHECKING:
 
 MAX_DEPTH = 500
 """Maximum nesting of arrays and objects."""
-CHUNK = 4096
-"""Number of values scanned in one call."""
+CHUNK = 32_768
+"""The most values that are scanned in one call."""
+_CHUNK_CELLS, _MIN_CHUNK = 2**18, 4096
+"""With many columns a call takes fewer values, because the scanner keeps a span for each cell."""
 SCAN_AFTER_BYTES = 2**20
 """A process decodes this much with `read` before it loads the scanner, so that a little input does not pay for that.
 
@@ -76,7 +78,8 @@ class JsonDecoder:
         """Decode a batch, with the same result for each value as `read`."""
         decode_chunk = self._scan_chunk if _is_worth_scanning(values) else self._read_chunk
         present: set[str] = set()
-        parts = [decode_chunk(values.slice(begin, CHUNK), present) for begin in range(0, max(len(values), 1), CHUNK)]
+        size = min(CHUNK, max(_MIN_CHUNK, _CHUNK_CELLS // max(len(self.columns), 1)))
+        parts = [decode_chunk(values.slice(begin, size), present) for begin in range(0, max(len(values), 1), size)]
         decoded = parts[0] if len(parts) == 1 else _concatenate(parts)
         found, beside = found_and_beside(self.columns, self._rows, present, decoded, values)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)

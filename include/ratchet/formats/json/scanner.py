@@ -185,10 +185,29 @@ def _scalar_end(data: Any, at: int, end: int, first: int) -> int:
 
 
 @inlined
+def _copy_word(data: Any, at: int, into: Any, to: int) -> int:
+    """Copy eight bytes, and return how many of them precede the first backslash."""
+    word = _eight_bytes(data, at)
+    for k in range(8):
+        into[np.uint64(to + k)] = word >> np.uint64(8 * k)
+    others = word ^ _ONES * np.uint64(_BACKSLASH)
+    backslashes = (others - _ONES) & ~others & _HIGH_BITS
+    return signed(_trailing_zeros(backslashes)) >> 3 if backslashes else 8
+
+
+@inlined
 def _copy_content(data: Any, at: int, end: int, into: Any, to: int) -> tuple[int, bool]:
-    """Copy the content of a valid string without its escapes. Returns the new `to`, and whether it has U+0000."""
+    """Copy the content of a valid string without its escapes. Returns the new `to`, and whether it has U+0000.
+
+    Up to eight bytes of `into` from the new `to` on may be overwritten.
+    """
     has_zero = False
     while at < end:
+        if at + 8 <= len(data) and to + 8 <= len(into):
+            plain = min(_copy_word(data, at, into, to), end - at)
+            at, to = at + plain, to + plain
+            if plain:
+                continue
         byte = byte_at(data, at)
         if byte != _BACKSLASH:
             into[np.uint64(to)] = byte
