@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 import pyarrow as pa
@@ -13,7 +13,7 @@ from pyspark.sql import types as spark
 from ratchet.formats.envelope import HIDDEN, Opened
 from ratchet.spark.data_types import data_type
 from ratchet.spark.intake import Intake
-from ratchet.spark.tally import NAMES_KEPT, Tally
+from ratchet.spark.tally import Tally
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import Pipeline
@@ -23,9 +23,9 @@ from ratchet.values.arrow import arrow_type
 NO_ROW = -1
 """The `_n` of a record that is good and gives no row."""
 END = -2
-"""The `_n` of a row that is no record: part 0 was read to its end; below it those of the next parts."""
-SEEN = "_seen"
-"""What a batch tells of itself, in its first row: columns that were found, names beside the others, moments cut."""
+"""The `_n` of a task's last row, which is no record."""
+TALLY = "_tally"
+"""The task's tally in that row, and null in all others."""
 
 _HIDDEN = [
     ("_partition", spark.IntegerType()),
@@ -53,14 +53,6 @@ _HIDDEN = [
         ),
     ),
 ]
-_SEEN_TYPE = spark.StructType(
-    [
-        spark.StructField("found", spark.ArrayType(spark.BooleanType())),
-        spark.StructField("beside", spark.StringType()),
-        spark.StructField("cut", spark.LongType()),
-    ]
-)
-_SEEN_ARROW = pa.struct([("found", pa.list_(pa.bool_())), ("beside", pa.string()), ("cut", pa.int64())])
 
 
 def decode(given: DataFrame, intake: Intake, spec: Pipeline | None = None) -> DataFrame:
@@ -68,10 +60,10 @@ def decode(given: DataFrame, intake: Intake, spec: Pipeline | None = None) -> Da
 
     Hidden: `_partition`, `_offset`, `_n`, `_timestamp`, `_key`, `_headers`, `_record` struct(timestamp timestamp,
     key binary, value binary, headers string), `_deleted` boolean where tombstones are deletions, `_error` string, null
-    where the record is good, and SEEN. Where there is an error the declared columns are null; so they are where `_n`
+    where the record is good, and TALLY. Where there is an error the declared columns are null; so they are where `_n`
     is NO_ROW, or END.
     """
-    told = [spark.StructField("_error", spark.StringType()), spark.StructField(SEEN, _SEEN_TYPE)]
+    told = [spark.StructField("_error", spark.StringType()), spark.StructField(TALLY, spark.StringType())]
     return given.mapInArrow(checked(Decoding(intake), spec), spark.StructType([*good_fields(intake.topic), *told]))
 
 
@@ -95,16 +87,16 @@ class Decoding:
 
     @withholding
     def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """Every record once, and behind them a row for each part, which only a whole read comes to."""
+        """Every record once, and then a row with their tally, which only a whole read reaches."""
         tally = Tally()
         for opened in self.intake.opened(given, tally):
             yield self._frame(opened)
-        if tally.parts:
-            yield self._ends(sorted(tally.parts))
+        yield self._end(tally)
 
-    def _ends(self, parts: list[int]) -> pa.RecordBatch:
-        nothing = {name: pa.nulls(len(parts), kind) for name, kind in frame_schema(self.intake.topic).items()}
-        return pa.RecordBatch.from_pydict({**nothing, "_n": pa.array([END - part for part in parts], pa.int32())})
+    def _end(self, tally: Tally) -> pa.RecordBatch:
+        nothing = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items()}
+        cells = {"_n": pa.array([END], pa.int32()), TALLY: pa.array([tally.to_json()], pa.string())}
+        return pa.RecordBatch.from_pydict(nothing | cells)
 
     def _frame(self, opened: Opened) -> pa.RecordBatch:
         """All records of a batch, rows first, then dead letters, then those that give no row."""
@@ -123,21 +115,23 @@ class Decoding:
             arrays["_n"] = pa.array(numbers[: -counts[2]] + [NO_ROW] * counts[2], pa.int32())
         errors = [pa.nulls(counts[0], pa.string()), dead.column("error"), pa.nulls(counts[2], pa.string())]
         arrays["_error"] = pa.concat_arrays(errors)
-        arrays[SEEN] = self._seen(opened, sum(counts))
+        arrays[TALLY] = pa.nulls(sum(counts), pa.string())
         return pa.RecordBatch.from_pydict(arrays)
 
-    def _seen(self, opened: Opened, count: int) -> pa.Array:
-        beside = {name: sorted(names)[:NAMES_KEPT] for name, names in opened.beside.items()}
-        said = {
-            "found": [c.name in opened.found for c in self.intake.topic.columns],
-            "beside": json.dumps(beside) if beside else None,
-            "cut": opened.cut,
-        }
-        return pa.concat_arrays([pa.array([said], _SEEN_ARROW), pa.nulls(count - 1, _SEEN_ARROW)])
+
+def total(reports: Iterable[str]) -> Tally:
+    """Add up the values of TALLY. A task that Spark ran more than once counts once."""
+    return Tally.sum({_input_of(report): report for report in reports}.values())
+
+
+def _input_of(report: str) -> str:
+    """Identify a task by what it read. Its partition id will not do, since `coalesce` gives several the same one."""
+    tally = json.loads(report)
+    return json.dumps([tally["parts"], tally["passed"]], sort_keys=True)
 
 
 def frame_schema(topic: Topic) -> dict[str, pa.DataType]:
     """The columns of a frame of decoded records, as Arrow has them."""
     declared = {c.name: arrow_type(c.type) for c in topic.columns}
     deleted = {"_deleted": pa.bool_()} if topic.deletes else {}
-    return {**declared, **HIDDEN, **deleted, "_error": pa.string(), SEEN: _SEEN_ARROW}
+    return {**declared, **HIDDEN, **deleted, "_error": pa.string(), TALLY: pa.string()}

@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from datetime import datetime
 from functools import reduce
-from typing import Any
 
 from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
-from pyspark.sql import DataFrame, Observation
+from pyspark.sql import Column, DataFrame, Observation
 from pyspark.sql import functions as F
 
-from ratchet.ledger.work import MOST_PARTS, SinkVote, SliceWork
+from ratchet.ledger.work import SinkVote, SliceWork
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.writer import Into
-from ratchet.spark.decode import END, NO_ROW, SEEN, decode
+from ratchet.spark.decode import TALLY, decode, total
 from ratchet.spark.failure import is_sparks
 from ratchet.spark.intake import Intake
 from ratchet.spark.result import letters_of, rows_of
@@ -58,7 +56,7 @@ def run(
             if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= KEEP_FROM:
                 decoded = kept.enter_context(_kept(decoded))
             observation = Observation(f"read_{work.token.txid}_{work.token.slice}_{time.monotonic_ns()}")
-            observed = decoded.observe(observation, *_measures(spec, work))
+            observed = decoded.observe(observation, *_measures())
         # Step 2
         with step("transform"):
             result = transformed(spec, work.txn_time, observed)
@@ -71,7 +69,7 @@ def run(
             for sink in declared:
                 with step(f"write {sink.name}"), told(spec, sink.name):
                     votes[sink.name] = write(rows[sink.name], sink, into, screen)
-        tally = _seen(observed, None if spent else observation, spec, work)
+        tally = _seen(observed, None if spent else observation)
         dead = dead_letter_rows(spec, observed, result, errors=tally.errors)
         if dead is not None:
             rows[DEAD_LETTERS] = dead
@@ -91,7 +89,7 @@ def run(
 
 def transformed(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[str, DataFrame]:
     """What the transform makes of the good records, by sink."""
-    return applied(spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", SEEN))
+    return applied(spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", TALLY))
 
 
 def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
@@ -149,27 +147,9 @@ def _kept(decoded: DataFrame) -> Iterator[DataFrame]:
             kept.unpersist()
 
 
-def _partitions(work: SliceWork) -> list[int]:
-    return sorted({r.partition for r in work.ranges})
-
-
-def _measures(spec: Pipeline, work: SliceWork) -> list[Any]:
-    """What one pass over the decoded records tells: errors, good rows, records and last offset of each partition, which
-    parts were read to their ends, which fields were found, names beside the others, how many moments were cut.
-    """
-    number = F.col("_n")
-    measures = [F.count(F.col("_error")).alias("errors"), F.count_if(number >= 0).alias("rows")]
-    # The first row of a record stands for it.
-    first = (number == 0) | (number == NO_ROW)
-    for partition in _partitions(work):
-        offset = F.when(F.col("_partition") == partition, F.col("_offset"))
-        record = F.when(first, offset)
-        measures += [F.count(record).alias(f"records_{partition}"), F.max(record).alias(f"last_{partition}")]
-    # A bit for each part, so that a task which Spark runs again counts once.
-    measures.append(F.bit_or(F.when(number <= END, F.expr(f"shiftleft(1, {END} - _n)"))).alias("parts"))
-    seen = F.col(SEEN)
-    measures += [F.bool_or(F.get(seen["found"], F.lit(i))).alias(f"found_{i}") for i in range(len(spec.source.columns))]
-    return [*measures, F.max(seen["beside"]).alias("beside"), F.sum(seen["cut"]).alias("cut")]
+def _measures() -> list[Column]:
+    """Collect the tasks' own tallies, because Spark evaluates every measure for every row."""
+    return [F.collect_list(TALLY).alias("tallies")]
 
 
 def _is_spent(observation: Observation) -> bool:
@@ -178,7 +158,7 @@ def _is_spent(observation: Observation) -> bool:
     return java is not None and java.future().isCompleted()
 
 
-def _seen(observed: DataFrame, observation: Observation | None, spec: Pipeline, work: SliceWork) -> Tally:
+def _seen(observed: DataFrame, observation: Observation | None) -> Tally:
     """What a pass over all records tells: the writing's own, or where that was not observed one more."""
     try:
         seen = observation.get if observation is not None else {}
@@ -187,13 +167,5 @@ def _seen(observed: DataFrame, observation: Observation | None, spec: Pipeline, 
         seen = {}
     if not seen:
         # A transform that drops everything may let Spark drop the read as well.
-        seen = observed.agg(*_measures(spec, work)).collect()[0].asDict()
-    tally = Tally(errors=seen["errors"] or 0, good=(seen["rows"] or 0), cut=seen["cut"] or 0)
-    for partition in _partitions(work):
-        tally.records[partition] = seen[f"records_{partition}"] or 0
-        if seen[f"last_{partition}"] is not None:
-            tally.passed[partition] = seen[f"last_{partition}"] + 1
-    tally.parts = {part for part in range(MOST_PARTS) if (seen["parts"] or 0) >> part & 1}
-    tally.found = {c.name for i, c in enumerate(spec.source.columns) if seen[f"found_{i}"]}
-    tally.beside = {column: set(names) for column, names in json.loads(seen["beside"] or "{}").items()}
-    return tally
+        seen = observed.agg(*_measures()).collect()[0].asDict()
+    return total(seen["tallies"])
