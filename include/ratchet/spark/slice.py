@@ -37,6 +37,7 @@ from ratchet.spark.screening import screened
 from ratchet.spark.servers import Servers
 from ratchet.spark.statements import told
 from ratchet.spark.tally import Tally
+from ratchet.spark.tasks import part_numbers
 from ratchet.spark.writing import encoded, summed
 from ratchet.spec.columns import FieldPath
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -222,7 +223,7 @@ def _intake(
         intake = Intake.of(spec, work.topics, servers, None)
         return replace(intake, was_committed=work.was_committed), read(spark, work.ranges, servers.kafka)
     parts = parts_of(work.ranges)
-    numbers = spark.range(0, len(parts), 1, max(1, len(parts)))
+    numbers = part_numbers(spark, len(parts))
     letters = letters_of(work, ledger_url)
     return replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed), numbers
 
