@@ -149,7 +149,8 @@ def _kept(decoded: DataFrame) -> Iterator[DataFrame]:
 
 def _measures() -> list[Column]:
     """Collect the tasks' own tallies, because Spark evaluates every measure for every row."""
-    return [F.collect_list(TALLY).alias("tallies")]
+    # A string, which every kind of session converts for Python. The tallies are JSON without line breaks.
+    return [F.concat_ws("\n", F.collect_list(TALLY)).alias("tallies")]
 
 
 def _is_spent(observation: Observation) -> bool:
@@ -168,4 +169,4 @@ def _seen(observed: DataFrame, observation: Observation | None) -> Tally:
     if not seen:
         # A transform that drops everything may let Spark drop the read as well.
         seen = observed.agg(*_measures()).collect()[0].asDict()
-    return total(seen["tallies"])
+    return total((seen["tallies"] or "").splitlines())
