@@ -19,10 +19,12 @@ def in_one_task(df):
 
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize(
-    ("transform", "writers"), [(None, min(MOST_PARTS, 2 * CORES)), (in_one_task, 1)], ids=["workers", "coalesced"]
+    ("transform", "writers"),
+    [(None, min(6, 2 * CORES)), pytest.param(in_one_task, 1, marks=pytest.mark.all)],
+    ids=["workers", "coalesced"],
 )
 def test_a_task_reads_several_parts(rig, monkeypatch, transform, writers):
-    monkeypatch.setattr(intake, "PART_OFFSETS", 3)
+    monkeypatch.setattr(intake, "PART_OFFSETS", 8)
     topic = rig.topic(2)
     for partition in range(2):
         rig.send(topic, *numbered(range(23)), b"bad", partition=partition)

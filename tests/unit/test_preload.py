@@ -87,6 +87,7 @@ def test_the_installed_plugin_preloads_only_what_a_process_forks(tmp_path: Path,
     assert said(tmp_path, f"{setup}\nimport ratchet.airflow.plugin\nprint(json.dumps({modules}))") == expected
 
 
+@pytest.mark.all
 def test_tasks_inherit_what_they_would_each_load_but_no_catalog_settings(tmp_path: Path):
     script = """
 runpy.run_path(plugin)
