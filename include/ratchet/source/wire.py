@@ -17,7 +17,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from itertools import groupby
-from typing import Any, NamedTuple, cast
+from typing import Any, ClassVar, NamedTuple, cast
 from uuid import UUID
 
 import numpy as np
@@ -50,8 +50,8 @@ WAIT_MS = 500
 LARGEST_ANSWER = 2**30
 """Bytes; what claims to be longer is no answer of Kafka's."""
 
-_HIGHEST = {FetchRequest: 13, MetadataRequest: 12, ListOffsetsRequest: 7, SaslHandshakeRequest: 1}
-"""The versions that this module was written for; SaslAuthenticate follows the mechanism's handshake."""
+_SEND_BYTES = 64 << 10
+"""The socket's timeout covers a whole call, so a large request is sent in pieces of this size."""
 _TOPIC_IDS_SINCE = 13
 _EARLIEST = -2
 _READ_COMMITTED = 1
@@ -135,6 +135,9 @@ class Connection:
     `settings` are keyword arguments of kafka-python's clients. Raises SettingsError when the broker is not trusted or
     refuses the login, and Lost for everything that may pass.
     """
+
+    _HIGHEST: ClassVar = {FetchRequest: 13, MetadataRequest: 12, ListOffsetsRequest: 7, SaslHandshakeRequest: 1}
+    """The versions that this class was written for; SaslAuthenticate follows the mechanism's handshake."""
 
     def __init__(self, address: Address, settings: Mapping[str, Any]):
         self.address = address
@@ -320,11 +323,11 @@ class Connection:
 
     def _version(self, request: Any) -> int:
         lowest, highest = self._versions.get(request.API_KEY, (0, -1))
-        version = min(highest, _HIGHEST[request])
+        version = min(highest, self._HIGHEST[request])
         if version < lowest:
             raise SettingsError(
                 f"the broker at {self.address} supports {request.__name__} versions {lowest} to {highest}, but this "
-                f"client supports at most version {_HIGHEST[request]}. Kafka 2.1 and later are supported."
+                f"client supports at most version {self._HIGHEST[request]}. Kafka 2.1 and later are supported."
             )
         return version
 
@@ -341,8 +344,10 @@ class Connection:
         self._correlation += 1
         request.API_VERSION = version
         request.with_header(correlation_id=self._correlation, client_id=self._client_id)
+        encoded = memoryview(request.encode(framed=True, header=True))
         try:
-            self._socket.sendall(request.encode(framed=True, header=True))
+            for start in range(0, len(encoded), _SEND_BYTES):
+                self._socket.sendall(encoded[start : start + _SEND_BYTES])
         except OSError as error:
             raise Lost(f"{self.address}: {error}") from error
         self._pending = answer, version
