@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 
@@ -12,8 +12,10 @@ from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from sqlalchemy import select
 
 from ratchet import Append, Json, KafkaTopic, Pipeline, Topic
+from ratchet.destinations.kafka.batches import HEADER
+from ratchet.destinations.kafka.byte_arrays import from_list
 from ratchet.destinations.kafka.marks import key_of
-from ratchet.destinations.kafka.producer import HEADER
+from ratchet.destinations.kafka.serializers import Records
 from ratchet.destinations.port import Destination, Mark, Outside, Owner
 from ratchet.errors import SettingsError
 from ratchet.ledger import steps
@@ -26,6 +28,9 @@ from ratchet.sinks.lookup import sink_of
 from ratchet.spec.subscription import MARKS
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.staging import Log, do, start
+
+Message = tuple[bytes | None, bytes | None, bytes]
+"""(value, key, header)."""
 
 
 @dataclass(frozen=True)
@@ -41,6 +46,10 @@ class Record:
     def place(self) -> tuple[int, int, int, int]:
         """(txid, partition, offset, n) of the row."""
         return self.said["txid"], self.said["partition"], self.said["offset"], self.said["n"]
+
+
+def records_of(messages: Sequence[Message]) -> Records:
+    return Records(*map(from_list, zip(*messages, strict=True)))
 
 
 def read(properties: dict[str, str], topic: str, *, level: str = "read_committed", partitions: int = 3) -> list[Record]:

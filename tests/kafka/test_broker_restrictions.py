@@ -20,7 +20,7 @@ from ratchet.operate.destinations import How, attach
 from ratchet.protocol.follow import follow
 from tests.source.topics import limit, make_topic
 
-from .sent import sending, spec_of
+from .sent import records_of, sending, spec_of
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def test_a_broker_lost_during_a_step_is_reported_as_an_outage(tmp_path, monkeypa
     monkeypatch.setattr(kafka_producer, "ANSWER_SECONDS", 1)
     with pytest.raises(DestinationUnreachable, match="timed out"):
         for _ in range(100):
-            producer.send(topic, bytes(500_000), b"key", "{}")
+            producer.send(records_of([(random.randbytes(500_000), b"key", b"{}")]), 1)
     with pytest.raises(DestinationUnreachable, match="timed out"):
         producer.flush()
     producer.close()

@@ -7,9 +7,9 @@ import signal
 import subprocess
 import sys
 import threading
+from contextlib import closing
 
 import pytest
-from confluent_kafka import KafkaException
 
 from ratchet.destinations import content, send_lock
 from ratchet.destinations.content import Change
@@ -95,6 +95,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     # Amid its rows, as where a step has more of them than are read at a time.
     monkeypatch.setattr(content, "_AT_A_TIME", 5)
+    monkeypatch.setattr(content, "_CHUNK_BYTES", 1)
     sent.run("a")
     sent.only_commit("b")
     is_there, go_on, ended = threading.Event(), threading.Event(), []
@@ -105,15 +106,16 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
             assert go_on.wait(60)
 
     of, name = (
-        (Change, "selected") if held_at == "rows" else (TransactionalProducer, {"mark": "put"}.get(held_at, held_at))
+        (Change, "joined") if held_at == "rows" else (TransactionalProducer, {"mark": "put"}.get(held_at, held_at))
     )
     real = getattr(of, name)
 
     def rows(self, columns):
-        for number, row in enumerate(real(self, columns)):
-            if number == 7:
-                hold()
-            yield row
+        with closing(real(self, columns)) as chunks:
+            for number, row in enumerate(chunks):
+                if number == 7:
+                    hold()
+                yield row
 
     monkeypatch.setattr(of, name, rows if held_at == "rows" else lambda *given: (hold(), real(*given))[1])
 
@@ -202,7 +204,7 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
     sent.run("a")
     sent.only_commit("b")
     is_there, go_on, ended = threading.Event(), threading.Event(), []
-    real = {"rows": Change.selected, "commit": TransactionalProducer.commit}[held_at]
+    real = {"rows": Change.joined, "commit": TransactionalProducer.commit}[held_at]
 
     def held(*given):
         if threading.current_thread() is sending:
@@ -210,7 +212,7 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
             assert go_on.wait(60)
         return real(*given)
 
-    monkeypatch.setattr(*((Change, "selected") if held_at == "rows" else (TransactionalProducer, "commit")), held)
+    monkeypatch.setattr(*((Change, "joined") if held_at == "rows" else (TransactionalProducer, "commit")), held)
 
     def go() -> None:
         with Ledger(sent.ledger.url) as own:
@@ -229,47 +231,3 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
     sending.join(60)
     assert ended == [f"{sent.destination.address} advanced by 1 to commit sequence number 2"] and sent.look().step == 2
     sent.is_whole()
-
-
-class Silenced:
-    """A client that hears of its end as librdkafka's does now and then: without any word of why."""
-
-    def __init__(self, client):
-        self._client, self.silent = client, 0
-
-    def flush(self, seconds: float) -> int:
-        try:
-            return self._client.flush(seconds)
-        except (KafkaException, SystemError):
-            self.silent += 1
-            raise SystemError("returned NULL without setting an exception") from None
-
-    def __getattr__(self, name: str):
-        return getattr(self._client, name)
-
-
-@pytest.mark.invariant("I6")
-def test_a_fence_of_which_the_client_says_nothing_is_told_as_one(sent):
-    earlier, later = (
-        TransactionalProducer(sent.properties, f"id-{sent.topic}", "here", sent.topic, 1_000_000) for _ in range(2)
-    )
-    earlier._producer = client = Silenced(earlier._producer)
-    earlier.begin()
-    with pytest.raises(ProducerFenced):
-        earlier.put(sent.topic, b"late", b"k")
-    assert client.silent == 1
-    later.begin()
-    later.put(sent.topic, b"sent", b"k")
-    later.commit()
-    assert [record.value for record in sent.records()] == [b"sent"]
-    # What has nothing to do with Kafka is no fence and no outage, and nothing of its transaction is seen.
-    later.begin()
-    later.put(sent.topic, b"unseen", b"k")
-    with pytest.raises(SystemError, match="of Python"), later._translating_errors():
-        raise SystemError("of Python")
-    assert [record.value for record in sent.records()] == [b"sent"]
-    # Now it has nothing to abort.
-    with pytest.raises(SystemError, match="of Python"), later._translating_errors():
-        raise SystemError("of Python")
-    for each in (earlier, later):
-        each.close()

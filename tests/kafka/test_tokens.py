@@ -21,6 +21,7 @@ from tests.kafka.endpoint import AUDIENCE, Identity
 from tests.kafka.security import PASSWORD, certificates, refused
 from tests.source.conformance import checked
 from tests.source.topics import make_topic, stable_ranges, witnessed, write_everything
+from tests.until import until
 
 HANDLER = "org.apache.kafka.common.security.oauthbearer.OAuthBearerValidatorCallbackHandler"
 LOGIN = "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required;"
@@ -97,14 +98,15 @@ def test_all_clients_get_in_by_one_token(secure, properties, identity, caplog):
     assert SECRET not in caplog.text and "eyJ" not in caplog.text
 
 
-def test_a_topic_is_sent_to_by_a_token_that_librdkafka_asks_for(secure, properties, identity):
+def test_a_topic_is_sent_to_with_a_token(secure, properties, identity):
     topic, before = make_topic(secure.kafka, 1), len(identity.issued)
     producer = TransactionalProducer(properties, "by-token", "line: it", topic, 1 << 20)
     producer.begin()
-    producer.send(topic, "a", None, "{}")
+    producer.put(topic, b"a", b"key")
     producer.commit()
+    producer.close()
     with Kafka(secure.kafka) as client:
-        assert client.offsets(topic).stable == {0: 2}
+        until("the commit marker follows the record", lambda: client.offsets(topic).stable == {0: 2}, 10)
     assert len(identity.issued) > before
 
 

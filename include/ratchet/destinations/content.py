@@ -9,9 +9,10 @@ from typing import Any, LiteralString, cast
 
 import psycopg
 from psycopg import sql
+from psycopg.errors import IdleInTransactionSessionTimeout
 from sqlalchemy.dialects import postgresql
 
-from ratchet.destinations import row_ids
+from ratchet.destinations import offset_groups, row_ids
 from ratchet.errors import LedgerUnreachable, StageMismatch
 from ratchet.ledger.work import Relation, counted, name_of
 from ratchet.sinks.types import SENT, sql_type
@@ -106,6 +107,29 @@ class Content:
                 yield row
             self._finish(row_count)
 
+    def joined(self, text: sql.Composable) -> Generator[bytes]:
+        """Like `selected`, but yield the concatenated UTF-8 of one expression, in chunks of complete rows.
+
+        The chunks are in order. The rows of a `Change` may be in any order within a chunk.
+        """
+        with self._translating_errors(), self.conn.cursor(name="step", binary=True) as cursor:
+            if self.skipped:
+                self.conn.execute(UTF8)
+            query, fetch_size = self._text_query(text)
+            cursor.execute(query)
+            row_count, size, pieces = 0, 0, []
+            while results := cursor.fetchmany(fetch_size):
+                for piece, piece_rows in results:
+                    pieces.append(piece)
+                    row_count += piece_rows
+                    size += len(piece)
+                    if size >= _CHUNK_BYTES:
+                        yield b"".join(pieces)
+                        size, pieces = 0, []
+            if pieces:
+                yield b"".join(pieces)
+            self._finish(row_count)
+
     def matching(
         self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
     ) -> list[tuple[Any, ...]]:
@@ -138,6 +162,11 @@ class Content:
     def _query(self, columns: Sequence[sql.Composable], *, in_order: bool) -> sql.Composed:
         query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), self._offered)
         return query + self._order if in_order else query
+
+    def _text_query(self, text: sql.Composable) -> tuple[sql.Composed, int]:
+        """Return the query for pairs of (text, number of rows in it), and how many of them to fetch at a time."""
+        columns = [sql.SQL("convert_to({}, 'UTF8')").format(text), sql.Literal(1)]
+        return self._query(columns, in_order=True), _AT_A_TIME
 
     @property
     def _order(self) -> sql.Composed:
@@ -179,7 +208,7 @@ class Content:
         """Translate errors of the ledger's database, so that they are not attributed to the destination."""
         try:
             yield
-        except (psycopg.OperationalError, psycopg.InterfaceError) as error:
+        except (psycopg.OperationalError, psycopg.InterfaceError, IdleInTransactionSessionTimeout) as error:
             raise LedgerUnreachable(f"the ledger did not respond while rows were being read: {error}") from error
         except psycopg.Error as error:
             # The original message may quote a value.
@@ -255,6 +284,18 @@ class Change(Content):
     def _is_sorted(self) -> bool:
         # Each writer wrote its rows in order, and sorting millions takes as long as reading them.
         return False
+
+    def _text_query(self, text: sql.Composable) -> tuple[sql.Composed, int]:
+        if self.trial is None:
+            offsets = offset_groups.offsets_per_group(self.conn, self._rows, self.columns, self.rows)
+            if offsets is not None:
+                return offset_groups.query(text, self._offered, offsets), offset_groups.AT_A_TIME
+        return super()._text_query(text)
+
+    @property
+    def _order(self) -> sql.Composed:
+        # PostgreSQL sorts fastest if the first key breaks most ties, so that key holds the partition and the offset.
+        return sql.SQL(" order by _partition * {0} + least(_offset, {0} - 1), _offset, _n").format(1 << 40)
 
     @property
     def _rows(self) -> sql.Composed:

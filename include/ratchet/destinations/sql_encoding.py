@@ -42,7 +42,7 @@ def append_key_and_header(keyed: Column | None, pipeline: str, txid: int) -> lis
     header = sql.SQL(
         "{} || _source || ',\"partition\":' || _partition || ',\"offset\":' || _offset || ',\"n\":' || _n || '}}'"
     )
-    prefix = _json_prefix({"pipeline": pipeline, "txid": txid}, "source")
+    prefix = append_header_prefix(pipeline, txid)
     return [_NULL if keyed is None else key_of(keyed), header.format(prefix)]
 
 
@@ -52,14 +52,24 @@ def keyed_key_and_header(key: Sequence[Column], pipeline: str, step: int) -> lis
     A composite key is a JSON object. The header has the step and the row's latest txid, which is null for a deletion.
     """
     header = sql.SQL("{} || coalesce(_txid::text, 'null') || '}}'")
-    header = header.format(_json_prefix({"pipeline": pipeline, "step": step}, "txid"))
+    header = header.format(keyed_header_prefix(pipeline, step))
     return [key_of(key[0]) if len(key) == 1 else json_of(key), header]
+
+
+def append_header_prefix(pipeline: str, txid: int) -> str:
+    """Return the part of an append-only sink's header that precedes the number of the source."""
+    return _json_prefix({"pipeline": pipeline, "txid": txid}, "source")
+
+
+def keyed_header_prefix(pipeline: str, step: int) -> str:
+    """Return the part of a keyed sink's header that precedes the txid."""
+    return _json_prefix({"pipeline": pipeline, "step": step}, "txid")
 
 
 def json_of(fields: Sequence[Column]) -> Expression:
     """Encode the columns, in order, as a JSON object."""
     members = [
-        sql.SQL("{} || coalesce({}, 'null')").format(sql.Literal(f'"{column.name}":'), _json(column))
+        sql.SQL("{} || coalesce({}, 'null')").format(sql.Literal(f'"{column.name}":'), json_value(column))
         for column in fields
     ]
     return sql.SQL("'{{' || {} || '}}'").format(sql.SQL(" || ',' || ").join(members))
@@ -100,12 +110,13 @@ def unfit_of(fields: Sequence[Column]) -> Expression:
     return sql.SQL("case {} end").format(sql.SQL(" ").join(whens)) if whens else _NULL
 
 
-def _json_prefix(members: dict[str, str | int], following: str) -> Expression:
+def _json_prefix(members: dict[str, str | int], following: str) -> str:
     """Return the start of a JSON object, up to the value of the member `following`."""
-    return sql.Literal(json.dumps(members, separators=(",", ":"))[:-1] + f',"{following}":')
+    return json.dumps(members, separators=(",", ":"))[:-1] + f',"{following}":'
 
 
-def _json(column: Column) -> Expression:
+def json_value(column: Column) -> Expression:
+    """Encode a column as JSON text, or as null."""
     name = sql.Identifier(column.name)
     match column.type:
         case kind if is_document(kind):
@@ -140,7 +151,7 @@ def _field(column: Column, spreadsheet_safe: bool) -> Expression:
         case Binary() as kind:
             text = _text(kind, sql.Identifier(column.name))
         case kind if is_document(kind) or isinstance(kind, Array):
-            text = _json(column)
+            text = json_value(column)
         case kind:
             return _text(kind, sql.Identifier(column.name))
     if spreadsheet_safe and isinstance(column.type, String | Binary):

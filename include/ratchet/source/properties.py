@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import Any
 
 from ratchet.errors import SettingsError
 from ratchet.source import tokens
@@ -15,18 +14,6 @@ _SAME = {
     "sasl.kerberos.service.name": "sasl_kerberos_service_name",
     "ssl.truststore.location": "ssl_cafile",
     "ssl.keystore.location": "ssl_certfile",
-    "ssl.key.password": "ssl_password",
-    "client.id": "client_id",
-    "client.dns.lookup": "client_dns_lookup",
-}
-_LIBRDKAFKA = {
-    "security.protocol": "security_protocol",
-    "sasl.mechanism": "sasl_mechanism",
-    "sasl.kerberos.service.name": "sasl_kerberos_service_name",
-    "sasl.username": "sasl_plain_username",
-    "sasl.password": "sasl_plain_password",
-    "ssl.ca.location": "ssl_cafile",
-    "ssl.certificate.location": "ssl_certfile",
     "ssl.key.password": "ssl_password",
     "client.id": "client_id",
     "client.dns.lookup": "client_dns_lookup",
@@ -170,29 +157,3 @@ def _jaas(config: str) -> dict[str, object]:
             'write …PlainLoginModule (or ScramLoginModule) required username="…" password="…";'
         )
     return {"sasl_plain_username": said["username"], "sasl_plain_password": said["password"]}
-
-
-def librdkafka_settings(properties: dict[str, str]) -> dict[str, Any]:
-    """The same properties as librdkafka's clients want them; SettingsError as `client_settings` raises it."""
-    given = client_settings(properties)
-    settings = {name: given[key] for name, key in _LIBRDKAFKA.items() if key in given}
-    settings["bootstrap.servers"] = properties["bootstrap.servers"]
-    if "ssl_certfile" in given:
-        # The key is in the same file.
-        settings["ssl.key.location"] = given["ssl_certfile"]
-    if given.get("ssl_check_hostname") is False:
-        settings["ssl.endpoint.identification.algorithm"] = "none"
-    return settings | (_of_tokens(_grant(properties)) if given.get("sasl_mechanism") == _BY_TOKENS else {})
-
-
-def _of_tokens(by: tokens.Grant) -> dict[str, Any]:
-    named = {
-        "sasl.oauthbearer.method": "oidc",
-        "sasl.oauthbearer.token.endpoint.url": by.endpoint,
-        "sasl.oauthbearer.client.id": by.client_id,
-        "sasl.oauthbearer.client.secret": by.secret,
-        "sasl.oauthbearer.scope": by.scope,
-        "sasl.oauthbearer.extensions": ",".join(f"{name}={value}" for name, value in by.extensions),
-        "https.ca.location": by.authority,
-    }
-    return {name: value for name, value in named.items() if value}

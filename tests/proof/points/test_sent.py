@@ -35,8 +35,7 @@ SHOWN = (
 )
 NOTED = "commit: protocol.follow._bring > ledger.steps.reached: UPDATE ratchet.destinations"
 SENT = (
-    "commit: destinations.kafka.client.KafkaTopicClient.apply > "
-    "destinations.kafka.client.KafkaTopicClient._send: SEND #2"
+    "commit: destinations.kafka.client.KafkaTopicClient.apply > destinations.kafka.client.KafkaTopicClient._send: SEND"
 )
 MARKED = "commit: protocol.follow._take > destinations.kafka.client.KafkaTopicClient.apply: PUT"
 ENDED = "commit: protocol.follow._take > destinations.kafka.client.KafkaTopicClient.apply: COMMIT"

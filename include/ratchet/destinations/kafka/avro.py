@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Generator, Iterable, Iterator, Sequence
+from contextlib import closing
 from dataclasses import replace
 from datetime import time
 from io import BytesIO
@@ -16,12 +17,14 @@ from psycopg import sql
 
 from ratchet.destinations import sql_encoding
 from ratchet.destinations.compatibility import as_rendered
-from ratchet.destinations.content import TrialEnded
-from ratchet.destinations.kafka.serializers import Record, Refused, Row, Serializer
+from ratchet.destinations.content import Change, Content, TrialEnded
+from ratchet.destinations.kafka.byte_arrays import from_list
+from ratchet.destinations.kafka.serializers import Envelope, Records, Refused, Serializer
 from ratchet.formats.json.rendered import RenderedDecoder
 from ratchet.spec.columns import Column
 from ratchet.spec.types import TIMESTAMP, Array, Date, Floating, Json, Map, Struct, Time, Timestamp, Type, Uuid
 
+Row = tuple[Any, ...]
 _BATCH_ROWS = 1_000
 _UNSUPPORTED_VALUE = (
     "a value that an Avro record cannot represent (a date outside the years 1 to 9999, or NaN or infinity in an array)"
@@ -42,7 +45,7 @@ class AvroSerializer(Serializer):
         self._decoder = RenderedDecoder(tuple(map(as_rendered, nested)))
         # Readers support only the years 1 to 9999, whatever the declared unit.
         timestamps = [replace(column, type=TIMESTAMP) for column in plain if isinstance(column.type, Timestamp)]
-        self.expressions = [
+        self._expressions = [
             sql_encoding.unfit_of(
                 [*nested, *timestamps, *(column for column in plain if isinstance(column.type, Date))]
             ),
@@ -51,20 +54,26 @@ class AvroSerializer(Serializer):
             *(_select_expression(column.type, sql.Identifier(column.name)) for column in plain),
         ]
 
-    def records(self, rows: Iterable[Row], refused: Refused) -> Iterator[Record]:
-        for batch in _batches(rows):
-            for unfit, *_, header in batch:
-                if unfit is not None:
-                    raise refused(header, f"column {unfit} has {_UNSUPPORTED_VALUE}")
-            live_rows = [row for row in batch if row[1]]
-            nested_values = self._decode_nested(live_rows, refused)
-            for _, is_live, _, *cells, key, header in batch:
-                value = None
-                if is_live:
-                    value = self._value(
-                        dict(zip(self._plain, cells, strict=True)) | next(nested_values), header, refused
-                    )
-                yield value, key, header
+    def records(self, content: Content, envelope: Envelope, refused: Refused) -> Generator[Records]:
+        if isinstance(content, Change):
+            key_and_header = sql_encoding.append_key_and_header(envelope.key, envelope.pipeline, content.txid)
+        else:
+            key_and_header = sql_encoding.keyed_key_and_header(content.key, envelope.pipeline, envelope.step)
+        with closing(content.selected([*self._expressions, *key_and_header])) as rows:
+            for batch in _batches(rows):
+                values = list(self._values(batch, refused))
+                yield Records(from_list(values), *(from_list([row[at] for row in batch]) for at in (-2, -1)))
+
+    def _values(self, batch: list[Row], refused: Refused) -> Iterator[bytes | None]:
+        for unfit, *_, header in batch:
+            if unfit is not None:
+                raise refused(header, f"column {unfit} has {_UNSUPPORTED_VALUE}")
+        nested_values = self._decode_nested([row for row in batch if row[1]], refused)
+        for _, is_live, _, *cells, _, header in batch:
+            if is_live:
+                yield self._value(dict(zip(self._plain, cells, strict=True)) | next(nested_values), header, refused)
+            else:
+                yield None
 
     def _value(self, row: dict[str, Any], header: str, refused: Refused) -> bytes:
         buffer = BytesIO()

@@ -11,12 +11,13 @@ from psycopg import sql
 from ratchet.destinations import send_lock
 from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
+from ratchet.destinations.kafka.byte_arrays import first_null
 from ratchet.destinations.kafka.config import KafkaTopicConfig
+from ratchet.destinations.kafka.json_records import JsonSerializer
 from ratchet.destinations.kafka.marks import Marks, StoredMark, key_of
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
-from ratchet.destinations.kafka.serializers import JsonSerializer, Serializer
+from ratchet.destinations.kafka.serializers import Envelope, Serializer
 from ratchet.destinations.port import Mark, Outside, Owner, Undecided, no_answer
-from ratchet.destinations.sql_encoding import append_key_and_header, keyed_key_and_header
 from ratchet.errors import (
     BrokerUnreachable,
     DestinationRefused,
@@ -33,8 +34,6 @@ from ratchet.spec.subscription import MARKS
 
 _AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
 """The precision of floats depends on session settings."""
-_POLL_EVERY = 5_000
-"""The number of rows between checks for failed deliveries."""
 
 
 class KafkaTopicClient(Outside):
@@ -115,16 +114,16 @@ class KafkaTopicClient(Outside):
             serializer = None
             if isinstance(change, Puts) or change.rows:
                 # Register the schema before opening a transaction that blocks readers.
-                serializer = self._serializer(change.fields, keyed=isinstance(change, Puts))
+                serializer = self._serializer(change.fields)
+            moved = replace(stored, step=to.step, token=to.token, txid=change.until)
             try:
                 producer.begin(send_lock.heartbeat(change.conn))
                 if serializer is not None:
-                    self._send(producer, serializer, change, to)
+                    self._send(producer, serializer, change, moved)
                 producer.flush()
                 change.end_trial()
                 # Do not commit to a topic that has been recreated in the meantime.
                 self._check_topic_unchanged(stored)
-                moved = replace(stored, step=to.step, token=to.token, txid=change.until)
                 producer.put(MARKS, moved.to_json(), self._key)
                 producer.commit()
             except ProducerFenced:
@@ -170,7 +169,7 @@ class KafkaTopicClient(Outside):
                     )
                 producer.begin(None if content is None else send_lock.heartbeat(content.conn))
                 if content is not None:
-                    self._send(producer, self._serializer(content.fields, keyed=True), content, to)
+                    self._send(producer, self._serializer(content.fields), content, first)
                     producer.flush()
                     self._check_topic_unchanged(first)
                 producer.put(MARKS, first.to_json(), self._key)
@@ -199,10 +198,10 @@ class KafkaTopicClient(Outside):
         if producer is not None:
             producer.close()
 
-    def _serializer(self, fields: Sequence[Column], *, keyed: bool = False) -> Serializer:
+    def _serializer(self, fields: Sequence[Column]) -> Serializer:
         """Return the serializer for these columns, registering the schema for Avro."""
         if self._registry is None:
-            return JsonSerializer(fields, keyed=keyed)
+            return JsonSerializer()
         # Imported lazily, since most topics do not use Avro.
         from ratchet.destinations.kafka.avro import AvroSerializer
 
@@ -221,22 +220,21 @@ class KafkaTopicClient(Outside):
             ) from error
         return AvroSerializer(fields, schema, schema_id)
 
-    def _send(self, producer: TransactionalProducer, serializer: Serializer, content: Content, to: Mark) -> None:
-        """Send each row, or a tombstone for a deleted key."""
-        if isinstance(content, Change):
-            expressions = append_key_and_header(self._keyed(content), self._owner.pipeline, content.txid)
-        else:
-            expressions = keyed_key_and_header(content.key, self._owner.pipeline, to.step)
+    def _send(
+        self, producer: TransactionalProducer, serializer: Serializer, content: Content, marker: StoredMark
+    ) -> None:
+        """Send each row, or a tombstone for a deleted key. `marker` is the one that the transaction will store."""
+        key_column = self._keyed(content) if isinstance(content, Change) else None
+        envelope = Envelope(self._owner.pipeline, marker.step, key_column)
         content.conn.execute(_AS_TEXT)
-        topic, send = self._config.name, producer.send
-        needs_key = not content.key and self._marks.is_compacted(topic)
-        with closing(content.selected([*serializer.expressions, *expressions])) as rows:
-            for number, (value, key, header) in enumerate(serializer.records(rows, self._refused), 1):
-                if needs_key and key is None:
-                    raise self._refused(header, "its key is null, which a topic with cleanup.policy=compact rejects")
-                send(topic, value, key, header)
-                if number % _POLL_EVERY == 0:
-                    producer.look()
+        needs_key = not content.key and self._marks.is_compacted(self._config.name)
+        with closing(serializer.records(content, envelope, self._refused)) as chunks:
+            for records in chunks:
+                keyless = first_null(records.keys) if needs_key else None
+                producer.send(records.head(keyless), marker.partitions)
+                if keyless is not None:
+                    reason = "its key is null, which a topic with cleanup.policy=compact rejects"
+                    raise self._refused(records.header(keyless), reason)
 
     def _check_key(self) -> None:
         """Refuse a compacted topic if no record can have a key. A nullable key works while no row holds a null."""

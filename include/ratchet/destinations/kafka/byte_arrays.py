@@ -1,0 +1,86 @@
+"""Arrow arrays of byte strings, built from buffers because `pyarrow.array` and `pyarrow.scalar` import pandas."""
+
+# pyarrow generates its compute functions at import time.
+# pyright: reportAttributeAccessIssue=false
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TypeAlias
+
+import numpy as np
+import numpy.typing as npt
+import pyarrow as pa
+import pyarrow.compute as pc
+
+ByteArray: TypeAlias = pa.LargeBinaryArray
+Integers = npt.NDArray[np.int64]
+Octets = npt.NDArray[np.uint8]
+Mask = npt.NDArray[np.bool_]
+
+
+def from_buffer(data: bytes | Octets, offsets: Integers, valid: Mask | None = None) -> ByteArray:
+    """Return the pieces of `data` between consecutive offsets, without copying them."""
+    bitmap = None if valid is None else pa.py_buffer(np.packbits(valid, bitorder="little"))
+    buffers = [bitmap, pa.py_buffer(offsets), pa.py_buffer(data)]
+    return pa.Array.from_buffers(pa.large_binary(), len(offsets) - 1, buffers)
+
+
+def from_list(values: Sequence[bytes | str | None]) -> ByteArray:
+    """Return an array of the values, with text encoded as UTF-8."""
+    encoded = [value.encode() if isinstance(value, str) else value or b"" for value in values]
+    valid = np.array([value is not None for value in values], np.bool_)
+    return from_buffer(b"".join(encoded), np.cumsum([0, *map(len, encoded)], dtype=np.int64), valid)
+
+
+def scalar(value: bytes | None) -> pa.Scalar:
+    """Return a value as an argument for Arrow's compute functions."""
+    return from_list([value])[0]
+
+
+def to_buffer(values: ByteArray) -> tuple[Octets, Integers]:
+    """Return the concatenated values and their offsets, which start at zero."""
+    _, offset_buffer, data = values.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int64, len(values) + 1, 8 * values.offset)
+    return np.frombuffer(data, np.uint8)[offsets[0] : offsets[-1]], offsets - offsets[0]
+
+
+def is_valid(values: ByteArray) -> Mask:
+    """Return whether each value is not null."""
+    if not values.null_count:
+        return np.ones(len(values), np.bool_)
+    bits = np.unpackbits(np.frombuffer(values.buffers()[0], np.uint8), bitorder="little")
+    return bits[values.offset : values.offset + len(values)].view(np.bool_)
+
+
+def first_null(values: ByteArray) -> int | None:
+    """Return the index of the first null, if any."""
+    return int(is_valid(values).argmin()) if values.null_count else None
+
+
+def lengths(values: ByteArray) -> Integers:
+    """Return the length of each value, and -1 for null."""
+    return np.where(is_valid(values), np.diff(to_buffer(values)[1]), -1)
+
+
+def parse_integers(values: ByteArray) -> Integers:
+    """Parse decimal integers, none of which is null."""
+    return np.frombuffer(values.cast(pa.int64()).buffers()[1], np.int64, len(values))
+
+
+def take(values: ByteArray, indexes: Integers) -> ByteArray:
+    """Return the values at the indexes."""
+    buffer = pa.py_buffer(np.ascontiguousarray(indexes, np.int64))
+    return values.take(pa.Array.from_buffers(pa.int64(), len(indexes), [None, buffer]))
+
+
+def concatenate(*parts: ByteArray | bytes) -> ByteArray:
+    """Concatenate arrays and constants element by element. A null counts as empty."""
+    arguments = [scalar(part) if isinstance(part, bytes) else part for part in (*parts, b"")]
+    return pc.binary_join_element_wise(*arguments, null_handling="replace")
+
+
+def null_if(values: ByteArray, tested: ByteArray, marker: bytes) -> ByteArray:
+    """Return the values, with null wherever `tested` equals the marker."""
+    matches = pc.equal(tested, scalar(marker))
+    return pc.if_else(matches, scalar(None), values) if matches.true_count else values

@@ -1,0 +1,52 @@
+"""The transactional producer survives the loss of a leader or of its coordinator."""
+
+from __future__ import annotations
+
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from ratchet.dev.stack import Stack
+from ratchet.source.kafka import Kafka
+from tests.source.topics import make_topic
+from tests.spark.test_three_brokers import BROKERS, state
+from tests.until import until
+
+from .sent import records_of
+from .test_producer import by_librdkafka, committed, numbered, transaction
+
+pytestmark = pytest.mark.cluster
+
+
+@pytest.fixture(scope="module")
+def cluster(scratch: Path) -> Iterator[Stack]:
+    with Stack(scratch / "three-of-producer", {"kafka"}, brokers=3) as stack:
+        yield stack
+
+
+@pytest.mark.invariant("I1")
+@pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
+def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_partition(cluster: Stack, fault: int):
+    messages = numbered(3_000)
+    with Kafka(cluster.kafka) as client:
+        until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
+        expected, topic = by_librdkafka(cluster.kafka, messages, 3), make_topic(cluster.kafka, 3, replicas=3)
+        until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 60)
+        with transaction(cluster.kafka, topic) as sender:
+            sender.send(records_of(messages[:1_000]), 3)
+            port = sender._brokers.coordinator().address.port
+            (node,) = (each["broker_id"] for each in client.admin.describe_cluster()["brokers"] if each["port"] == port)
+            assert node in {leader for leader, _ in state(client, topic).values()}
+            pid = cluster.pids()[BROKERS[node]]
+            os.kill(pid, fault)
+            try:
+                sender.send(records_of(messages[1_000:2_000]), 3)
+                sender.send(records_of(messages[2_000:]), 3)
+                sender.commit()
+            finally:
+                if fault == signal.SIGSTOP:
+                    os.kill(pid, signal.SIGCONT)
+    assert committed(cluster.kafka, topic) == expected
