@@ -60,7 +60,8 @@ def offsets_per_group(
 
 def query(text: sql.Composable, rows: sql.Composable, offsets: int) -> sql.Composed:
     """Build the query for each group's concatenated UTF-8 text and its number of rows, in the order of positions."""
+    # Without the cast, one sort of the rows could serve both clauses, and the planner would choose it.
     return sql.SQL(
         "select convert_to(string_agg({0}, ''), 'UTF8'), count(*) from {1} "
-        "group by _partition, _offset / {2} order by _partition, _offset / {2}"
+        "group by _partition, _offset / {2} order by _partition::bigint, _offset / {2}"
     ).format(text, rows, offsets)
