@@ -12,6 +12,7 @@ from psycopg import sql
 from ratchet.destinations import content as content_module
 from ratchet.destinations import offset_groups, row_ids, sql_encoding
 from ratchet.destinations.content import Change, Content, TrialEnded
+from ratchet.destinations.kafka.byte_arrays import concatenate, from_list
 from ratchet.destinations.kafka.json_records import JsonSerializer
 from ratchet.destinations.kafka.serializers import Envelope
 from ratchet.errors import DestinationRefused, StageMismatch
@@ -127,6 +128,13 @@ def test_rows_and_deletions_of_a_keyed_sink_match(change: Change):
         assert 0 < sum(value is None for value, _, _ in records) < ROWS
 
 
+def test_postgres_sorts_the_groups_and_not_the_rows(grouped: Change):
+    query, _ = grouped._text_query(sql.Identifier("t"))
+    ((plans,),) = grouped.conn.execute(sql.SQL("explain (format json) ") + query)
+    top = plans[0]["Plan"]
+    assert (top["Node Type"], top["Plans"][0].get("Strategy")) == ("Sort", "Hashed")
+
+
 def test_groups_omit_skipped_rows_and_notice_missing_ones(grouped: Change):
     query = sql.SQL("select {} from shuffled order by _partition, _offset, _n limit 1")
     skipped = grouped.conn.execute(query.format(row_ids.expression((), grouped.fields))).fetchone()
@@ -171,3 +179,8 @@ def test_more_columns_than_a_function_has_arguments_match(conn: psycopg.Connecti
     fields = parse_columns(", ".join([*(f"c{number} int" for number in range(200)), "s string"]))
     wide = Change(conn, ("public", "wide"), 1, fields, 0, False, 5, (1,))
     assert list(assembled(wide)) == rendered(wide)
+
+
+@pytest.mark.parametrize("texts", [[b"ab", b"ab", b"ab"], [b"ab", b"a", b"bab"], [b"ab", b"ab", b"ac"], [b"", None]])
+def test_only_a_column_of_equal_values_is_merged_with_its_neighbors(texts: list[bytes | None]):
+    assert concatenate(b"<", from_list(texts), b">").to_pylist() == [b"<" + (text or b"") + b">" for text in texts]

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import TypeAlias
 
 import numpy as np
@@ -75,12 +76,29 @@ def take(values: ByteArray, indexes: Integers) -> ByteArray:
 
 
 def concatenate(*parts: ByteArray | bytes) -> ByteArray:
-    """Concatenate arrays and constants element by element. A null counts as empty."""
-    arguments = [scalar(part) if isinstance(part, bytes) else part for part in (*parts, b"")]
-    return pc.binary_join_element_wise(*arguments, null_handling="replace")
+    """Concatenate constants and at least one array, element by element. A null counts as empty."""
+    # The time depends on the number of parts more than on their size, so adjacent constants are merged.
+    merged: list[ByteArray | pa.Scalar] = []
+    for is_constant, run in groupby(map(_constant_or_array, parts), lambda part: isinstance(part, bytes)):
+        adjacent = list(run)
+        merged += [scalar(b"".join(adjacent))] if is_constant else adjacent
+    if len(merged) == 1 and isinstance(merged[0], pa.Scalar):
+        return pa.repeat(merged[0], next(len(part) for part in parts if not isinstance(part, bytes)))
+    return pc.binary_join_element_wise(*merged, scalar(b""), null_handling="replace")
 
 
 def null_if(values: ByteArray, tested: ByteArray, marker: bytes) -> ByteArray:
     """Return the values, with null wherever `tested` equals the marker."""
     matches = pc.equal(tested, scalar(marker))
     return pc.if_else(matches, scalar(None), values) if matches.true_count else values
+
+
+def _constant_or_array(part: ByteArray | bytes) -> ByteArray | bytes:
+    """Replace an array whose elements are all the same by that value."""
+    if isinstance(part, bytes) or part.null_count or not len(part):
+        return part
+    data, offsets = to_buffer(part)
+    first = data[: offsets[1]].tobytes()
+    if len(data) != len(first) * len(part) or (np.diff(offsets) != len(first)).any():
+        return part
+    return first if data.tobytes() == first * len(part) else part

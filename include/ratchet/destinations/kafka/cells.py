@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from psycopg import sql
@@ -68,11 +69,16 @@ def row_text(cells: Sequence[Cell]) -> Expression:
 
 def split(chunk: bytes, width: int) -> list[ByteArray]:
     """Return one array for each cell of complete rows that have `width` cells."""
-    for before, after in (*_ESCAPED_FOR_CSV, (_DELIMITER + _ROW_END, "\n")):
-        chunk = chunk.replace(before.encode(), after.encode())
+    for character, escaped in _ESCAPED_FOR_CSV:
+        chunk = chunk.replace(character.encode(), escaped.encode())
+    data = np.frombuffer(chunk, np.uint8).copy()
+    escapes = np.flatnonzero(data == ord(_ESCAPE))
+    row_ends = escapes[data[escapes + 1] == ord(_ROW_END[1])]
+    # Line breaks overwrite each row's last delimiter and end mark, and the reader skips the empty lines.
+    data[row_ends - 1] = data[row_ends] = data[row_ends + 1] = ord("\n")
     names = [str(number) for number in range(width)]
     table = csv.read_csv(
-        pa.BufferReader(chunk),
+        pa.BufferReader(pa.py_buffer(data)),
         csv.ReadOptions(column_names=names, block_size=len(chunk) + 1, use_threads=False),
         csv.ParseOptions(delimiter=_DELIMITER, quote_char=False),
         csv.ConvertOptions(column_types=dict.fromkeys(names, pa.large_binary())),

@@ -10,12 +10,9 @@ and adds the names, the punctuation and the header, which take most of PostgreSQ
 from __future__ import annotations
 
 import json
-from collections import deque
-from collections.abc import Callable, Generator, Iterable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from collections.abc import Generator, Sequence
 from contextlib import closing
 from itertools import chain
-from typing import TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -33,8 +30,6 @@ from ratchet.sinks.types import POSITION, SOURCE, TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, String
 
-T = TypeVar("T")
-
 _UNSUPPORTED_VALUE = (
     "a value that JSON cannot represent (NaN, infinity, JSON null, or a date outside the years 1 to 9999)"
 )
@@ -45,8 +40,8 @@ class JsonSerializer(Serializer):
 
     def records(self, content: Content, envelope: Envelope, refused: Refused) -> Generator[Records]:
         layout = _Layout(content, envelope)
-        with closing(content.joined(layout.row)) as chunks, closing(_map_ahead(layout.assemble, chunks)) as results:
-            for records, unfit in results:
+        with closing(content.joined(layout.row)) as chunks:
+            for records, unfit in map(layout.assemble, chunks):
                 (unfit_rows,) = arrays.lengths(unfit).nonzero()
                 if len(unfit_rows):
                     # An earlier record may be refused for another reason.
@@ -102,22 +97,6 @@ class _Layout:
             return keys
         digits, offsets = arrays.to_buffer(keys)
         return arrays.from_buffer(bytes.fromhex(digits.tobytes().decode()), offsets // 2, arrays.is_valid(keys))
-
-
-def _map_ahead(function: Callable[[bytes], T], chunks: Iterable[bytes]) -> Generator[T]:
-    """Like `map`, but compute the next result in another thread while the caller uses the current one."""
-    pending: deque[Future[T]] = deque()
-    with ThreadPoolExecutor(1) as pool:
-        try:
-            for chunk in chunks:
-                pending.append(pool.submit(function, chunk))
-                if len(pending) > 1:
-                    yield pending.popleft().result()
-        except Exception:
-            # The end of a trial must not hide a refusal of its last rows.
-            yield from (future.result() for future in pending)
-            raise
-        yield from (future.result() for future in pending)
 
 
 def _field_cell(column: Column) -> cells.Cell:
