@@ -27,6 +27,10 @@ def cluster(scratch: Path) -> Iterator[Stack]:
         yield stack
 
 
+def wait_for_replicas(client: Kafka, topic: str) -> None:
+    until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 90)
+
+
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
 def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_partition(cluster: Stack, fault: int):
@@ -34,7 +38,7 @@ def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_parti
     with Kafka(cluster.kafka) as client:
         until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
         expected, topic = by_librdkafka(cluster.kafka, messages, 3), make_topic(cluster.kafka, 3, replicas=3)
-        until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 60)
+        wait_for_replicas(client, topic)
         with transaction(cluster.kafka, topic) as sender:
             sender.send(records_of(messages[:1_000]), 3)
             port = sender._brokers.coordinator().address.port
@@ -49,4 +53,7 @@ def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_parti
             finally:
                 if fault == signal.SIGSTOP:
                     os.kill(pid, signal.SIGCONT)
+        # A broker that has just resumed still answers as the leader, with its old offsets.
+        wait_for_replicas(client, topic)
+        until("the commit is visible", lambda: len(committed(cluster.kafka, topic)) >= len(messages), 60)
     assert committed(cluster.kafka, topic) == expected
