@@ -246,7 +246,7 @@ class Writer:
             SOURCE.name: self._into.source,
             PIPELINE.name: token.pipeline,
         }
-        added = {c.name: pa.repeat(pa.scalar(given[c.name], arrow_type(c.type)), batch.num_rows) for c in sink.added}
+        added = {c.name: _repeated(given[c.name], arrow_type(c.type), batch.num_rows) for c in sink.added}
         return pa.record_batch([*added.values(), *batch.columns], [*added, *batch.schema.names])
 
     @contextmanager
@@ -261,6 +261,13 @@ class Writer:
                 f"{self._where}: the ledger did not answer while rows were written: "
                 f"{postgres_said(error, private=self._into.private)}; nothing was voted, the slice is tried again"
             ) from error
+
+
+def _repeated(value: object, kind: pa.DataType, count: int) -> pa.Array:
+    # NumPy fills an array of integers several times faster than pa.repeat.
+    if pa.types.is_integer(kind):
+        return pa.array(np.full(count, value, kind.to_pandas_dtype()))
+    return pa.repeat(pa.scalar(value, kind), count)
 
 
 @lru_cache(maxsize=16)
@@ -330,8 +337,8 @@ def check_own(sink: Sink, rows: pa.Table, ranges: Sequence[OffsetRange]) -> None
         of[r.partition] = (r.from_offset, r.until_offset)
     # One look-up a row, however many partitions the slice has; what is of none has an empty range.
     begin, end = np.array([of.get(p, (0, 0)) for p in range(max(of, default=0) + 2)], np.int64).T
-    p = np.minimum(pc.fill_null(partition, len(begin) - 1).to_numpy(), len(begin) - 1)
-    o = pc.fill_null(offset, -1).to_numpy()
+    p = np.minimum((pc.fill_null(partition, -1) if partition.null_count else partition).to_numpy(), len(begin) - 1)
+    o = (pc.fill_null(offset, -1) if offset.null_count else offset).to_numpy()
     foreign = (p < 0) | (o < begin[p]) | (o >= end[p])
     for r in (r for r in ranges if r.partition in several):
         foreign &= ~((p == r.partition) & (o >= r.from_offset) & (o < r.until_offset))

@@ -26,7 +26,7 @@ from pyiceberg.io.pyarrow import DataFileStatistics, ParquetFormatWriter, pyarro
 from pyiceberg.manifest import DataFile, DataFileContent, FileFormat
 from pyiceberg.partitioning import PartitionField
 from pyiceberg.schema import Schema
-from pyiceberg.table import DataScan, FileScanTask
+from pyiceberg.table import DataScan, FileScanTask, TableProperties
 from pyiceberg.table.locations import load_location_provider
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.transforms import (
@@ -41,6 +41,7 @@ from pyiceberg.typedef import Record
 from pyiceberg.types import BinaryType, DateType, DoubleType, FloatType, NestedField, StringType, StructType
 
 from ratchet.destinations.iceberg.deletes import Deletion
+from ratchet.destinations.storage.writers import DICTIONARY_BYTES
 from ratchet.errors import DestinationRefused
 
 BYTES = 128 << 20
@@ -174,7 +175,8 @@ class ParquetOutput:
         self._path = load_location_provider(metadata.location, metadata.properties).new_data_location(name)
         self._schema, self._partition, self._spec_id = schema, partition, spec_id
         self._output = table.io.new_output(self._path)
-        self._writer = ParquetFormatWriter(self._output, schema, metadata.properties)
+        properties = {TableProperties.PARQUET_DICT_SIZE_BYTES: str(DICTIONARY_BYTES), **metadata.properties}
+        self._writer = ParquetFormatWriter(self._output, schema, properties)
         self._unbounded: set[int] = set()
 
     @property

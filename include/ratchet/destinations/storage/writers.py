@@ -20,6 +20,8 @@ _BUFFER_BYTES = 64 << 20
 _ROW_GROUP_BYTES = 16 << 20
 """The buffer's size for each partition that has rows in it."""
 _MAX_OPEN_FILES = 64
+DICTIONARY_BYTES = 128 << 10
+"""A column with a larger dictionary falls back to plain encoding. The default, 1 MiB, doubles the time to write."""
 
 
 class DataFile(msgspec.Struct, frozen=True):
@@ -137,7 +139,9 @@ class ParquetFile(VolumeFile):
         self._writer: pq.ParquetWriter | None = None
 
     def _append(self, rows: pa.Table) -> None:
-        self._writer = self._writer or pq.ParquetWriter(self._file, rows.schema)
+        self._writer = self._writer or pq.ParquetWriter(
+            self._file, rows.schema, dictionary_pagesize_limit=DICTIONARY_BYTES, write_batch_size=8192
+        )
         self._writer.write_table(rows)
 
     def finish(self) -> DataFile:
