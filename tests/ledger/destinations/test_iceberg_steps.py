@@ -56,7 +56,7 @@ properties = json.loads(properties)
 of = RestCatalog if properties["type"] == "rest" else SqlCatalog
 if where == "while it reads": rows, iceberg_table.arrow_rows = iceberg_table.arrow_rows, half
 if where == "when the rows are written": wrapped(iceberg_files.DataFiles, "write", False)
-if where == "before the commit": wrapped(iceberg_table._SingleAttempt, "commit_once", True)
+if where == "before the commit": wrapped(iceberg_table.SingleAttempt, "commit_once", True)
 if where == "behind the check": wrapped(SqlCatalog, "_write_metadata", False)
 if where == "behind the commit": wrapped(of, "commit_table", False)
 if where == "within the commit":

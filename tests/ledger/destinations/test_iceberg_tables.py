@@ -19,7 +19,7 @@ from pyiceberg.types import LongType, NestedField, StringType
 
 from ratchet import Append
 from ratchet.destinations.iceberg import files as iceberg_files
-from ratchet.destinations.iceberg.client import _SingleAttempt
+from ratchet.destinations.iceberg.client import SingleAttempt
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
@@ -195,14 +195,14 @@ def test_others_may_compact_the_table_and_expire_its_snapshots_between_two_steps
 @pytest.mark.invariant("I1", "I2")
 def test_a_table_that_others_change_while_a_step_is_committed_takes_it_once(iceberg, monkeypatch):
     iceberg.run("a")
-    once, changes = _SingleAttempt.commit_once, iter(range(3))
+    once, changes = SingleAttempt.commit_once, iter(range(3))
 
     def late(step) -> None:
         if next(changes, None) is not None:
             iceberg.loaded().append(pa.table({"a": pa.array([7], pa.int64())}))
         once(step)
 
-    monkeypatch.setattr(_SingleAttempt, "commit_once", late)
+    monkeypatch.setattr(SingleAttempt, "commit_once", late)
     iceberg.run("a", clear_number=1, drop=1)
     assert iceberg.rows() == appended(iceberg.ledger)
     assert iceberg.table()["a"].to_pylist().count(7) == 3 and iceberg.mark().step == 2
