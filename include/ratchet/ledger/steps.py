@@ -166,6 +166,8 @@ def unnumbered(conn: Connection, pipeline: str) -> tuple[int, list[tuple[int, in
     """(how many steps there are, (txid, revision) of commits behind the first step's that are none)."""
     mine = steps.c.pipeline == pipeline
     count, since = conn.execute(select(func.count(), func.min(steps.c.at)).where(mine)).one()
+    if since is None:
+        return 0, []
     t = transactions.c
     numbered = exists().where(mine, steps.c.txid == t.txid, steps.c.revision == t.revision)
     lost = select(t.txid, t.revision).where(

@@ -68,7 +68,7 @@ class Append(Kept, frozen=True):
             return self
         for option, alternative in _NOT_WITH_INTO.items():
             if getattr(self, option):
-                raise ValueError(f"into: a sink without a table in PostgreSQL cannot have {option}. {alternative}")
+                raise ValueError(f"into= and {option}= cannot be combined. {alternative}")
         if misfit := self.into.misfit_as_into() or self.into.misfit(self.fields, ()):
             raise ValueError(f"into: {misfit}")
         return self

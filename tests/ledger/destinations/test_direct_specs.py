@@ -33,11 +33,11 @@ def spec_of(*sinks, **settings) -> Pipeline:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"to": Files("/lake/copy")}, "cannot have to. Use one Append for each"),
-        ({"existing": True}, "cannot have existing. Remove existing"),
-        ({"indexes": ("a",)}, "cannot have indexes. Use the destination's partition_by"),
-        ({"keep": timedelta(days=1)}, "cannot have keep. Delete old rows in the destination"),
-        ({"renamed": {"a": "z"}}, "cannot have renamed. Add a column"),
+        ({"to": Files("/lake/copy")}, "into= and to= cannot be combined. Use one Append for each"),
+        ({"existing": True}, "into= and existing= cannot be combined. Remove existing"),
+        ({"indexes": ("a",)}, "into= and indexes= cannot be combined. Use the destination's partition_by"),
+        ({"keep": timedelta(days=1)}, "into= and keep= cannot be combined. Delete old rows in the destination"),
+        ({"renamed": {"a": "z"}}, "into= and renamed= cannot be combined. Add a column"),
         ({"into": Table("orders", database="other")}, "cannot write directly into .*Use to="),
         ({"into": KafkaTopic("orders")}, "cannot write directly into .*Use to="),
         ({"into": Files("/lake/orders", format="csv")}, "only Parquet directly. Use to= for CSV"),

@@ -15,6 +15,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
 from ratchet.operate.migrate import migrate
 from ratchet.operate.upkeep import upkeep
+from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit, move_on
@@ -235,3 +236,10 @@ def test_a_destination_that_comes_later_gets_what_is_committed_from_then_on(ledg
         sent(ledger, elsewhere, log, "b", both)
         assert elsewhere.rows() == appended(ledger)
         assert elsewhere.rows("more.copied") == [row for row in appended(ledger) if row[3] == 2]
+
+
+def test_verify_works_before_the_first_commit(ledger, log, elsewhere):
+    start(ledger, SENT, log, "a")
+    checks = {check.what: check for check in verify(ledger, SENT)}
+    assert checks["steps of destinations"].checked == 0
+    assert [fault for check in checks.values() for fault in check.faults] == []
