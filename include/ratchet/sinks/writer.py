@@ -7,6 +7,7 @@ from contextlib import AbstractContextManager, ExitStack, closing, contextmanage
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from itertools import chain
+from threading import get_ident
 from types import TracebackType
 
 import numpy as np
@@ -224,7 +225,7 @@ class Writer:
     def _connect(self) -> None:
         """Begin the one database transaction, when there are rows."""
         if self._conn is None:
-            ledger = self._open.enter_context(_ledger(self._into.ledger_url))
+            ledger = self._open.enter_context(_ledger(self._into.ledger_url, get_ident()))
             self._conn = self._open.enter_context(ledger.begin())
             # A transform may take its time between two batches.
             be_patient(self._conn)
@@ -271,8 +272,11 @@ def _repeated(value: object, kind: pa.DataType, count: int) -> pa.Array:
 
 
 @lru_cache(maxsize=16)
-def _ledger(url: str) -> Ledger:
-    """Return a Ledger that later tasks reuse with its compiled statements. Each writer closes its connection."""
+def _ledger(url: str, thread: int) -> Ledger:
+    """Return a Ledger that a thread's later tasks reuse with its compiled statements.
+
+    Each writer closes its pool, which would leak the connection of a concurrent writer if threads shared it.
+    """
     return Ledger(url, name="ratchet stage")
 
 
