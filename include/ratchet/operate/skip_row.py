@@ -13,6 +13,7 @@ from sqlalchemy import Connection, text
 
 from ratchet.destinations import row_ids
 from ratchet.destinations.content import Content
+from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Mark
 from ratchet.errors import IllegalMove, SettingsError, StageMismatch
 from ratchet.ledger import history, steps
@@ -171,7 +172,7 @@ def _candidates(conn: Connection, spec: Pipeline, line: Line, destination: Desti
     sink, declaration = declared(spec, destination)
     with suppress(*(() if destination.is_attached else (StageMismatch,))):
         pending = sending.next_of(conn, destination, sink, declaration, Mark(destination.step, destination.token))
-        if pending is not None:
+        if pending is not None and not isinstance(pending[1], Staged):
             yield pending[1]
     if not destination.is_attached:
         yield sending.whole(conn, sink, line.head, destination.skips)
