@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import pickle
 import random
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from threading import Barrier
 from types import SimpleNamespace
 
 import pyarrow as pa
@@ -18,10 +20,11 @@ from ratchet.destinations.files.store import StoreFilesClient
 from ratchet.destinations.port import Mark
 from ratchet.destinations.storage import writers
 from ratchet.errors import Fenced, Refused
+from ratchet.ledger.connection import Ledger
 from ratchet.operate import release
 from ratchet.operate.actions import void
 from ratchet.operate.upkeep import upkeep
-from ratchet.protocol import sending
+from ratchet.protocol import direct, sending
 from ratchet.protocol.commit import Waits
 from ratchet.protocol.follow import opened
 from ratchet.values.arrow import arrow_schema
@@ -241,3 +244,24 @@ def test_credentials_are_not_shown(pipeline: DirectPipeline):
     assert "secret" not in f"{into!r} {staging!r} {staging.volume!r}".lower()
     if isinstance(pipeline.home, IcebergHome):
         assert pipeline.home.properties["uri"].encode() not in pickle.dumps(staging)
+
+
+def test_slices_that_start_together_create_and_extend_the_table_once(pipeline: DirectPipeline):
+    def start_together(of: DirectPipeline) -> None:
+        barrier = Barrier(4)
+
+        def stage(_) -> None:
+            with Ledger(of.ledger.url) as own:
+                barrier.wait()
+                direct.stagings(own, of.spec, of.opens)
+
+        with ThreadPoolExecutor(4) as pool:
+            list(pool.map(stage, range(4)))
+
+    start_together(pipeline)
+    pipeline.run()
+    wider = replace(pipeline, columns="a bigint, b string, c date").migrate()
+    start_together(wider)
+    wider.run()
+    wider.assert_exact()
+    assert wider.home.table().schema.names.count("c") == 1

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from requests import Session, post
 from sqlalchemy import Connection, event, inspect, make_url
-from sqlalchemy.exc import ArgumentError, IntegrityError, ProgrammingError
+from sqlalchemy.exc import ArgumentError, IntegrityError, OperationalError, ProgrammingError
 
 from ratchet.destinations.connections import Connections, ConnectionType
 from ratchet.errors import SettingsError
@@ -114,7 +114,7 @@ def create_catalog_tables(catalog: Catalog) -> None:
     if not has_tables(catalog):
         try:
             cast(SqlCatalog, catalog).create_tables()
-        except (IntegrityError, ProgrammingError):
+        except (IntegrityError, OperationalError, ProgrammingError):
             # Another process may have created them concurrently.
             if not has_tables(catalog):
                 raise
