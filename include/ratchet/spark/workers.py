@@ -53,7 +53,25 @@ def main(arguments: list[str]) -> None:
     if replaced:
         _go_on(socket.socket(fileno=int(replaced[0])))
     else:
+        _defer_hangups()
         daemon.manager()
+
+
+def _defer_hangups() -> None:
+    """Keep SIGHUP pending in a new worker until it no longer ignores the signal.
+
+    A daemon that stops, as when Spark restarts a slow one, ends its workers with SIGHUP. A fork inherits the daemon's
+    SIG_IGN, so a worker that was still starting would miss the signal and stay for good.
+    """
+    serve = daemon.worker
+
+    def serve_until_hangup(sock: socket.socket, authenticated: bool) -> int:
+        signal.signal(signal.SIGHUP, signal.SIG_DFL)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGHUP})
+        return serve(sock, authenticated)
+
+    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGHUP})
+    daemon.worker = serve_until_hangup
 
 
 class Fresh:
