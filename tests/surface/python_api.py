@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, timedelta
 from enum import EnumType
 from importlib import import_module
+from importlib.util import find_spec
 from pkgutil import resolve_name
 from types import UnionType
 from typing import Annotated, Any, Literal, Union, get_args, get_origin
@@ -53,7 +54,8 @@ def _exports() -> Iterator[str]:
 
 
 def _extension_api() -> Iterator[str]:
-    for module in EXTENSION_MODULES:
+    # An earlier release lacks the newer modules. One that was removed is found through its recorded paths.
+    for module in filter(find_spec, EXTENSION_MODULES):
         for name in _defined(ast.parse(inspect.getsource(import_module(module))).body):
             yield f"{module}:{name}"
             value = resolve_name(f"{module}:{name}")

@@ -64,10 +64,11 @@ def json_output() -> Surface:
 
 def routes() -> Surface:
     from ratchet.page.app import app
-    from ratchet.page.assets import FILES
 
+    # The module had another name in version 0.1.0.
+    assets = import_module("ratchet.page.assets" if find_spec("ratchet.page.assets") else "ratchet.page.shown")
     document = app.openapi()
-    undocumented = (*FILES, app.url_path_for("description"))
+    undocumented = (*assets.FILES, app.url_path_for("description"))
     surface: Surface = {f"GET {path}": set() for path in undocumented}
     for path, operations in document["paths"].items():
         for method, operation in operations.items():
