@@ -60,7 +60,8 @@ def numbered(total: int) -> list[Message]:
 
 
 def by_librdkafka(properties: dict[str, str], messages: Sequence[Message], partitions: int) -> list[tuple]:
-    topic, sender = make_topic(properties, partitions), producer(properties, partitioner="murmur2_random")
+    topic = make_topic(properties, partitions)
+    sender = producer(properties, partitioner="murmur2_random", **{"enable.idempotence": True})
     for value, key, header in messages:
         sender.produce(topic, value, key, headers=[(HEADER, header)])
     assert sender.flush(30) == 0
@@ -80,7 +81,10 @@ def test_partitions_order_and_bytes_are_those_of_librdkafka(kafka_properties: di
         sender.send(records_of(messages[:10]), 7)
         sender.send(records_of(messages[10:]), 7)
         sender.commit()
-    assert committed(kafka_properties, topic) == by_librdkafka(kafka_properties, messages, 7)
+    # Record by record, because pytest takes minutes to show the difference between the whole lists.
+    expected = by_librdkafka(kafka_properties, messages, 7)
+    for record, reference in zip(committed(kafka_properties, topic), expected, strict=True):
+        assert record == reference
 
 
 def test_records_without_a_key_are_spread_over_the_partitions(kafka_properties: dict[str, str]):

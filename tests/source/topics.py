@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from uuid import uuid4
 
 import pyarrow as pa
@@ -13,6 +14,7 @@ from kafka.admin import ConfigResource, ConfigResourceType
 from kafka.protocol.admin import AlterClientQuotasRequest, AlterClientQuotasResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
+from ratchet.errors import CompactedTopic
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.cluster import Cluster
 from ratchet.source.kafka import Kafka
@@ -32,6 +34,10 @@ def make_topic(properties: dict[str, str], partitions: int = 1, replicas: int = 
     wanted = {name: {"num_partitions": partitions, "replication_factor": replicas, "configs": named}}
     with Kafka(properties) as client:
         client.admin.create_topics(wanted, wait_for_metadata=True)
+        # A broker announces a partition before it accepts records for it. The retries of a producer that starts in
+        # between would reorder them.
+        with suppress(CompactedTopic):
+            client.offsets(name)
     return name
 
 
