@@ -1,11 +1,13 @@
 """Exactly-once batch transactions over Kafka ranges, Spark jobs and PostgreSQL, run by Airflow."""
 
 from ratchet import aliases as aliases  # First: it installs the import hook for old paths.
+from ratchet.destinations.custom import Custom, TwoPhase
 from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.destinations.files import Files
 from ratchet.destinations.iceberg import Iceberg
-from ratchet.destinations.kafka import KafkaTopic
+from ratchet.destinations.kafka import KafkaTopic, KafkaTopics
 from ratchet.destinations.postgres import Table
+from ratchet.destinations.sql_table import SqlTable
 from ratchet.errors import Refused
 from ratchet.formats.avro import Avro
 from ratchet.formats.cloudevents import CloudEvents
@@ -20,7 +22,9 @@ from ratchet.protocol.gate_kinds import Condition, MaxChange, MaxDeadLetters
 from ratchet.protocol.halt import Halt
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.append import Append
+from ratchet.sinks.first import First
 from ratchet.sinks.upsert import Upsert
+from ratchet.spec.committer import Committer
 from ratchet.spec.limits import Limits
 from ratchet.spec.parts import Arrivals
 from ratchet.spec.pipeline import Pipeline
@@ -34,16 +38,20 @@ __all__ = [
     "Bytes",
     "Avro",
     "CloudEvents",
+    "Committer",
     "Condition",
     "Csv",
+    "Custom",
     "Debezium",
     "DeltaLake",
     "Files",
+    "First",
     "Halt",
     "Iceberg",
     "Json",
     "KafkaConnect",
     "KafkaTopic",
+    "KafkaTopics",
     "Limits",
     "MaxChange",
     "MaxDeadLetters",
@@ -54,6 +62,8 @@ __all__ = [
     "Table",
     "Text",
     "Sql",
+    "SqlTable",
     "Topic",
+    "TwoPhase",
     "Upsert",
 ]

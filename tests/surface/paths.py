@@ -1,6 +1,6 @@
 """The public import paths. When a module moves, its old path stays here and gets an alias."""
 
-EXPORTING_MODULES = ("ratchet", "ratchet.testing")
+EXPORTING_MODULES = ("ratchet", "ratchet.participants", "ratchet.testing")
 """Their exports are public, and so is the path of each export in the module that defines it."""
 
 EXTENSION_MODULES = (

@@ -135,7 +135,7 @@ def servers(spec: Pipeline) -> Servers:
         if destination.connection:
             stored = Connection.get(destination.connection)
             endpoints[destination.connection] = Endpoint(
-                stored.host or "", stored.login, stored.password, _extra(stored)
+                stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
             )
     return Servers(kafka_properties(spec.kafka), endpoints)
 
@@ -165,15 +165,14 @@ class _AirflowConnections:
         label = f"connection {connection!r}"
         command = f"airflow connections add {connection} --conn-type {expected.name} {expected.airflow_example}"
         stored = _get(connection, expected.role, command)
-        if stored.conn_type != expected.name:
+        if stored.conn_type != expected.name and not expected.any_type:
             raise SettingsError(
                 f"{label} is of type {stored.conn_type!r}; {expected.subject} needs {expected.name}: {command}"
             )
         if stored.host and expected.instead_of_host:
             raise SettingsError(f"{label}: its host is not used; {expected.instead_of_host}")
-        return ConnectionFields(
-            label, stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
-        )
+        server = stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
+        return ConnectionFields(label, *server, stored.conn_type)
 
     def postgres_url(self, connection: str) -> str:
         return _libpq_url(_get(connection, "destination"))

@@ -120,6 +120,10 @@ def describe(spec: Pipeline) -> str:
         "",
         "### Writes",
         *(f"- `{sink.shown}`: {sink.described}" for sink in sinks_of(spec)),
+        *(
+            f"- committer `{each.function}`{'' if each.revisable else ', which rules out replays and releases'}"
+            for each in spec.committers
+        ),
         "",
         *_transform(spec),
         "",

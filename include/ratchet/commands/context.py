@@ -243,7 +243,7 @@ class _EnvironmentConnections:
     def get(self, connection: str, expected: ConnectionType) -> ConnectionFields:
         entry = endpoint(connection, self.spec.name, expected.json_example)
         label = f"{CONNECTIONS}: connection {connection!r}"
-        return ConnectionFields(label, entry.url, entry.login, entry.password, entry.extra)
+        return ConnectionFields(label, entry.url, entry.login, entry.password, entry.extra, entry.port, entry.schema)
 
     def postgres_url(self, connection: str) -> str:
         return endpoint(connection, self.spec.name, '{"url": "postgresql://USER@HOST/DATABASE"}').url

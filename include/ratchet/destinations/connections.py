@@ -23,6 +23,8 @@ class ConnectionType:
     """An entry of RATCHET_CONNECTIONS."""
     instead_of_host: str | None = None
     """If set, an Airflow connection that has a host is rejected with this advice."""
+    any_type: bool = False
+    """Whether connections of other types are accepted too."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -37,8 +39,9 @@ class ConnectionFields:
     password: str | None = None
     extra: Mapping[str, Any] = field(default_factory=dict[str, Any])
     port: int | None = None
-    """Like `schema`, this is set only by Airflow."""
     schema: str | None = None
+    kind: str | None = None
+    """Airflow's `conn_type`, where that is known."""
 
 
 class Connections(Protocol):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, LiteralString, cast
 
 import psycopg
@@ -49,6 +49,8 @@ class Content:
     """The ids of rows to omit."""
     trial: range | None = field(default=None, kw_only=True)
     """In a trial delivery, the indexes of the rows to offer. Reading raises TrialEnded after the last one."""
+    route: tuple[str, str] | None = field(default=None, kw_only=True)
+    """A column and a value, to select only those of the offered rows that have it."""
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -175,7 +177,7 @@ class Content:
 
     @property
     def _offered(self) -> sql.Composed:
-        """`_rows` without those that are skipped or outside the trial."""
+        """`_rows` without those that are skipped, outside the trial or on another route."""
         rows = self._rows
         if self.skipped:
             skipped = row_ids.among(self.skipped, self.key, self.fields)
@@ -183,6 +185,9 @@ class Content:
         if self.trial is not None:
             window = sql.SQL("(select * from {}{} offset {} limit {}) trial")
             rows = window.format(rows, self._order, self.trial.start, len(self.trial))
+        if self.route is not None:
+            routed = sql.SQL("(select * from {}) routed where {} = {}")
+            rows = routed.format(rows, sql.Identifier(self.route[0]), self.route[1])
         return rows
 
     def _finish(self, row_count: int) -> None:
@@ -233,6 +238,8 @@ class Puts(Content):
     pipeline: str
     steps: tuple[int, int]
     """The range of steps, exclusive at the start and inclusive at the end."""
+    since: int = field(default=0, kw_only=True)
+    """Rows of transactions before this one are omitted, because the steps had only duplicates of their keys."""
 
     @property
     def _replaced_keys(self) -> sql.Composed:
@@ -251,7 +258,7 @@ class Puts(Content):
         names = sql.SQL(", ").join(sql.Identifier(column.name) for column in self.key)
         return sql.SQL(
             "(select {} from {} where _txid = any({}::bigint[]) and _writer = any({}::bigint[]) union {}) touched "
-            "left join {} using ({})"
+            "left join {} using ({}){}"
         ).format(
             names,
             sql.Identifier(*self.delta),
@@ -260,6 +267,7 @@ class Puts(Content):
             self._replaced_keys,
             sql.Identifier(*self.relation),
             names,
+            sql.SQL(" where _txid is null or _txid >= {}").format(self.since) if self.since else sql.SQL(""),
         )
 
 
@@ -279,6 +287,17 @@ class Change(Content):
     @property
     def txid(self) -> int:
         return self.until
+
+    def routed(self, column: str, values: Sequence[str]) -> tuple[dict[str, Change], int]:
+        """Split the rows by a column. Return the part of each value that occurs, and the number of other rows."""
+        counts = [sql.SQL("count(*) filter (where {} = {})").format(sql.Identifier(column), value) for value in values]
+        ((total, *numbers),) = self.matching([sql.SQL("count(*)"), *counts], sql.SQL("true"), 1)
+        if self.trial is None:
+            self._check(total)
+        pairs = zip(values, numbers, strict=True)
+        return {value: replace(self, route=(column, value), rows=rows) for value, rows in pairs if rows}, total - sum(
+            numbers
+        )
 
     @property
     def _is_sorted(self) -> bool:

@@ -36,6 +36,8 @@ class Publisher(Outside, ABC):
 
     MAX_AGE: ClassVar[timedelta | None] = timedelta(days=1)
     """Older uncommitted files are written again, because the table owner's cleanup may be about to delete them."""
+    IS_READABLE: ClassVar[bool] = True
+    """Whether `scan` returns the published rows."""
 
     @abstractmethod
     def staging(self) -> Staging:

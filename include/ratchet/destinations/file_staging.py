@@ -1,8 +1,5 @@
 """The part of a direct write that runs in a Spark task, for destinations that consist of data files."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
@@ -12,20 +9,16 @@ from dataclasses import dataclass
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from ratchet.destinations import manifests
-from ratchet.destinations.compatibility import as_rendered
 from ratchet.destinations.manifests import Manifest, TableLayout
 from ratchet.destinations.port import Owner
 from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.volume import Volume
 from ratchet.destinations.storage.writers import OpenFile, Writers
-from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError, SettingsError, TransformError
-from ratchet.formats.json.decoder import JsonDecoder
+from ratchet.destinations.typed_rows import TypedRows
+from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError, SettingsError
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
-from ratchet.spec.types import Json, is_document
-from ratchet.values.arrow import arrow_schema
 
 ROLL_BYTES = 128 << 20
 """The size at which a data file ends."""
@@ -87,15 +80,12 @@ class _Writer(StagingWriter):
     def __init__(self, staging: FileStaging, attempt: Attempt):
         self._staging, self._attempt = staging, attempt
         self._files = Writers[Any](lambda partition, number: staging.open_file(attempt, partition, number), ROLL_BYTES)
-        columns = staging.owner.columns
-        self._schema = arrow_schema(columns)
-        nested = (column for column in columns if is_document(column.type) and not isinstance(column.type, Json))
-        self._decoders = {column.name: JsonDecoder((as_rendered(column),)) for column in nested}
+        self._typed = TypedRows(staging.owner.columns, staging.where)
 
     def write(self, rows: pa.RecordBatch) -> None:
-        columns = [self._typed(field, rows.column(field.name)) for field in self._schema]
+        typed = self._typed(rows)
         with self._staging.translating_errors():
-            for partition, part in self._staging.split(pa.RecordBatch.from_arrays(columns, schema=self._schema)):
+            for partition, part in self._staging.split(typed):
                 self._files.write(partition, part)
 
     def pre_commit(self) -> str:
@@ -106,13 +96,3 @@ class _Writer(StagingWriter):
 
     def close(self) -> None:
         self._files.abandon()
-
-    def _typed(self, field: pa.Field, values: pa.Array) -> pa.Array:
-        """Decode a nested column from its canonical text, so that the files hold exactly what the checksum covers."""
-        if field.name not in self._decoders:
-            return values.cast(field.type)
-        objects = pc.binary_join_element_wise(f'{{"{field.name}":', pc.fill_null(values, "null"), "}", "")
-        decoded = self._decoders[field.name].decode(objects.view(pa.binary()))
-        if decoded.errors.null_count < len(values):
-            raise TransformError(f"{self._staging.where}: column {field.name} has a value that cannot be stored")
-        return decoded.columns.column(0).view(field.type)

@@ -31,7 +31,7 @@ class OutputValues(Rule, frozen=True):
     """Every value can be written in the format and read back unchanged."""
 
     name: ClassVar[str] = "output_values"
-    format: Literal["json", "csv", "avro", "parquet", "delta", "iceberg"]
+    format: Literal["json", "csv", "avro", "parquet", "delta", "iceberg", "arrow", "mariadb"]
 
     def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
         for column in columns:
@@ -44,6 +44,8 @@ class OutputValues(Rule, frozen=True):
         match kind:
             case Floating() if is_text:
                 return true_indexes(_not_finite(values)), f"is NaN or infinite, which {self.format.upper()} cannot hold"
+            case Floating() if self.format == "mariadb":
+                return true_indexes(_not_finite(values)), "is NaN or infinite, which MariaDB cannot hold"
             case Json() if is_text:
                 return true_indexes(pc.equal(values, "null")), "is JSON null, which would be read as a missing value"
             case Date():
@@ -55,7 +57,7 @@ class OutputValues(Rule, frozen=True):
             case Array(Date()):
                 outside = _outside_years(pc.list_flatten(values))
                 return _lists_with(values, outside), "has a date outside the years 1 to 9999"
-            case Array() | Map() | Struct() if not is_text and _contains_json(kind):
+            case Array() | Map() | Struct() if not is_text and self.format != "mariadb" and _contains_json(kind):
                 suspects = np.flatnonzero(byte_lengths(values) > 2 * _DEEPEST).tolist()
                 too_deep = [index for index in suspects if _is_too_deep(values[index].as_py())]
                 return too_deep, f"is nested more than {_DEEPEST} levels deep"

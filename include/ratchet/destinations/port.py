@@ -87,6 +87,8 @@ class Outside(ABC):
     """The message for a destination that was started but has no marker."""
     EXCLUSIVE: ClassVar[bool] = False
     """Whether `mark` and `start` can disturb a delivery in progress, and so must wait for the send lock."""
+    SUPPORTS_TRIALS: ClassVar[bool] = True
+    """Whether a delivery changes nothing if reading its rows fails, which the search for a refused row relies on."""
     EXACT_TRIALS: ClassVar[bool] = False
     """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
 

@@ -153,7 +153,9 @@ def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
         "keeps": [spec.keep_deltas.total_seconds() if is_compacted(spec) else None for spec in specs],
         "unfinished": list(UNFINISHED),
     }
-    return {*conn.execute(_DUE, asked).scalars(), *_with_old_rows(conn, specs)}
+    # Only a two-phase sink's own class knows whether it has attempts to abort, which may hold locks.
+    two_phase = [spec.name for spec in specs if spec.two_phase_modules]
+    return {*conn.execute(_DUE, asked).scalars(), *_with_old_rows(conn, specs), *two_phase}
 
 
 def _with_old_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable[str]:

@@ -153,6 +153,7 @@ def attach(
                             omitted = [
                                 f"WARNING: the unpublished rows of {named} are recorded as lost; `ratchet replay` "
                                 "writes them again if Kafka still has their records"
+                                + ("" if of.can_revise else " and the sink is made revisable")
                             ]
                     if not dry_run and not outside.restart(at, to, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")

@@ -38,6 +38,9 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
             yield RemainingCopy("sink", sink.name, _from_sink(spec, sink))
     for destination in steps.destinations_of(conn, spec.name):
         yield _in_destination(conn, destination, sinks.get(destination.sink), erased)
+    for committer in spec.committers:
+        location = f"the tables that {committer.function} writes"
+        yield RemainingCopy("database", location, "Delete the rows there directly. An erasure calls no committer.")
     for topic in line.topics.names:
         removal = f"Produce a tombstone for each key. {COMPACTION_ADVICE}" if spec.source.compacted else TRUNCATE_ADVICE
         yield RemainingCopy("source", topic, removal)
@@ -65,8 +68,8 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
     if isinstance(sink, Kept):
         return f"Run `{erase} COLUMN=VALUE --reason …`."
     return (
-        "Send a deletion for the key of an Upsert; its earlier values remain for keep_deltas. For an Accumulate, "
-        "replay with a transform that omits the key, which is impossible once the transaction has erased rows."
+        "Send a deletion for the key of an Upsert; its earlier values remain for keep_deltas. For an Accumulate or "
+        "a First, replay with a transform that omits the key, which is impossible once the transaction has erased rows."
     )
 
 

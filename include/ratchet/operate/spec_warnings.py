@@ -17,7 +17,8 @@ def warnings_of(spec: Pipeline) -> Iterator[str]:
     envelope = value.enveloping if isinstance(value, Debezium) else ()
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
     for sink in spec.sinks:
-        if sink.is_direct and spec.runs is not None and spec.runs.min_records < FEW_RECORDS:
+        writes_files = sink.is_direct and sink.destinations[0].user_class is None
+        if writes_files and spec.runs is not None and spec.runs.min_records < FEW_RECORDS:
             yield (
                 f"{spec.name}: sink {sink.name!r} writes at least one file per transaction, and min_records is only "
                 f"{spec.runs.min_records:,}. Raise Arrivals(min_records=…), or compact the table regularly."

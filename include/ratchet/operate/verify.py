@@ -19,6 +19,7 @@ from ratchet.ledger.work import SliceWork, counted, name_of
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
 from ratchet.operate.skip_row import verify_skips
+from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verify_direct import verify_direct
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.follow import Open, nowhere
@@ -79,6 +80,7 @@ def verify(
             _tiling(conn, line, since, say),
         ]
         checks += _destinations(conn, line, since)
+        checks += verify_committers(conn, spec, since)
         for sink in (each for each in sinks_of(spec) if not each.is_direct):
             check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")

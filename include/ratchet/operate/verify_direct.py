@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import cast
 
 from sqlalchemy import select
@@ -22,7 +22,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.direct_sinks import accepted_losses, transactions_named
 from ratchet.protocol.applied import newest_whole, voted
-from ratchet.protocol.follow import Open, opened
+from ratchet.protocol.follow import Open, look, opened
 from ratchet.protocol.sending import to_publish
 from ratchet.sinks.port import Check, Sink, Voted
 from ratchet.sinks.stored_sums import Sums, sums_by_txid
@@ -50,6 +50,10 @@ def verify_direct(
     try:
         with opened(spec, opens, of) as (_, _, outside):
             publisher = cast(Publisher, outside)
+            if not publisher.IS_READABLE:
+                look(ledger, spec, opens, of)
+                title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"
+                return Check(title + _losses(lost), 1, ())
             for staged in pending:
                 try:
                     publisher.check(staged)
@@ -69,9 +73,13 @@ def verify_direct(
             accepted.append(txid)
         elif fault:
             faults.add(f"{sink.name}: transaction {txid} {fault}")
-    if accepted:
-        title += f"; the loss of {transactions_named(accepted)} was accepted, and only a replay restores the rows"
-    return Check(title, sum(rows for rows, _ in stored.values()), tuple(faults.lines))
+    return Check(title + _losses(accepted), sum(rows for rows, _ in stored.values()), tuple(faults.lines))
+
+
+def _losses(txids: Collection[int]) -> str:
+    if not txids:
+        return ""
+    return f"; the loss of {transactions_named(txids)} was accepted, and only a replay restores the rows"
 
 
 def _published_since(ledger: Ledger, of: DestinationRow) -> set[int]:

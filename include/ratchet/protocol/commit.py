@@ -30,6 +30,7 @@ from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_hea
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.protocol import decoders, direct, leftovers, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
+from ratchet.protocol.committers import Committers
 from ratchet.protocol.direct import Logs
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
@@ -85,9 +86,9 @@ def commit(
        its rows in place of the older ones before, under a lock of their own.
     4. Else see whether the transaction has its turn: txid = head + 1, and the line is not paused before it.
     5. For it and each prepared successor that has passed its gates: in a savepoint, fold its rows into the state of
-       every sink that has one, move it to COMMITTED, move the head. Voided ones are passed over. The first that fails
-       is undone and ends the group. So does one under whose txid rows stand that no vote names: then the lock is
-       released, they are removed, and this begins once more. A pause ends it too.
+       every sink that has one, call the committers, move it to COMMITTED, move the head. Voided ones are passed over.
+       The first that fails is undone and ends the group. So does one under whose txid rows stand that no vote names:
+       then the lock is released, they are removed, and this begins once more. A pause ends it too.
     6. Where the transaction itself failed, abort it with its reason.
     7. Commit all that as one database transaction. Before this instant nobody sees anything of it, after it
        everybody sees all of it.
@@ -339,11 +340,14 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     together = "together with the void before it" if by is None else f"together with {by.txid}"
     started = time.monotonic()
     applied: dict[str, Applied] = {}
+    committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, line, row):
         with failing(spec, sink.name):
+            committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
+    calls = committers.run()
     check_constraints(conn, spec)
-    decide(conn, row, applied, started, "its turn" if by is not None and row.txid == by.txid else together)
+    decide(conn, row, applied, started, "its turn" if by is not None and row.txid == by.txid else together, calls)
 
 
 class _IsBehind(Exception):
@@ -416,8 +420,10 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         raise _IsBehind
     awaited = exchanged.are_awaited(conn, spec.name)
     replaced: list[tuple[Sink, Delta, Touched | Taken | None]] = []
+    committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, before, row):
         with failing(spec, sink.name):
+            committers.watch(sink, of)
             replaced.append((sink, of, sink.replace(conn, of, before.head)))
     line = lock_pipeline(conn, spec.name)
     now = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
@@ -437,9 +443,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     applied: dict[str, Applied] = {}
     for sink, of, left in replaced:
         with failing(spec, sink.name):
+            committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head)
+    calls = committers.run()
     check_constraints(conn, spec)
-    decide(conn, now, applied, started, "a revision waits for no turn")
+    decide(conn, now, applied, started, "a revision waits for no turn", calls)
     original = read_transaction(conn, spec.name, row.txid, lock=True)
     if original.state == State.VOIDED:
         why = f"revision {row.revision} is committed"

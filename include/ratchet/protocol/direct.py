@@ -97,13 +97,20 @@ def sweep(ledger: Ledger, spec: Pipeline, opens: Open) -> int:
     """Delete ratchet's own staged files of finished epochs, and return the number of attempts. Failures are logged."""
     if not any(sink.destinations[0].has_own_staging for sink in _direct_sinks(spec)):
         return 0
+    removed, finished = 0, partial(_finished, ledger, spec, opens)
+    with _sweep_failure_logged(), _targets(ledger, spec, opens) as targets:
+        for each in targets:
+            with _sweep_failure_logged():
+                removed += each.publisher.sweep(partial(finished, each.destination))
+    return removed
+
+
+@contextmanager
+def _sweep_failure_logged() -> Generator[None]:
     try:
-        with _targets(ledger, spec, opens) as targets:
-            finished = partial(_finished, ledger, spec, opens)
-            return sum(each.publisher.sweep(partial(finished, each.destination)) for each in targets)
+        yield
     except RatchetError as error:
         get_logger().warning(f"Staged files were not removed, and will be after a later commit: {error}")
-        return 0
 
 
 def _direct_sinks(spec: Pipeline) -> list[Sink]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager
 
 from sqlalchemy import Connection, func
@@ -87,10 +87,17 @@ def check_constraints(conn: Connection, spec: Pipeline) -> None:
         conn.exec_driver_sql("set constraints all immediate; set constraints all deferred")
 
 
-def decide(conn: Connection, row: Transaction, applied: dict[str, Applied], started: float, why: str) -> None:
+def decide(
+    conn: Connection,
+    row: Transaction,
+    applied: dict[str, Applied],
+    started: float,
+    why: str,
+    details: Mapping[str, object],
+) -> None:
     """Move the row to COMMITTED, a step for destinations; its writers, whose rows count now, need not be known more."""
     writers.forget_all(conn, row)
     steps.record(conn, row)
-    said = {"applied": applied, "seconds": round(time.monotonic() - started, 4)}
+    said = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
     now = func.clock_timestamp()
     move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=said, committed_at=now, applied=applied)

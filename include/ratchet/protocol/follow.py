@@ -131,7 +131,7 @@ def find_refused(
     with opened(spec, opens, of) as (sink, destination, outside):
         with ledger.snapshot() as conn:
             pending = sending.next_of(conn, of, sink, destination, at)
-        if pending is None or isinstance(pending[1], Staged):
+        if pending is None or isinstance(pending[1], Staged) or not outside.SUPPORTS_TRIALS:
             return None
         known = of.refusal.row if of.refusal and original else None
         return identify(ledger, spec, outside, at, pending[1], seconds, original=original, known=known)
@@ -281,6 +281,8 @@ def _publish(publisher: Publisher, of: DestinationRow, at: Mark, to: Mark, stage
         if publisher.mark() != at:
             # Another process has published the files and removed their manifests.
             return False
+        if not of.can_revise:
+            raise
         detach, attach = (command_for(action, of.pipeline, of.destination) for action in ("detach", "attach"))
         raise StagedFilesUnusable(
             f"{clause(error)}. Transaction {staged.txid} is committed but not published. If the cause cannot be "

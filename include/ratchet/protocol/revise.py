@@ -151,6 +151,12 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
     where = f"{line.pipeline}: transaction {txid}"
     if txid > line.head:
         raise NotRevisable(f"{where} is not committed yet: the head is {line.head}; there is nothing to revise")
+    for committer in spec.committers:
+        if not committer.revisable:
+            raise NotRevisable(
+                f"{where} cannot be replayed or released, because committer {committer.function} is not revisable; the "
+                "old result stays"
+            )
     if txid <= line.pruned:
         raise NotRevisable(f"{where} is pruned from the ledger, so it cannot be revised; the old result stays")
     if txid <= line.compacted:
@@ -175,7 +181,19 @@ def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[i
 def check_sent(conn: Connection, spec: Pipeline, txid: int) -> None:
     """NotRevisable where a destination has got what was applied of the transaction, and cannot take it back."""
     # By the ledger: the process that revises may have another spec.
-    fixed = [of for of in steps.destinations_of(conn, spec.name) if of.is_attached and not of.can_revise]
+    irrevocable = [of for of in steps.destinations_of(conn, spec.name) if not of.can_revise]
+    for of in irrevocable:
+        # Detaching does not help where the destination has the only copy of the rows.
+        if (
+            of.direct
+            and any(sink.name == of.sink for sink in spec.sinks)
+            and newest_applied(conn, spec.name, txid) is not None
+        ):
+            raise NotRevisable(
+                f"{spec.name}: transaction {txid}: {of.destination} is not revisable, so its rows cannot be replaced; "
+                "the old result stays"
+            )
+    fixed = [of for of in irrevocable if of.is_attached]
     if fixed and newest_applied(conn, spec.name, txid) is not None:
         raise NotRevisable(
             f"{spec.name}: transaction {txid}: {fixed[0].destination} cannot take back what it was sent; detach it to "

@@ -50,7 +50,10 @@ def next_of(
         return None
     if sink.is_direct:
         row = read_transaction(conn, step.pipeline, step.txid, step.revision)
-        return Mark(step.step, step.token), to_publish(conn, row, sink)
+        staged = to_publish(conn, row, sink)
+        # The replay of a voided transaction has nothing to replace.
+        replaces = staged.replaces and (destination.can_revise or steps.has_earlier(conn, step))
+        return Mark(step.step, step.token), replace(staged, replaces=replaces)
     if not sink.key_columns:
         return Mark(step.step, step.token), _without(_change(conn, step, sink, destination), of.skips)
     last = steps.step_of(conn, of.pipeline, line.step)
@@ -125,6 +128,7 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
         steps=(after, last.step),
         added=sink.sent,
         key=sink.key_columns,
+        since=0 if sink.updates_keys else min(txids, default=0),
         # All deletions of a key have the same id, so the skip of one must not outlast its delivery.
         skipped=tuple(skip.row for skip in of.skips if row_ids.txid_of(skip.row) or skip.step > after),
     )

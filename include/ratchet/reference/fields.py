@@ -21,9 +21,11 @@ from ratchet import (
     Avro,
     Bytes,
     CloudEvents,
+    Committer,
     Condition,
     Csv,
     Debezium,
+    First,
     Json,
     KafkaConnect,
     Limits,
@@ -51,9 +53,10 @@ SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "Source": (Topic, Limits),
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium, KafkaConnect),
     "Scheduling": (Arrivals,),
-    "Sinks": (Append, Upsert, Accumulate),
+    "Sinks": (Append, Upsert, Accumulate, First),
     "Destinations": tuple(export for export in _EXPORTS if issubclass(export, DeclaredDestination)),
     "Gates": (MaxDeadLetters, MaxChange, Condition),
+    "Committers": (Committer,),
 }
 _HEAD = (
     "# Spec fields",
@@ -81,6 +84,7 @@ _LINKS = {
     DeclaredGate: "[gate](#gates)",
     DeclaredFormat: "[format](#formats)",
     Topic: "[`Topic`](#topic)",
+    Committer: "[`Committer`](#committer)",
     Limits: "[`Limits`](#limits)",
     Arrivals: "[`Arrivals`](#arrivals)",
     Sql: "[`Sql`](#sql)",
@@ -142,7 +146,7 @@ def _fields(kind: type[Declaration]) -> Iterator[str]:
     descriptions = meanings(kind)
     yield from table("Field", "Type", "Default", "Description")
     for name, field in shown(kind).items():
-        yield row(f"`{name}`", _type_of(field), _default(field), descriptions[name])
+        yield row(f"`{field.alias or name}`", _type_of(field), _default(field), descriptions[name])
 
 
 def _passed(kind: type[BaseModel]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from sqlalchemy.dialects.postgresql import insert as upsert
 
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Delta
-from ratchet.sinks.types import POSITION, TXID
+from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
 from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
@@ -28,8 +28,8 @@ class Accumulate(Keyed, frozen=True):
 
     has_positions: ClassVar[bool] = False
     kind: Literal["accumulate"] = "accumulate"
-    key: str
-    """The columns that make a key, as `"customer string"`."""
+    key: str | None = None
+    """The columns that make a key, as `"customer string"`. Without a key, the table has one row for all records."""
     sum: str | None = None
     """Columns of integers or decimals whose values are summed; `x` gives `x_sum`."""
     min: str | None = None
@@ -97,7 +97,7 @@ class Accumulate(Keyed, frozen=True):
 
     @property
     def key_columns(self) -> tuple[Column, ...]:
-        return self.columns_of("key")
+        return self.columns_of("key") or (ALL,)
 
     @property
     def measures(self) -> list[str]:
@@ -119,11 +119,12 @@ class Accumulate(Keyed, frozen=True):
         least = [Column(f"{c.name}_min", c.type) for c in self.columns_of("min")]
         greatest = [Column(f"{c.name}_max", c.type) for c in self.columns_of("max")]
         return (
-            *self.key_columns,
+            *self.columns_of("key"),
             *sums,
             *least,
             *greatest,
             *([Column(self.count, BIGINT)] if self.count else []),
+            *([] if self.key else [ALL]),
         )
 
     @property
@@ -136,12 +137,16 @@ class Accumulate(Keyed, frozen=True):
 
     @property
     def described(self) -> str:
-        return f"per `{self.key}`: {', '.join(f'`{name}`' for name in self.measures)}"
+        return f"{f'per `{self.key}`' if self.key else 'in total'}: {', '.join(f'`{name}`' for name in self.measures)}"
 
     def combine(self, rows: pa.Table) -> pa.Table:
         """One row a key: exact sums, of which TransformError says where one does not fit its column."""
+        import pyarrow as pa
+
         from ratchet.sinks import combine
 
+        if not self.key:
+            rows = rows.append_column(ALL.name, pa.repeat(True, rows.num_rows))
         measures = [(c.name, part, f"{c.name}_{part}") for part in PARTS for c in self.columns_of(part)]
         return combine.accumulated(rows, self.name, self.written, self.key_names, measures, self.count)
 
@@ -152,6 +157,7 @@ class Accumulate(Keyed, frozen=True):
 
         values = [rows[c.name] for part in ("key", *PARTS) for c in self.columns_of(part)]
         values += [pa.repeat(1, rows.num_rows)] if self.count else []
+        values += [] if self.key else [pa.repeat(True, rows.num_rows)]
         state = {c.name: v.cast(written_type(c.type), safe=False) for c, v in zip(self.written, values, strict=True)}
         return pa.table({**state, **{c.name: rows[c.name] for c in POSITION}})
 

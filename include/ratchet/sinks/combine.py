@@ -82,13 +82,23 @@ def last(
             ranked[f"nan {name}"] = pc.fill_null(pc.is_nan(values), False)
         ranked[name] = values
     at = pc.sort_indices(pa.table(ranked), sort_keys=[(name, "ascending") for name in ranked])
-    # Where each row stands in that order; of a group the one that stands last is kept.
+    return _one_per_group(rows, at, groups, "max").select([c.name for c in written])
+
+
+def first(rows: pa.Table, written: Sequence[Column], groups: Sequence[str], by: Sequence[str]) -> pa.Table:
+    """Return the row of each group that sorts first by columns that have no nulls."""
+    at = pc.sort_indices(rows.select(by), sort_keys=[(name, "ascending") for name in by])
+    return _one_per_group(rows, at, groups, "min").select([c.name for c in written])
+
+
+def _one_per_group(rows: pa.Table, at: pa.Array, groups: Sequence[str], end: str) -> pa.Table:
+    """Keep each group's first (`min`) or last (`max`) row in the order of the indexes `at`."""
     keyed = pa.table({f"k{i}": rows.column(name).take(at) for i, name in enumerate(groups)})
     placed = keyed.append_column("place", pa.array(np.arange(len(at))))
-    lasting = placed.group_by(keyed.column_names, use_threads=False).aggregate([("place", "max")])
+    lasting = placed.group_by(keyed.column_names, use_threads=False).aggregate([("place", end)])
     # PostgreSQL updates the delta table's index of keys about a third faster when the rows arrive in its order.
-    lasting = lasting.sort_by([(name, "ascending") for name in keyed.column_names]).column("place_max")
-    return rows.take(at.take(lasting)).select([c.name for c in written])
+    lasting = lasting.sort_by([(name, "ascending") for name in keyed.column_names]).column(f"place_{end}")
+    return rows.take(at.take(lasting))
 
 
 def _roomy(values: pa.ChunkedArray) -> pa.ChunkedArray:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, and_, cast, func, or_
+from sqlalchemy.dialects import postgresql
 
 
 def same_keys(one: FromClause, other: FromClause, keys: list[str]) -> list[sa.ColumnElement[bool]]:
@@ -50,7 +51,7 @@ def record_hash(columns: Iterable[sa.ColumnElement]) -> sa.ColumnElement[int]:
     return func.hash_record_extended(func.row(*columns), sa.literal_column("0"))
 
 
-def temporary(conn: Connection, name: str, like: Iterable[sa.Column]) -> Table:
+def temporary(conn: Connection, name: str, like: Iterable[sa.ColumnElement]) -> Table:
     """An empty table with these columns, for this database transaction; rows of before a column was declared not null
     fit too.
     """
@@ -63,3 +64,10 @@ def temporary(conn: Connection, name: str, like: Iterable[sa.Column]) -> Table:
 def count_rows(conn: Connection, table: Table) -> None:
     """Have PostgreSQL know how many keys there are in a table that was just filled, which it would else guess."""
     conn.execute(sa.DDL("analyze %(fullname)s").against(table))
+
+
+def distinct_on(query: sa.Select, *columns: sa.ColumnElement) -> sa.Select:
+    """Add DISTINCT ON. SQLAlchemy 2.1 deprecates the only form that 2.0 has."""
+    if hasattr(postgresql, "distinct_on"):
+        return query.ext(postgresql.distinct_on(*columns))
+    return query.distinct(*columns)

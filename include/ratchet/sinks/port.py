@@ -161,6 +161,8 @@ class Sink(DeclaredSink, ABC, frozen=True):
     """Whether each written row names the record that it comes from."""
     is_view: ClassVar[bool] = False
     """Whether readers see a view over the delta table, and not a table of their own."""
+    updates_keys: ClassVar[bool] = True
+    """Whether a transaction can change the row that an earlier one gave a key."""
 
     # declares
 

@@ -17,16 +17,18 @@ class Attempt:
     txid: int
     epoch: int
     writer: int
+    scope: str = ""
+    """Identifies the destination, if its store may also hold the attempts of others."""
 
     def __str__(self) -> str:
-        return f"{self.txid}-{self.epoch}-{self.writer:016x}"
+        return f"{self.txid}-{self.epoch}-{self.writer:016x}" + (self.scope and f"-{self.scope}")
 
     @classmethod
-    def parse(cls, name: str) -> Attempt | None:
-        """Return the attempt with this name, or None if it is not one."""
+    def parse(cls, name: str, scope: str = "") -> Attempt | None:
+        """Return the attempt with this name, or None if it is not one of this scope."""
         try:
-            txid, epoch, writer = name.split("-")
-            return cls(int(txid), int(epoch), int(writer, 16))
+            txid, epoch, writer, *rest = name.split("-")
+            return cls(int(txid), int(epoch), int(writer, 16), scope) if "-".join(rest) == scope else None
         except ValueError:
             return None
 

@@ -39,6 +39,8 @@ SOURCE = Column("_source", SMALLINT, False)
 SENT = (SOURCE, *POSITION, TXID)
 """The hidden columns of rows that are kept each, in destinations that have columns."""
 DELETED = Column("_deleted", BOOLEAN, False)
+ALL = Column("_all", BOOLEAN, False)
+"""The key of an Accumulate that declares none. It is always true."""
 
 PIPELINE = Column("_pipeline", STRING, False)
 """Whose a row is, in a table that pipelines share."""

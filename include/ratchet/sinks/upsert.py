@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Literal, NoReturn
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
 from sqlalchemy import CTE, Connection, FromClause, Table, and_, case, delete, func, or_, select
-from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.sql.selectable import LateralFromClause
 
@@ -17,7 +16,7 @@ from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
 from ratchet.sinks.keyed import Keyed
-from ratchet.sinks.keys import same_keys, txid_of_key
+from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
 from ratchet.sinks.port import Delta, Rows
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
@@ -144,7 +143,7 @@ class Upsert(Keyed, frozen=True):
         """The greatest order, then the latest transaction, then the latest record."""
         keys = [deltas.c[n] for n in self.key_names]
         picked = [deltas.c[name] for name in (*names, TXID.name)]
-        return _distinct_on(select(*picked), *keys).order_by(*keys, *self._last_first(deltas, deltas.c._txid))
+        return distinct_on(select(*picked), *keys).order_by(*keys, *self._last_first(deltas, deltas.c._txid))
 
     def _last_first(self, deltas: FromClause, txid: sa.ColumnElement[int]) -> list[sa.UnaryExpression]:
         by = [deltas.c[self.order].desc().nulls_last()] if self.order else []
@@ -299,7 +298,7 @@ class Upsert(Keyed, frozen=True):
             .order_by(deltas.c._partition, deltas.c._txid.desc(), deltas.c._offset.desc())
             .limit(2)
         )
-        (p, o), (p2, o2) = conn.execute(_distinct_on(latest, deltas.c._partition)).all()
+        (p, o), (p2, o2) = conn.execute(distinct_on(latest, deltas.c._partition)).all()
         shown = "a key" if of.private else f"key {', '.join(map(str, key))}"
         advice = (
             f"where producers give keys to other partitions since a time, `ratchet repartitioned {of.pipeline} --at "
@@ -320,10 +319,3 @@ class Upsert(Keyed, frozen=True):
 def _is_later(old: sa.ColumnElement, new: sa.ColumnElement) -> sa.ColumnElement:
     """Whether the new row wins: a greater order, or the same in a later transaction; null is least."""
     return or_(old.is_(None), case((new.is_(None), False), else_=new >= old))
-
-
-def _distinct_on(query: sa.Select, *columns: sa.ColumnElement) -> sa.Select:
-    """Add DISTINCT ON. SQLAlchemy 2.1 deprecates the only form that 2.0 has."""
-    if hasattr(postgresql, "distinct_on"):
-        return query.ext(postgresql.distinct_on(*columns))
-    return query.distinct(*columns)

@@ -68,8 +68,7 @@ def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Cont
     Raises:
         SettingsError: A transform or an included module does not exist.
     """
-    transforms = [spec.transform.partition(":")[0] for spec in specs if isinstance(spec.transform, str)]
-    pending = [*modules(), *transforms, *include]
+    pending = [*modules(), *(module for spec in specs for module in spec.worker_modules), *include]
     for module in pending:
         if not code.exists(module):
             raise SettingsError(f"There is no module {module!r}, so no archive was written. Check the name.")

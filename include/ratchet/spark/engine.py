@@ -83,7 +83,7 @@ def session_for(spec: Pipeline, url: str) -> AbstractContextManager[SparkSession
     """The session in which a pipeline's slices are processed, shared where its lane leaves nothing behind."""
     if kind_of(spec) is Kind.FRAMES:
         return connect_session(url, spec.name, spec.code_hash)
-    return shared_session(url, spec.name, spec.transform_hash)
+    return shared_session(url, spec.name, spec.worker_code_hash)
 
 
 def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:

@@ -23,7 +23,11 @@ class Servers:
 
     def open(self, destination: Destination, owner: Owner) -> Reach:
         """Open a direct sink's destination, whose connection is among the endpoints."""
-        return destination.open(owner, destination.resolve_connection(_Connections(self)))
+        return destination.open(owner, self.resolve(destination))
+
+    def resolve(self, destination: Destination) -> str:
+        """Return the `by` argument for opening a destination."""
+        return destination.resolve_connection(_Connections(self))
 
 
 @dataclass(frozen=True)
@@ -40,7 +44,9 @@ class _Connections:
                 f"file, as {expected.json_example}."
             )
         label = f"connection {connection!r}"
-        return ConnectionFields(label, endpoint.url, endpoint.login, endpoint.password, endpoint.extra)
+        return ConnectionFields(
+            label, endpoint.url, endpoint.login, endpoint.password, endpoint.extra, endpoint.port, endpoint.schema
+        )
 
     def postgres_url(self, connection: str) -> str:
         return self.get(connection, ConnectionType(name="postgres")).host

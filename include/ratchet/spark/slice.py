@@ -200,7 +200,7 @@ def _run(
     if kind_of(spec).only_spark:
         return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
     with clock.step("work"):
-        return worker_lane.run(given, worker_lane.WorkerLane(spec, spec.code_hash, intake, into, work.txn_time, screen))
+        return worker_lane.run(given, worker_lane.WorkerLane(spec, spec.job_hash, intake, into, work.txn_time, screen))
 
 
 def _given(

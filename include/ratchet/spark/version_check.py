@@ -28,8 +28,8 @@ def checked(
     on executors too old to have it. With `spec`, an archive must hold the driver's transform and its imports.
     """
     payload, expected = cloudpickle.dumps(task), library_hash()
-    module = spec.transform.partition(":")[0] if spec and isinstance(spec.transform, str) else None
-    sources = {name: source_hash(name) for name in sorted(local_modules(module))} if module else {}
+    modules = spec.worker_modules if spec else []
+    sources = {name: source_hash(name) for module in modules for name in sorted(local_modules(module))}
 
     def run(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         try:

@@ -35,7 +35,7 @@ class WorkerLane:
     """What each task does; carried to the workers by value."""
 
     spec: Pipeline
-    code_hash: str
+    job_hash: str
     intake: Intake
     into: Into
     txn_time: datetime
@@ -54,10 +54,10 @@ class WorkerLane:
         task = TaskContext.get()
         assert task is not None
         tag, tally = Tag(task.partitionId(), task.taskAttemptId()), Tally()
-        if self.spec.code_hash != self.code_hash:
+        if self.spec.job_hash != self.job_hash:
             raise OtherCode(
-                f"{self.spec.name}: this worker has code hash {self.spec.code_hash}, but the driver has "
-                f"{self.code_hash}. Install the same version on every machine in the cluster."
+                f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
+                f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
         transform, sinks = TableTransform(self.spec), sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}

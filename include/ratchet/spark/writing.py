@@ -15,6 +15,7 @@ from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.port import Sink
+from ratchet.sinks.types import ALL
 from ratchet.sinks.writer import Into, Writer, Written, check_own, vote_for
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
@@ -160,4 +161,6 @@ def encoded(rows: DataFrame, sink: Sink, ranges: tuple[OffsetRange, ...], privat
 
 
 def _by_key(rows: DataFrame, sink: Sink) -> DataFrame:
+    if ALL in sink.key_columns:
+        return rows.repartition(1)
     return rows.repartition(*sink.key_names) if sink.key_names else rows

@@ -21,12 +21,12 @@ Found = dict[str, ModuleSpec | None]
 """What was found of each name, while one hash is made."""
 
 
-def hash_of(module: str) -> str:
+def hash_of(module: str, field: str = "transform") -> str:
     """A hash of a module and of all that it imports, directly or not, from its own top-level package.
 
     What it imports by names that are made when it runs is not found. SpecError where there is no such module.
     """
-    return sha256(b"".join(sorted(_digests(module)))).hexdigest()
+    return sha256(b"".join(sorted(_digests(module, field)))).hexdigest()
 
 
 @lru_cache(maxsize=1)
@@ -78,14 +78,14 @@ def source_hash(module: str) -> str | None:
     return sha256(file.read_bytes()).hexdigest() if file and file.is_file() else None
 
 
-def _digests(module: str) -> Iterator[bytes]:
+def _digests(module: str, field: str) -> Iterator[bytes]:
     top = module.partition(".")[0]
     seen: set[str] = set()
     # Nothing is known from one hash to the next: a long-lived process sees what a deploy has changed.
     known: Found = {}
     files = {name: _file(name, known) for name in _with_parents(module)}
     if files[module] is None:
-        raise SpecError(f"Pipeline.transform: there is no module {module!r}")
+        raise SpecError(f"Pipeline.{field}: there is no module {module!r}")
     while files:
         name, file = files.popitem()
         seen.add(name)

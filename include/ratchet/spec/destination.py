@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, ClassVar, Literal, cast
 
 from pydantic import BeforeValidator, Field, InstanceOf, SerializeAsAny
@@ -43,17 +43,38 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
         return ()
 
     @property
+    def user_class(self) -> str | None:
+        """The `module:Class` that implements it, if the user supplies one."""
+        return None
+
+    @property
+    def user_methods(self) -> Mapping[str, tuple[str, ...]]:
+        """The methods that this class needs, with their parameters."""
+        return {}
+
+    @property
     @abstractmethod
     def address(self) -> str:
         """A single-line identifier for the ledger and commands, unique within the pipeline."""
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        """The addresses of what it writes, which no other destination of the pipeline may also write."""
+        return (self.address,)
 
     @abstractmethod
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         """Return a one-line reason why the columns or the key are unsupported, or None."""
 
+    def misfit_as_to(self) -> str | None:
+        """Return a one-line reason why it can only be written directly, or None."""
+        return None
+
     def misfit_as_into(self) -> str | None:
         """Return a one-line reason why Spark cannot write it directly, or None if its client is a `Publisher`."""
-        return f"Spark cannot write directly into {self.address}. Use to= for it, or Files, DeltaLake or Iceberg"
+        return (
+            f"Spark cannot write directly into {self.address}. Use to= for it, or Files, DeltaLake, Iceberg or TwoPhase"
+        )
 
     def erasure_advice(self, *, keyed: bool) -> str:
         """Return the instructions that `ratchet erase` prints for removing old copies of deleted rows."""
@@ -68,6 +89,8 @@ def _are_destinations(given: object) -> object:
             raise ValueError(
                 f"expected a destination, got {type(part).__name__}. Use an object such as Table(…), or a list of them"
             )
+        if misfit := part.misfit_as_to():
+            raise ValueError(misfit)
     return tuple(parts)
 
 

@@ -14,12 +14,14 @@ from typing import Any, cast
 
 from pydantic import BaseModel
 
-_PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private"}
+_PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", "committers"}
 """The fields of a pipeline that affect its results."""
 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits",
     "DeclaredSink": "indexes keep renamed to",
+    "Committer": "timeout revisable",
+    "UserClassConfig": "timeout revisable",
 }
 """The fields of a pipeline's parts that do not affect its results, by class name."""
 

@@ -13,6 +13,7 @@ from pydantic import Field, InstanceOf, SerializeAsAny, ValidationInfo, field_va
 
 from ratchet.errors import SpecError
 from ratchet.spec import code, hashing
+from ratchet.spec.committer import Committer
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
@@ -66,6 +67,8 @@ class Pipeline(Declaration, frozen=True):
     """How long a committed transaction can be revised; older deltas are merged."""
     gates: list[SerializeAsAny[InstanceOf[DeclaredGate]]] = []
     """The checks on prepared rows before each commit."""
+    committers: list[InstanceOf[Committer]] = []
+    """Functions that run inside each commit, in this order, after the sinks have changed."""
     plan: Literal["stable", "interval"] = "stable"
     """Where a plan ends: `"stable"` at the last offset that is decided in Kafka, `"interval"` at the end of the run's
     data interval, by the records' timestamps."""
@@ -93,11 +96,12 @@ class Pipeline(Declaration, frozen=True):
     """What happens to a record with a row that a sink or destination cannot hold. With `"dead_letter"` it becomes one
     dead letter and appears in no sink. With `"halt"` the pipeline halts before the vote."""
 
-    @field_validator("sinks", "gates", mode="before")
+    @field_validator("sinks", "gates", "committers", mode="before")
     @classmethod
     def _are_objects(cls, given: object, info: ValidationInfo) -> object:
         """pydantic would say the name of a class that no user knows."""
-        kind, example = {"sinks": (DeclaredSink, "Append(…)")}.get(str(info.field_name), (DeclaredGate, "Condition(…)"))
+        kinds = {"sinks": (DeclaredSink, "Append(…)"), "committers": (Committer, 'Committer("module:function")')}
+        kind, example = kinds.get(str(info.field_name), (DeclaredGate, "Condition(…)"))
         parts = cast("Sequence[object]", given) if isinstance(given, list | tuple) else ()
         for place, part in enumerate(parts):
             if not isinstance(part, kind):
@@ -133,7 +137,7 @@ class Pipeline(Declaration, frozen=True):
             misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
             if misfit:
                 raise ValueError(f"sinks: {misfit}")
-        addresses = [destination.address for sink in self.sinks for destination in sink.destinations]
+        addresses = [address for sink in self.sinks for each in sink.destinations for address in each.addresses]
         for address in addresses:
             if addresses.count(address) > 1:
                 raise ValueError(f"sinks: destination {address!r} is declared twice")
@@ -146,6 +150,8 @@ class Pipeline(Declaration, frozen=True):
                 raise ValueError(f"gates: {misfit}")
         if len({gate.title for gate in self.gates}) < len(self.gates):
             raise ValueError("gates: two gates have one name")
+        if len({committer.function for committer in self.committers}) < len(self.committers):
+            raise ValueError("committers: a function is listed twice, so it would apply each batch twice")
         if self.runs is not None and self.schedule is not None:
             raise ValueError("runs: either a schedule decides when runs start, or records do; leave one out")
         if self.runs is not None and self.runs.min_records > self.max_records:
@@ -242,6 +248,31 @@ class Pipeline(Declaration, frozen=True):
         return code.hash_of(self.transform.partition(":")[0]) if isinstance(self.transform, str) else ""
 
     @property
+    def worker_modules(self) -> list[str]:
+        """The user's modules that Spark's workers import: those of the transform and of two-phase sinks."""
+        transform = [self.transform.partition(":")[0]] if isinstance(self.transform, str) else []
+        return [*transform, *self.two_phase_modules]
+
+    @property
+    def two_phase_modules(self) -> list[str]:
+        """The modules of the two-phase sinks' classes."""
+        classes = (each.user_class for sink in self.sinks if sink.is_direct for each in sink.destinations)
+        return [reference.partition(":")[0] for reference in classes if reference]
+
+    @property
+    def worker_code_hash(self) -> str:
+        """A hash of the `worker_modules`, as they are on disk."""
+        return " ".join([self.transform_hash, *(code.hash_of(module, "sinks") for module in self.two_phase_modules)])
+
+    @property
+    def job_hash(self) -> str:
+        """A hash of the spec and of the code that Spark's workers run. They do not need the committers' modules."""
+        return hashlib.sha256(f"{self.plan_hash} {self.worker_code_hash}".encode()).hexdigest()[:16]
+
+    @property
     def code_hash(self) -> str:
-        """A hash of the spec and of the transform's code, as it is on disk."""
-        return hashlib.sha256(f"{self.plan_hash} {self.transform_hash}".encode()).hexdigest()[:16]
+        """A hash of the spec and of the code of its transform, two-phase sinks and committers, as it is on disk."""
+        if not self.committers:
+            return self.job_hash
+        hashes = (code.hash_of(committer.function.partition(":")[0], "committers") for committer in self.committers)
+        return hashlib.sha256(" ".join([self.job_hash, *hashes]).encode()).hexdigest()[:16]

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import importlib
 import re
+from datetime import timedelta
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BeforeValidator
+from pydantic import AfterValidator, BeforeValidator, Field
 
 from ratchet.errors import SpecError
 
@@ -25,6 +26,11 @@ def _named(given: object) -> object:
     return (given,) if isinstance(given, str) else given  # pyright: ignore[reportUnknownVariableType]: a list of texts
 
 
+def _one_name(given: object) -> object:
+    _named([given])
+    return given
+
+
 def _well_formed(given: tuple[str, ...]) -> tuple[str, ...]:
     for reference in given:
         if not _REFERENCE.fullmatch(reference):
@@ -34,6 +40,10 @@ def _well_formed(given: tuple[str, ...]) -> tuple[str, ...]:
 
 References = Annotated[tuple[str, ...], BeforeValidator(_named), AfterValidator(_well_formed)]
 """Names of objects, `module:name`, one or a list; they are imported where they are used, by tasks and the DAG."""
+Reference = Annotated[str, BeforeValidator(_one_name), AfterValidator(lambda given: _well_formed((given,))[0])]
+"""One such name."""
+TimeLimit = Annotated[timedelta, Field(gt=timedelta(0), le=timedelta(days=1))]
+"""How long one call of a user's code may take."""
 
 
 def load(reference: str, field: str) -> Any:

@@ -1,11 +1,14 @@
-"""What a pipeline makes of given records, without servers, and checks of its transform; for tests of pipelines.
+"""Tests of a user's pipeline: its transform, its committers and its own destinations.
 
-Imports: errors, extras, formats, ledger, protocol, sinks, source, spark, spec, transforms, values.
+Imports: destinations, dev, errors, extras, formats, ledger, operate, protocol, sinks, source, spark, spec, transforms,
+values.
 """
 
 from ratchet.testing.check import check
+from ratchet.testing.conformance import check_custom, check_two_phase
 from ratchet.testing.records import TIME, Record
 from ratchet.testing.run import Result, run
+from ratchet.testing.sandbox import Sandbox
 from ratchet.values.endpoint import Endpoint
 
-__all__ = ["TIME", "Endpoint", "Record", "Result", "check", "run"]
+__all__ = ["TIME", "Endpoint", "Record", "Result", "Sandbox", "check", "check_custom", "check_two_phase", "run"]

@@ -32,14 +32,14 @@ class Record:
     timestamp: datetime = TIME
 
 
-def batch_of(records: Sequence[object]) -> pa.RecordBatch:
+def batch_of(records: Sequence[object], offsets: Sequence[int] | None = None) -> pa.RecordBatch:
     """The records as a source gives them; each is a Record, or a value."""
     given = [of if isinstance(of, Record) else Record(of) for of in records]
     count = len(given)
     columns: dict[str, Iterable[object]] = {
         "_source": [0] * count,
         "_partition": [0] * count,
-        "_offset": range(count),
+        "_offset": range(count) if offsets is None else offsets,
         "_timestamp": [of.timestamp for of in given],
         "_key": [_sent(of.key) for of in given],
         "_value": [_sent(of.value) for of in given],

@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Envelope, needs_value_in_every_row
 from ratchet.ledger.topics import Topics
-from ratchet.ledger.work import OffsetRange
+from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.lookup import sink_of, sinks_of
@@ -72,7 +72,7 @@ def run(
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
     Refused with the transform's own reason.
     """
-    made = _made(spec, given, txn_time, spark, endpoints or {})
+    made = outputs_of(spec, given, txn_time, spark, endpoints or {})
     for name, table in made.items():
         check_own(sink_of(spec, name), table, [OffsetRange(spec.source.title, 0, 0, len(given))])
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
@@ -84,14 +84,19 @@ def run(
     )
 
 
-def _made(
+def outputs_of(
     spec: Pipeline,
     given: Sequence[object],
     txn_time: datetime,
     spark: SparkSession | None,
     endpoints: Mapping[str, Endpoint],
+    offsets: Sequence[int] | None = None,
+    work: SliceWork | None = None,
 ) -> dict[str, pa.Table]:
-    """What each sink is given, dead letters too, by position; nothing of a sink that is given no row."""
+    """What each sink is given, dead letters too, by position; nothing of a sink that is given no row.
+
+    With `work`, rows are checked against the limits of its epoch.
+    """
     key_required = any(sink.needs_key for sink in spec.sinks)
     envelope = Envelope(
         spec.source,
@@ -101,14 +106,15 @@ def _made(
         deletions=spec.deletion_columns,
         repeat_value=needs_value_in_every_row(spec),
     )
-    opened = envelope.open(batch_of(given))
+    opened = envelope.open(batch_of(given, offsets))
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 
         made = transformed(spec, opened.rows, txn_time, spark)
     else:
         made = TableTransform(spec)(records(opened.rows, txn_time)) if opened.rows.num_rows else {}
-    screen = Screen(spec, row_limits.current(None, spec), Topics.one(spec.source.title))
+    limits = work.limits if work else row_limits.current(None, spec)
+    screen = Screen(spec, limits, Topics.one(spec.source.title), work.ledger_url if work else "")
     made = screen(pa.Table.from_batches([opened.rows]), made)
     if opened.dead.num_rows:
         of_transform = [made[DEAD_LETTERS]] if DEAD_LETTERS in made else []

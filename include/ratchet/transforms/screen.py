@@ -135,7 +135,7 @@ def _apply(rules: Sequence[tuple[RowLimit, Rule]], sink: Sink, rows: pa.Table, e
     # A custom sink that combines rows without overriding `uncombined` is checked on the columns that it passes through.
     present = set(rows.column_names)
     columns = [column for column in sink.declared if column.name in present]
-    is_aggregate = bool(sink.key_names) and not sink.takes_deletions
+    is_aggregate = bool(sink.key_names) and sink.updates_keys and not sink.takes_deletions
     unaggregated = [column for column in columns if not is_aggregate or column.name in sink.key_names]
     for limit, rule in rules:
         remaining = np.delete(np.arange(rows.num_rows), list(errors)) if errors else range(rows.num_rows)

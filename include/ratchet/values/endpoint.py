@@ -20,6 +20,9 @@ class Endpoint:
     login: str | None = field(default=None, repr=False)
     password: str | None = field(default=None, repr=False)
     extra: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
+    port: int | None = field(default=None, repr=False)
+    """Like `schema`, this is used only by destinations whose connection has the field in Airflow."""
+    schema: str | None = field(default=None, repr=False)
 
 
 def endpoints_of(where: str, said: object) -> dict[str, Endpoint]:
@@ -36,17 +39,20 @@ def endpoints_of(where: str, said: object) -> dict[str, Endpoint]:
 
 def _endpoint(where: str, said: object) -> Endpoint:
     fields = cast("dict[str, Any]", said) if isinstance(said, dict) else {}
-    url, login, password = (fields.get(part) for part in ("url", "login", "password"))
+    url, login, password, port, schema = (fields.get(part) for part in ("url", "login", "password", "port", "schema"))
     extra = fields.get("extra", {})
     if (
         not isinstance(url, str)
         or not isinstance(login, str | None)
         or not isinstance(password, str | None)
         or not isinstance(extra, dict)
-        or fields.keys() - {"url", "login", "password", "extra"}
+        or not isinstance(port, int | None)
+        or not isinstance(schema, str | None)
+        or fields.keys() - {"url", "login", "password", "extra", "port", "schema"}
     ):
         raise SettingsError(
-            f"{where} must be an object with the string url and, optionally, the strings login and password and the "
-            'object extra, such as {"url": "https://HOST:8081", "login": "…", "password": "…"}'
+            f"{where} must be an object with the string url and, optionally, the strings login, password and schema, "
+            "the number port and the object extra, "
+            'such as {"url": "https://HOST:8081", "login": "…", "password": "…"}'
         )
-    return Endpoint(url, login, password, cast("dict[str, Any]", extra))
+    return Endpoint(url, login, password, cast("dict[str, Any]", extra), port, schema)

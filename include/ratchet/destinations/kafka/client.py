@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 
 from psycopg import sql
 
 from ratchet.destinations import send_lock
-from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.content import Change, Content, Puts, TrialEnded
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of, unfit_for_avro
 from ratchet.destinations.kafka.byte_arrays import first_null
 from ratchet.destinations.kafka.config import KafkaTopicConfig
@@ -29,6 +29,7 @@ from ratchet.errors import (
     UnknownTopic,
 )
 from ratchet.formats.registry.client import Registry
+from ratchet.ledger.work import counted
 from ratchet.spec.columns import Column
 from ratchet.spec.subscription import MARKS
 
@@ -37,7 +38,7 @@ _AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
 
 
 class KafkaTopicClient(Outside):
-    """A topic, open for one pipeline.
+    """One or several topics, open for one pipeline.
 
     The marker is the last record of each Kafka transaction. A sender first creates a producer with the shared
     transactional id, which resolves open transactions and fences earlier producers. Only then is the marker it reads
@@ -61,6 +62,7 @@ class KafkaTopicClient(Outside):
         self._key = key_of(owner.pipeline, config.name)
         self._where = marks.where
         self._producer: TransactionalProducer | None = None
+        self._partitions: dict[str, int] = {}
 
     def mark(self) -> Mark | None:
         with self._sending():
@@ -87,7 +89,8 @@ class KafkaTopicClient(Outside):
             topic_id, partitions = self._topic()
             self._check_key()
             # Report a schema that the registry rejects now, before there are rows.
-            self._serializer(self._owner.fields)
+            for topic in self._config.topics:
+                self._serializer(topic, self._owner.fields)
             producer, stored = self._take_over()
             if stored is not None:
                 return
@@ -111,15 +114,17 @@ class KafkaTopicClient(Outside):
                 return False
             if isinstance(change, Change) and change.replaces:
                 self._check_not_delivered(change, stored, to)
-            serializer = None
-            if isinstance(change, Puts) or change.rows:
-                # Register the schema before opening a transaction that blocks readers.
-                serializer = self._serializer(change.fields)
+            parts = self._by_topic(change)
+            # Register the schemas before opening a transaction that blocks readers.
+            serializers = {topic: self._serializer(topic, change.fields) for topic in parts}
             moved = replace(stored, step=to.step, token=to.token, txid=change.until)
             try:
                 producer.begin(send_lock.heartbeat(change.conn))
-                if serializer is not None:
-                    self._send(producer, serializer, change, moved)
+                for topic, part in parts.items():
+                    if self._config.route_column is not None:
+                        producer.switch(topic, self._marks.longest_record(topic))
+                    with suppress(TrialEnded):
+                        self._send(producer, serializers[topic], topic, part, moved.step)
                 producer.flush()
                 change.end_trial()
                 # Do not commit to a topic that has been recreated in the meantime.
@@ -169,7 +174,8 @@ class KafkaTopicClient(Outside):
                     )
                 producer.begin(None if content is None else send_lock.heartbeat(content.conn))
                 if content is not None:
-                    self._send(producer, self._serializer(content.fields), content, first)
+                    topic = self._config.name
+                    self._send(producer, self._serializer(topic, content.fields), topic, content, first.step)
                     producer.flush()
                     self._check_topic_unchanged(first)
                 producer.put(MARKS, first.to_json(), self._key)
@@ -198,7 +204,21 @@ class KafkaTopicClient(Outside):
         if producer is not None:
             producer.close()
 
-    def _serializer(self, fields: Sequence[Column]) -> Serializer:
+    def _by_topic(self, change: Change | Puts) -> Mapping[str, Content]:
+        """Return the rows of each topic that gets any."""
+        column = self._config.route_column
+        if isinstance(change, Puts) or column is None:
+            return {self._config.name: change} if isinstance(change, Puts) or change.rows else {}
+        parts, others = change.routed(column, self._config.topics)
+        if others:
+            raise DestinationRefused(
+                f"{self._where}: in {counted(others, 'row')} of transaction {change.txid}, column {column} does not "
+                "name one of the topics; nothing was sent. Skip those rows with `ratchet skip-row`, or "
+                f"{self._detach_advice}."
+            )
+        return parts
+
+    def _serializer(self, topic: str, fields: Sequence[Column]) -> Serializer:
         """Return the serializer for these columns, registering the schema for Avro."""
         if self._registry is None:
             return JsonSerializer()
@@ -208,9 +228,9 @@ class KafkaTopicClient(Outside):
         unfit = unfit_for_avro(fields)
         if unfit:
             raise DestinationRefused(f"{self._where}: {unfit}; nothing was sent. To continue, {self._detach_advice}.")
-        schema = schema_of(self._config.record or record_of(self._config.name), fields)
+        schema = schema_of(self._config.record or record_of(topic), fields)
         try:
-            schema_id = self._registry.register(f"{self._config.name}-value", schema)
+            schema_id = self._registry.register(f"{topic}-value", schema)
         except RegistryUnreachable as error:
             raise no_answer(self._where, str(error)) from error
         except (SettingsError, NotGranted) as error:
@@ -221,24 +241,24 @@ class KafkaTopicClient(Outside):
         return AvroSerializer(fields, schema, schema_id)
 
     def _send(
-        self, producer: TransactionalProducer, serializer: Serializer, content: Content, marker: StoredMark
+        self, producer: TransactionalProducer, serializer: Serializer, topic: str, content: Content, step: int
     ) -> None:
-        """Send each row, or a tombstone for a deleted key. `marker` is the one that the transaction will store."""
+        """Send each row, or a tombstone for a deleted key. `step` is that of the new marker."""
         key_column = self._keyed(content) if isinstance(content, Change) else None
-        envelope = Envelope(self._owner.pipeline, marker.step, key_column)
+        envelope = Envelope(self._owner.pipeline, step, key_column)
         content.conn.execute(_AS_TEXT)
-        needs_key = not content.key and self._marks.is_compacted(self._config.name)
+        needs_key = not content.key and self._marks.is_compacted(topic)
         with closing(serializer.records(content, envelope, self._refused)) as chunks:
             for records in chunks:
                 keyless = first_null(records.keys) if needs_key else None
-                producer.send(records.head(keyless), marker.partitions)
+                producer.send(records.head(keyless), self._partitions[topic])
                 if keyless is not None:
                     reason = "its key is null, which a topic with cleanup.policy=compact rejects"
                     raise self._refused(records.header(keyless), reason)
 
     def _check_key(self) -> None:
         """Refuse a compacted topic if no record can have a key. A nullable key works while no row holds a null."""
-        if self._config.key is None and not self._owner.key and self._marks.is_compacted(self._config.name):
+        if self._config.key is None and not self._owner.key and any(map(self._marks.is_compacted, self._config.topics)):
             raise DestinationRefused(
                 f"{self._where}: the topic is compacted and rejects records without a key. "
                 "Set key= in KafkaTopic, or use a topic with cleanup.policy=delete."
@@ -278,8 +298,8 @@ class KafkaTopicClient(Outside):
 
     def _new_producer(self) -> TransactionalProducer:
         self._close_producer()
-        topic = self._config.name
-        longest, transactional_id = self._marks.longest_record(topic), f"ratchet-{self._owner.pipeline}-{topic}"
+        topic, transactional_id = self._config.topics[0], self._transactional_id
+        longest = self._marks.longest_record(topic)
         try:
             self._producer = TransactionalProducer(self._properties, transactional_id, self._where, topic, longest)
         except ProducerFenced as error:
@@ -337,15 +357,20 @@ class KafkaTopicClient(Outside):
         return f"run `ratchet attach {arguments} --from-here --reason …`, which skips undelivered commits"
 
     def _topic(self) -> tuple[str, int]:
-        """(id, number of partitions)."""
-        try:
-            topic_id, partitions = self._marks.topic_id(self._config.name)
-        except UnknownTopic:
-            raise DestinationRefused(
-                f"{self._where}: the topic does not exist at {self._marks.servers}. Create it with its final number of "
-                "partitions, because a later change would split the rows of a key across partitions."
-            ) from None
-        return topic_id, len(partitions)
+        """Return the topics' ids and their total number of partitions, which Kafka can only increase."""
+        ids: list[str] = []
+        for topic in self._config.topics:
+            try:
+                topic_id, partitions = self._marks.topic_id(topic)
+            except UnknownTopic:
+                subject = "the topic" if self._config.route_column is None else f"topic {topic}"
+                raise DestinationRefused(
+                    f"{self._where}: {subject} does not exist at {self._marks.servers}. Create it with its final "
+                    "number of partitions, because a later change would split the rows of a key across partitions."
+                ) from None
+            ids.append(topic_id)
+            self._partitions[topic] = len(partitions)
+        return ",".join(ids), sum(self._partitions.values())
 
     def _check_not_delivered(self, change: Change, stored: StoredMark, to: Mark) -> None:
         """Refuse a change that would replace delivered rows. A previously void transaction has none."""
@@ -373,9 +398,13 @@ class KafkaTopicClient(Outside):
             ) from error
 
     @property
+    def _transactional_id(self) -> str:
+        return f"ratchet-{self._owner.pipeline}-{self._config.name}"
+
+    @property
     def _required_acls(self) -> str:
-        topic = self._config.name
+        topics = " and ".join(f"topic {topic!r}" for topic in self._config.topics)
         return (
-            f"WRITE and DESCRIBE_CONFIGS on topic {topic!r}, READ, WRITE and DESCRIBE_CONFIGS on topic {MARKS!r} (and "
-            f"CREATE, until it exists), and WRITE on transactional id 'ratchet-{self._owner.pipeline}-{topic}'"
+            f"WRITE and DESCRIBE_CONFIGS on {topics}, READ, WRITE and DESCRIBE_CONFIGS on topic {MARKS!r} (and "
+            f"CREATE, until it exists), and WRITE on transactional id {self._transactional_id!r}"
         )

@@ -27,6 +27,18 @@ TRUNCATE_ADVICE = (
 COMPACTION_ADVICE = "Compaction removes a key's values after its tombstone; max.compaction.lag.ms limits the delay."
 
 
+def topic_name(name: str) -> str:
+    """Check the name of a destination's topic."""
+    if not _LEGAL.fullmatch(name) or name in (".", ".."):
+        raise ValueError(
+            f"{name!r} is not a valid topic name. Use up to 249 characters from a to z, A to Z, 0 to 9, '.', '_' "
+            "and '-'"
+        )
+    if name == MARKS:
+        raise ValueError(f"{name!r} is reserved for ratchet's commit markers. Use another topic")
+    return name
+
+
 class KafkaTopicConfig(Destination, ABC, frozen=True):
     """The settings of `KafkaTopic`, without any dependency on its client."""
 
@@ -53,14 +65,7 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
     @field_validator("name")
     @classmethod
     def _is_legal(cls, name: str) -> str:
-        if not _LEGAL.fullmatch(name) or name in (".", ".."):
-            raise ValueError(
-                f"{name!r} is not a valid topic name. Use up to 249 characters from a to z, A to Z, 0 to 9, '.', '_' "
-                "and '-'"
-            )
-        if name == MARKS:
-            raise ValueError(f"{name!r} is reserved for ratchet's commit markers. Use another topic")
-        return name
+        return topic_name(name)
 
     @field_validator("kafka")
     @classmethod
@@ -83,6 +88,16 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
         return self
 
     @property
+    def topics(self) -> tuple[str, ...]:
+        """The topics that it writes."""
+        return (self.name,)
+
+    @property
+    def route_column(self) -> str | None:
+        """The column that names each row's topic, if there are several."""
+        return None
+
+    @property
     def reached_by(self) -> ReachedBy:
         return "kafka"
 
@@ -97,6 +112,10 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
     @property
     def address(self) -> str:
         return f"{self.kafka or 'kafka'}:{self.name}"
+
+    @property
+    def addresses(self) -> Sequence[str]:
+        return [f"{self.kafka or 'kafka'}:{topic}" for topic in self.topics]
 
     def misfit(self, fields: Sequence[Column], key: Sequence[Column]) -> str | None:
         for column in fields:

@@ -1,12 +1,16 @@
 """The row checks of a Kafka topic."""
 
+# pyarrow generates its compute functions at import time.
+# pyright: reportAttributeAccessIssue=false
+
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
-from typing import ClassVar, Literal
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from ratchet.checks.rule import Rule, Violation
 from ratchet.checks.vectors import true_indexes
@@ -29,6 +33,18 @@ _FRAMING_BOUND = 150
 """More than those two, all length prefixes, the registry's framing and the digits of a position together."""
 
 
+def rules_of(config: KafkaTopicConfig, owner: Owner, settings: Mapping[str, tuple[int, bool] | None]) -> list[Rule]:
+    """Return the rules of a destination, given each topic's size limit and whether it is compacted, if known."""
+    by_topic: dict[str, list[Rule]] = {}
+    for topic, known in settings.items():
+        max_bytes, compacted = known or (_DEFAULT_MAX_BYTES, False)
+        by_topic[topic] = topic_rules(config, owner, max_bytes, compacted=compacted)
+    if config.route_column is None:
+        return by_topic[config.name]
+    stored = {topic: [rule.to_json() for rule in rules] for topic, rules in by_topic.items()}
+    return [Routes(column=config.route_column, rules=stored)]
+
+
 def topic_rules(
     config: KafkaTopicConfig, owner: Owner, max_bytes: int = _DEFAULT_MAX_BYTES, *, compacted: bool = False
 ) -> list[Rule]:
@@ -43,6 +59,29 @@ def topic_rules(
     )
     key = [RecordKey(column=config.key)] if compacted and config.key else []
     return [OutputValues(format=config.format), *key, size]
+
+
+class Routes(Rule, frozen=True):
+    """A row names one of the topics, and passes that topic's rules."""
+
+    name: ClassVar[str] = "kafka_routes"
+    column: str
+    rules: dict[str, list[dict[str, Any]]]
+
+    def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
+        if self.column not in rows.column_names:
+            return
+        routes = pc.index_in(rows.column(self.column), pa.array(list(self.rules))).fill_null(-1).to_numpy()
+        for index in np.flatnonzero(routes < 0).tolist():
+            yield index, f"column {self.column} does not name one of the topics"
+        for number, (topic, rules) in enumerate(self.rules.items()):
+            indexes = np.flatnonzero(routes == number)
+            for stored in rules if len(indexes) else ():
+                found = dict(Rule.from_json(stored).violations(rows.take(indexes), columns))
+                yield from ((int(indexes[index]), f"for topic {topic}, {reason}") for index, reason in found.items())
+                indexes = np.delete(indexes, list(found))
+                if not len(indexes):
+                    break
 
 
 class RecordKey(Rule, frozen=True):

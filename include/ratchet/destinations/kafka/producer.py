@@ -108,6 +108,10 @@ class TransactionalProducer:
         """Begin a transaction. `heartbeat` is called regularly while the producer waits for the brokers."""
         self._began, self._heartbeat = monotonic(), heartbeat
 
+    def switch(self, topic: str, longest: int) -> None:
+        """Direct later calls of `send` to another topic, within the same transaction."""
+        self._topic, self._longest = topic, min(longest, PRODUCER_MAX_BYTES)
+
     def send(self, records: Records, partitions: int) -> None:
         """Queue records for the topic, which has this many partitions. A later call may report their failure."""
         if not len(records):

@@ -15,9 +15,10 @@ from urllib.request import Request, urlopen
 from packaging.requirements import Requirement
 
 from ratchet import extras
-from ratchet.errors import SettingsError
+from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
+from ratchet.operate.user_code import check_user_code
 from ratchet.spec.pipeline import Pipeline
 
 TIMEOUT_SECONDS = 10.0
@@ -34,6 +35,7 @@ def checks(faults: Iterable[str], specs: Iterable[Pipeline] = ()) -> Iterator[Ch
     yield Check("packages", _packages)
     for spec in specs:
         yield Check("packages", partial(_extras, spec), spec.name)
+        yield Check("user-code", partial(_user_code, spec), spec.name)
     yield Check("spec", partial(_specs, [*faults]))
 
 
@@ -55,6 +57,17 @@ def _extras(spec: Pipeline) -> Iterator[Finding]:
         extras.check_spec(spec)
     except SettingsError as error:
         yield fault("packages", str(error), "Run that command wherever ratchet is installed.")
+
+
+def _user_code(spec: Pipeline) -> Iterator[Finding]:
+    try:
+        references = check_user_code(spec)
+    except SpecError as error:
+        yield fault("user-code", str(error), "Correct the code, and deploy it wherever the spec is deployed.")
+    else:
+        yield from (
+            ok("user-code", f"{reference} can be imported and has the right signature") for reference in references
+        )
 
 
 def _installed(package: str) -> str | None:

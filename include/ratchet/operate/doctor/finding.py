@@ -52,6 +52,7 @@ CODES = {
     "tables": "The sink tables match the spec",
     "topic": "The topic exists and is readable, and its cleanup policy matches the spec",
     "topic-id": "The topic's id matches the one in the ledger",
+    "user-code": "Each committer and destination class can be imported and has the right signature",
 }
 """{code of a finding: what it means that it is ok}; an alert may go by a code."""
 

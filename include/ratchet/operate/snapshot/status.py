@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import Standing as Position
 from ratchet.operate.attention import standings
 from ratchet.protocol import replays
+from ratchet.protocol.committers import DETAIL, Call
 from ratchet.protocol.halt import WayOut, refusal_ways_out
 from ratchet.protocol.plan import Course
 from ratchet.protocol.sources import ends_of
@@ -182,6 +183,8 @@ class Status:
     """Each by itself; `topic` has the names in one text."""
     left_topics: tuple[str, ...] = ()
     """Those of which nothing more is planned; what was committed of them stays."""
+    committers: tuple[Call, ...] = ()
+    """The calls in the last commit."""
 
     @property
     def in_flight(self) -> int:
@@ -233,6 +236,7 @@ def statuses(
             continue
         rows = tuple(_standing(line, *row) for row in unfinished.get(name, ()))
         since = line.maintained_at or line.created_at
+        committed_at, calls = commits.get(name, (None, ()))
         found[name] = Status(
             name,
             now,
@@ -240,7 +244,7 @@ def statuses(
             line.head,
             line.last_txid,
             line.compacted,
-            commits.get(name),
+            committed_at,
             rates[name],
             min((row.txid for row in rows if row.waits == Waits.PERSON), default=None),
             line.maintained_at,
@@ -256,6 +260,7 @@ def statuses(
             waiting.get(name, (0, 0))[1],
             tuple(names_of(line)),
             tuple(each.name for each in line.topics if each.left),
+            calls,
         )
     return found
 
@@ -359,13 +364,13 @@ def _rates(conn: Connection, names: Sequence[str], now: datetime, over: timedelt
     return found
 
 
-def _last_commits(conn: Connection, names: Sequence[str]) -> dict[str, datetime]:
-    """{pipeline: when something of it was committed last, revisions among it}."""
+def _last_commits(conn: Connection, names: Sequence[str]) -> dict[str, tuple[datetime, tuple[Call, ...]]]:
+    """{pipeline: when something of it was committed last, revisions among it, and the committers that this called}."""
     c = events.c
-    mine = select(c.at).where(c.pipeline == heads.c.pipeline, history.IS_COMMIT).order_by(c.id.desc()).limit(1)
-    last = mine.lateral("last")
-    query = select(heads.c.pipeline, last.c.at).join(last, true()).where(heads.c.pipeline.in_(names))
-    return {pipeline: at for pipeline, at in conn.execute(query)}
+    mine = select(c.at, c.detail[DETAIL].label("calls")).where(c.pipeline == heads.c.pipeline, history.IS_COMMIT)
+    last = mine.order_by(c.id.desc()).limit(1).lateral("last")
+    query = select(heads.c.pipeline, last.c.at, last.c.calls).join(last, true()).where(heads.c.pipeline.in_(names))
+    return {name: (at, tuple(Call(**call) for call in calls or ())) for name, at, calls in conn.execute(query)}
 
 
 def _next_sources(conn: Connection, lines: dict[str, Position]) -> dict[str, NextSource]:

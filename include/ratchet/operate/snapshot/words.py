@@ -30,6 +30,7 @@ def lines_of(of: Status) -> list[str]:
     said += [f"  {asked}"] if asked else []
     said += [f"  {line}" for line in (*notices_of(of), next_source_of(of)) if line]
     said += [f"  {destination_of(of.pipeline, each)}" for each in of.destinations]
+    said += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in of.committers]
     for t in of.unfinished:
         named = name_of(t.txid, t.revision)
         said.append(f"  {named}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {why_of(of, t)}")

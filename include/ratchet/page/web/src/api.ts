@@ -21,13 +21,14 @@ export interface Refusal {
     n: number | null; key: Record<string, string> | null;
   } | null;
 }
+export interface CommitterCall { function: string; seconds: number }
 export interface Pipeline {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
   committed_at: string | null;
   rate: { seconds: number; transactions: number; records: number };
   halt: number | null; unattended: string | null; replays: number; releases: number; unfinished: Unfinished[];
   sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
-  pause: Pause | null; destinations: Destination[];
+  pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
   given_up: { txid: number; who: string; given_up: string }[];
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;

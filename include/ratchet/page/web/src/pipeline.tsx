@@ -71,6 +71,14 @@ export function PipelinePage({ name }: { name: string }) {
           </tr>
         ))}
       </Table>
+      {pipeline.committers.length > 0 && (
+        <>
+          <h2>Committers</h2>
+          <Table label="Committers" head={["Function", "Duration in the last commit"]}>
+            {pipeline.committers.map((call) => <tr key={call.function}><th scope="row">{call.function}</th><td className="n">{seconds(call.seconds)}</td></tr>)}
+          </Table>
+        </>
+      )}
       {pipeline.may_move && <PipelineActions pipeline={pipeline} lag={lag} />}
     </ActionDialog>
   );

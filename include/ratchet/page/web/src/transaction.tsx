@@ -1,4 +1,4 @@
-import type { Transaction } from "./api";
+import type { CommitterCall, Transaction } from "./api";
 import { between, capitalize, counted, timestamp, named, number, revisionType, rowCounts, seconds } from "./format";
 import { ActionButton, ActionDialog, TransactionActions } from "./actions";
 import { QueryStatus, Badge, Stats, Run, StateBadge, Table } from "./components";
@@ -14,6 +14,7 @@ function describeDetail(detail: Record<string, unknown>): string {
 }
 
 function describeEvent({ move, detail }: Transaction["history"][number]): string {
+  if (detail.committers) return [detail.why, ...(detail.committers as CommitterCall[]).map((call) => `committer ${call.function} took ${seconds(call.seconds)}`)].join("; ");
   if (detail.why || (move !== "try" && move !== "vote")) return describeDetail(detail);
   return `Slice ${detail.slice}, attempt ${detail.try}${typeof detail.records === "number" ? `: ${counted(detail.records, "record")}` : ""}`;
 }

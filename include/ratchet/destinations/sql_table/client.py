@@ -1,0 +1,216 @@
+"""Writes rows and the commit marker to MariaDB in one transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import closing, contextmanager, suppress
+from typing import Any
+
+import sqlalchemy as sa
+from sqlalchemy.dialects.mysql import insert
+from sqlalchemy.exc import DBAPIError, InterfaceError, InvalidRequestError
+
+from ratchet.destinations.content import Change, Content, Puts, TrialEnded
+from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.sql_table import catalog
+from ratchet.destinations.sql_table.config import MARKS, Server, SqlTableConfig
+from ratchet.destinations.sql_table.types import expression
+from ratchet.errors import DestinationRefused, DestinationUnreachable
+from ratchet.sinks.types import TXID
+
+_CONNECT_SECONDS = 10
+_SILENT_SECONDS = 300
+"""How long either side may be silent. MariaDB then releases the marker that a suspended process has locked."""
+_SESSION = (
+    "set session sql_mode = 'STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,NO_ENGINE_SUBSTITUTION', "
+    f"max_statement_time = 0, idle_transaction_timeout = {_SILENT_SECONDS}"
+)
+_CIPHER = "show session status like 'Ssl_cipher'"
+_CHUNK_ROWS = 5_000
+_TRANSIENT = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1290, 1927, 2002, 2003, 2006, 2013})
+"""The codes for lost or exhausted connections, lock conflicts, and a server that is read-only during a failover."""
+
+
+class SqlTableClient(Outside):
+    """A destination table and its row in the marker table."""
+
+    EXACT_TRIALS = True
+
+    def __init__(self, config: SqlTableConfig, owner: Owner, server: Server):
+        """The connection is made on first use."""
+        self._address, self._owner, self._place, self._server = config.address, owner, config.place(server), server
+        self._where = f"{owner}: {config.address}"
+        self._marks = catalog.marks_table(self._place[0])
+        self._is_own_marker = self._marks.c.name == self._place[1]
+        self._engines: dict[int | None, sa.Engine] = {}
+
+    def close(self) -> None:
+        """Close the connections."""
+        for engine in self._engines.values():
+            engine.dispose()
+
+    def packet_bytes(self) -> int:
+        """Return the server's limit for a statement."""
+        with self._begin(_CONNECT_SECONDS) as conn:
+            return conn.exec_driver_sql("select @@max_allowed_packet").scalar_one()
+
+    def cause_of(self, error: DestinationRefused) -> object:
+        return getattr(error.__cause__, "args", ())[:1]
+
+    def mark(self) -> Mark | None:
+        with self._begin() as conn:
+            return self._read_mark(conn) if catalog.exists(conn, self._marks, self._where) else None
+
+    def start(self, mark: Mark) -> None:
+        if self.mark() is not None:
+            return
+        table = catalog.rows_table(self._place, self._owner, self._owner.columns)
+        with self._begin() as conn:
+            catalog.create(conn, self._marks, self._where)
+            catalog.create(conn, table, self._where)
+        with self._begin() as conn:
+            if self._move(conn, None, mark) and conn.execute(sa.select(1).select_from(table).limit(1)).first():
+                raise DestinationRefused(
+                    f"{self._where} already contains rows that this pipeline did not write. Use another table, or "
+                    "empty this one."
+                )
+
+    def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
+        if self.mark() != at:
+            return False
+        table = self._extended(change)
+        with self._begin() as conn:
+            # A concurrent sender waits here, and then matches no row.
+            if not self._move(conn, at, to):
+                return False
+            if isinstance(change, Change) and change.replaces:
+                conn.execute(sa.delete(table).where(table.c._txid == change.txid))
+            self._write(conn, table, change)
+        return True
+
+    def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
+        with self._begin() as conn:
+            catalog.create(conn, self._marks, self._where)
+            if content is not None:
+                catalog.create(conn, catalog.rows_table(self._place, self._owner, content.columns), self._where)
+        table = None if content is None else self._extended(content)
+        with self._begin(None) as conn:
+            if not self._move(conn, at, to):
+                return False
+            if content is not None and table is not None:
+                conn.execute(sa.delete(table))
+                self._write(conn, table, content)
+        return True
+
+    def counted(self) -> list[tuple[int, int]]:
+        table = catalog.rows_table(self._place, self._owner, self._owner.columns)
+        with self._begin(None) as conn:
+            counts = conn.execute(sa.select(table.c._txid, sa.func.count()).group_by(table.c._txid))
+            return [(txid, rows) for txid, rows in counts]
+
+    def _extended(self, content: Content) -> sa.Table:
+        table = catalog.rows_table(self._place, self._owner, content.columns)
+        with self._begin() as conn:
+            catalog.extend(conn, table, self._owner, self._where)
+        return table
+
+    def _read_mark(self, conn: sa.Connection) -> Mark | None:
+        row = conn.execute(sa.select(self._marks).where(self._is_own_marker)).one_or_none()
+        if row is not None and (row.pipeline, row.sink, row.destination) != tuple(self._ownership.values()):
+            raise DestinationRefused(
+                f"{self._where} is already the destination {row.destination} of {row.pipeline}: {row.sink}. Use "
+                f"another table or, if that sink no longer uses this one, empty it and delete its row from {MARKS}."
+            )
+        return None if row is None else Mark(row.step, row.token)
+
+    @property
+    def _ownership(self) -> dict[str, str]:
+        return {"pipeline": self._owner.pipeline, "sink": self._owner.sink, "destination": self._address}
+
+    def _move(self, conn: sa.Connection, at: Mark | None, to: Mark) -> bool:
+        """Set the marker if it is `at`, which locks it until the transaction ends."""
+        marks, values = self._marks, {"step": to.step, "token": to.token}
+        if at is None:
+            statement = insert(marks).prefix_with("IGNORE").values(name=self._place[1], **self._ownership, **values)
+        else:
+            is_at = marks.c.step == at.step, marks.c.token == at.token
+            statement = sa.update(marks).where(self._is_own_marker, *is_at).values(values)
+        return conn.execute(statement.execution_options(preserve_rowcount=True)).rowcount == 1
+
+    def _write(self, conn: sa.Connection, table: sa.Table, content: Content) -> None:
+        """Insert the rows. For a keyed sink, replace or delete the row of each key."""
+        names, key = table.columns.keys(), [column.name for column in content.key]
+        statement = insert(table)
+        if key:
+            statement = statement.on_duplicate_key_update({n: statement.inserted[n] for n in names if n not in key})
+        # The driver gets tuples, which it joins into multi-row statements. Dicts would double the time in Python.
+        upsert = str(statement.compile(conn))
+        delete = str(sa.delete(table).where(*(table.c[name] == sa.bindparam(name) for name in key)).compile(conn))
+        txid, key_indexes = names.index(TXID.name), [names.index(name) for name in key]
+        with closing(_chunks(content)) as chunks:
+            for rows in chunks:
+                if deleted := [tuple(row[index] for index in key_indexes) for row in rows if row[txid] is None]:
+                    conn.exec_driver_sql(delete, deleted)
+                    rows = [row for row in rows if row[txid] is not None]
+                if rows:
+                    conn.exec_driver_sql(upsert, rows)
+        content.end_trial()
+
+    def _engine(self, timeout: int | None) -> sa.Engine:
+        if timeout not in self._engines:
+            server = self._server
+            url = sa.URL.create("mariadb+pymysql", server.login, None, server.host, server.port, self._place[0])
+            timeouts = {"connect_timeout": _CONNECT_SECONDS, "read_timeout": timeout, "write_timeout": _SILENT_SECONDS}
+            # PyMySQL would encode a str as Latin-1.
+            password = (server.password or "").encode()
+            arguments = {"charset": "utf8mb4", "password": password, **timeouts, **server.options}
+            self._engines[timeout] = sa.create_engine(url, pool_size=1, paramstyle="format", connect_args=arguments)
+        return self._engines[timeout]
+
+    @contextmanager
+    def _begin(self, timeout: int | None = _SILENT_SECONDS) -> Generator[sa.Connection]:
+        """Begin a transaction whose statements may each take `timeout` seconds, or any time for a whole table."""
+        try:
+            try:
+                conn = self._engine(timeout).connect()
+            except OSError as error:
+                problem = f"the TLS files of its connection cannot be used ({error})"
+                raise no_entry(self._where, problem, self._owner, self._address) from error
+            except InvalidRequestError as error:
+                # The mariadb dialect rejects other servers, and names their version.
+                raise DestinationRefused(
+                    f"{self._where}: SqlTable is tested only with MariaDB, not with MySQL ({error}). Use Custom for it."
+                ) from error
+            with conn, conn.begin():
+                # PyMySQL continues without TLS if the server does not offer it.
+                if "ssl" in self._server.options and not conn.exec_driver_sql(_CIPHER).one()[1]:
+                    problem = "its connection requires TLS, which the server does not offer"
+                    raise no_entry(self._where, problem, self._owner, self._address)
+                conn.exec_driver_sql(_SESSION)
+                yield conn
+        except DBAPIError as error:
+            raise self._translate(error) from error.orig
+
+    def _translate(self, error: DBAPIError) -> DestinationUnreachable | DestinationRefused:
+        # SQLAlchemy's own message includes the rows.
+        code, *text = getattr(error.orig, "args", ()) or (0,)
+        is_transient = code in _TRANSIENT or isinstance(error, InterfaceError)
+        shown = "" if self._owner.private and not is_transient else " ".join(" ".join(map(str, text)).split())
+        message = f"MariaDB error {code}: {shown}".rstrip(": ")
+        if is_transient:
+            return no_answer(self._where, message)
+        return no_entry(self._where, f"{message}; nothing was sent", self._owner, self._address)
+
+
+def _chunks(content: Content) -> Generator[list[tuple[Any, ...]]]:
+    """Yield the rows in lists, including the last rows of a trial."""
+    # The precision of floats depends on session settings.
+    content.conn.execute("set local extra_float_digits = 1")
+    chunk: list[tuple[Any, ...]] = []
+    with closing(content.selected([*map(expression, content.columns)])) as rows, suppress(TrialEnded):
+        for row in rows:
+            chunk.append(row)
+            if len(chunk) == _CHUNK_ROWS:
+                yield chunk
+                chunk = []
+    yield chunk

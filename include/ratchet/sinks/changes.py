@@ -1,0 +1,104 @@
+"""The rows that a commit adds to a sink and removes from it, as temporary tables for committers.
+
+A table is filled only when a committer asks for it. Until then the old rows cost one open cursor, which keeps seeing
+the sink as it was before the commit changed it.
+"""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import Any
+
+from psycopg import sql
+from sqlalchemy import Connection, FromClause, Select, Table, insert, select, union_all
+
+from ratchet.ledger.connection import driver_of
+from ratchet.sinks import delta
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.keys import count_rows, same_keys, temporary
+from ratchet.sinks.port import Delta, Sink, Taken, Touched
+
+Query = Select[*tuple[Any, ...]]
+_DRAIN = (
+    "do $$ declare source refcursor := {cursor}; fetched {table}; begin loop fetch source into fetched; "
+    "exit when not found; insert into {table} values (fetched.*); end loop; end $$"
+)
+
+
+class Changes:
+    """One commit's effect on one sink. The tables last until the end of the database transaction."""
+
+    def __init__(self, conn: Connection, sink: Sink, of: Delta, number: int):
+        """Call this before the sink's `fold` or `replace`. `number` is unique among the commit's sinks."""
+        self.sink, self._conn, self._delta = sink, conn, of
+        self._prefix = f"ratchet_{of.txid}_{number}"
+        self._has_cursor = False
+        self._keys: FromClause | None = None
+        if isinstance(sink, Keyed):
+            if not of.replaces:
+                rows = sink.rows_of(of.pipeline, of.txid)
+                keys = rows.with_only_columns(*(rows.selected_columns[name] for name in sink.key_names))
+                self._remember_state(keys.distinct().subquery("touched"))
+        elif of.replaces and of.release is None:
+            with delta.by_index(conn):
+                self._remember(self._own_rows)
+
+    def before_refold(self, left: Touched | Taken | None) -> None:
+        """Note the state of a revision's keys. The caller holds the commit lock."""
+        if isinstance(left, Touched):
+            # The refold drops its own table of keys, which an open cursor would prevent.
+            self._remember_state(self._table("keys", select(left.keys).distinct()))
+
+    @cached_property
+    def rows(self) -> Table:
+        """The transaction's whole contribution, with one row per key if the sink has keys."""
+        with delta.by_index(self._conn):
+            return self._table("rows", self._own_rows)
+
+    @cached_property
+    def added(self) -> Table:
+        """The new rows, or the new state of the touched keys."""
+        if self._keys is not None:
+            return self._table("added", self._state(self._keys))
+        return self._table("added", delta.named(self._delta.rows, self.sink)) if self._delta.release else self.rows
+
+    @cached_property
+    def removed(self) -> Table:
+        """The rows that a replay replaces, or the old state of the touched keys."""
+        like = self._own_rows if self._keys is None else select(self.sink.target)
+        table = temporary(self._conn, f"{self._prefix}_removed", like.selected_columns)
+        if self._has_cursor:
+            drain = sql.SQL(_DRAIN).format(cursor=self._prefix, table=sql.Identifier("pg_temp", table.name))
+            driver_of(self._conn).execute(drain)
+        count_rows(self._conn, table)
+        return table
+
+    def close(self) -> None:
+        """Close the cursor. A rollback does that too."""
+        if self._has_cursor:
+            self._conn.exec_driver_sql(f"close {self._prefix}")
+
+    @property
+    def _own_rows(self) -> Query:
+        return self.sink.one_each(self.sink.rows_of(self._delta.pipeline, self._delta.txid).subquery("own"))
+
+    def _state(self, keys: FromClause) -> Query:
+        state = self.sink.target
+        parts = (select(state).join(keys, same) for same in same_keys(state, keys, self.sink.key_names))
+        return select(union_all(*parts).subquery("state"))
+
+    def _remember_state(self, keys: FromClause) -> None:
+        self._keys = keys
+        self._remember(self._state(keys))
+
+    def _remember(self, query: Query) -> None:
+        # The only values in these queries are txids.
+        text = query.compile(self._conn, compile_kwargs={"literal_binds": True})
+        self._conn.exec_driver_sql(f"declare {self._prefix} no scroll cursor for {text}")
+        self._has_cursor = True
+
+    def _table(self, name: str, query: Query) -> Table:
+        table = temporary(self._conn, f"{self._prefix}_{name}", query.selected_columns)
+        self._conn.execute(insert(table).from_select(table.columns.keys(), query))
+        count_rows(self._conn, table)
+        return table

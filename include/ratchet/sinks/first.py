@@ -1,0 +1,98 @@
+"""First: deduplication by key, across transactions."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
+
+from pydantic import field_validator, model_validator
+from sqlalchemy import CTE, Connection, FromClause, Select, select
+from sqlalchemy.dialects.postgresql import insert
+
+from ratchet.ledger.work import OffsetRange
+from ratchet.sinks import delta
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.keys import distinct_on
+from ratchet.sinks.port import Delta, Rows
+from ratchet.sinks.types import POSITION, TXID
+from ratchet.spec.columns import Column, parse_columns
+from ratchet.spec.declaration import sink_columns
+from ratchet.spec.types import is_scalar
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+_ORDER = ("_offset", "_partition", "_n")
+"""The order of a transaction's rows."""
+
+
+class First(Keyed, frozen=True):
+    """The first row of each key, which removes duplicates of an event in the same or a later transaction.
+
+    The earliest transaction wins, and within it the lowest offset, then the lowest partition. A replay or release can
+    change the winner.
+    """
+
+    updates_keys: ClassVar[bool] = False
+    kind: Literal["first"] = "first"
+    key: str
+    """The columns that identify an event, as `"event_id string"`. They are `not null`, so a row without an id is a [bad
+    row](../guides/bad-rows.md) and not a duplicate."""
+    columns: str
+    """The other columns."""
+    _check = field_validator("key", "columns")(sink_columns)
+
+    @model_validator(mode="after")
+    def _check_columns(self) -> Self:
+        if both := sorted(set(self.key_names) & {column.name for column in self.fields}):
+            raise ValueError(f"columns: {', '.join(both)} is also in key. Declare it only there")
+        for column in self.key_columns:
+            if not is_scalar(column.type):
+                raise ValueError(f"key: {column.name!r} is a {column.type}. Use a scalar column")
+        return self
+
+    @property
+    def key_columns(self) -> tuple[Column, ...]:
+        return tuple(replace(column, nullable=False) for column in parse_columns(self.key))
+
+    @property
+    def fields(self) -> tuple[Column, ...]:
+        """The declared columns besides the key."""
+        return parse_columns(self.columns)
+
+    @property
+    def needed(self) -> tuple[Column, ...]:
+        return (*self.key_columns, *self.fields)
+
+    @property
+    def written(self) -> tuple[Column, ...]:
+        return (*self.needed, *POSITION)
+
+    @property
+    def state(self) -> tuple[Column, ...]:
+        return (*self.needed, *POSITION[:2])
+
+    @property
+    def described(self) -> str:
+        return f"the first row of each `{self.key}`: `{self.columns}`"
+
+    def combine(self, rows: pa.Table) -> pa.Table:
+        from ratchet.sinks import combine
+
+        return combine.first(rows, self.written, self.key_names, _ORDER)
+
+    def fault(self, conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) -> str | None:
+        return delta.position_fault(conn, self, rows, ranges, [column.name for column in POSITION])
+
+    def reduced(self, deltas: FromClause, names: Sequence[str]) -> Select[*tuple[Any, ...]]:
+        keys = [deltas.c[name] for name in self.key_names]
+        rows = select(*(deltas.c[name] for name in (*names, TXID.name)))
+        return distinct_on(rows, *keys).order_by(*keys, *(deltas.c[name] for name in (TXID.name, *_ORDER)))
+
+    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> Select[*tuple[Any, ...]]:
+        return self.living(merged)
+
+    def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
+        rows = insert(self.target).from_select(self.target.columns.keys(), self.living(merged))
+        return [rows.on_conflict_do_nothing(index_elements=self.key_names).returning(self.target.c._txid).cte("folded")]

@@ -1,0 +1,218 @@
+"""Runs a pipeline's real commits on given records, with PostgreSQL but without Kafka, Spark or Airflow."""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, Self
+from uuid import uuid4
+
+import psycopg
+from psycopg import sql
+from psycopg.rows import dict_row
+from sqlalchemy import make_url
+
+from ratchet.destinations.port import Destination, Owner, Reach
+from ratchet.errors import SettingsError
+from ratchet.extras import require
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.topics import Topics
+from ratchet.ledger.work import Run, SliceWork, Tag, Vote
+from ratchet.operate import release, replay
+from ratchet.operate.migrate import migrate
+from ratchet.operate.upkeep import upkeep
+from ratchet.operate.verify import verify
+from ratchet.protocol import direct
+from ratchet.protocol.begin import begin
+from ratchet.protocol.begun import Begun
+from ratchet.protocol.claims import settle
+from ratchet.protocol.commit import commit
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.writer import Into, Writer, vote_for
+from ratchet.source.letters import letters_of
+from ratchet.source.offsets import TopicOffsets
+from ratchet.spark.servers import Servers
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.testing.run import outputs_of
+from ratchet.values.endpoint import Endpoint
+
+_WHO = "ratchet.testing"
+_NO_LIMIT = 10**9
+
+
+class Sandbox:
+    """A pipeline in a temporary database, as a context manager. Methods raise the errors that Airflow's tasks would.
+
+    Args:
+        spec: The pipeline. Its records all come from partition 0 of one topic.
+        server: The URL of a PostgreSQL server on which to create the database. By default an embedded one is started,
+            which needs the `demo` extra.
+        setup: SQL that creates your own tables.
+        deliver: Whether to write to the spec's destinations. Otherwise every sink keeps its rows in PostgreSQL only,
+            so no destination refuses a replay, and committers can read direct sinks.
+        endpoints: The connections of formats and destinations, by ID.
+    """
+
+    def __init__(
+        self,
+        spec: Pipeline,
+        server: str | None = None,
+        *,
+        setup: str = "",
+        deliver: bool = False,
+        endpoints: Mapping[str, Endpoint] | None = None,
+    ):
+        self._declared, self._server, self._setup, self._deliver = spec, server, setup, deliver
+        self._endpoints = endpoints or {}
+        self._records: list[object] = []
+        self._offsets: dict[int, list[int]] = {}
+        self._runs = count(1)
+        self._stack = ExitStack()
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            self.url = stack.enter_context(_database(self._server or stack.enter_context(_embedded_server())))
+            """The temporary database's URL."""
+            self._ledger = stack.enter_context(Ledger(self.url))
+            if self._setup:
+                self.query(self._setup)
+            self.deploy(self._declared)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def deploy(self, spec: Pipeline) -> None:
+        """Migrate to another version of the spec, and use it from now on."""
+        source = {"name": spec.name, "pattern": None, "begin": "earliest", "compacted": False}
+        sinks = [
+            sink.model_copy(
+                update={name: None if name == "into" else () for name in ("to", "into") if hasattr(sink, name)}
+            )
+            for sink in spec.sinks
+        ]
+        changes = {"source": spec.source.model_copy(update=source), "plan": "stable", "schedule": None, "runs": None}
+        changes |= {
+            "sinks": spec.sinks if self._deliver else sinks,
+            "max_records": _NO_LIMIT,
+            "slice_records": _NO_LIMIT,
+        }
+        self.spec = spec.model_copy(update=changes)
+        """The spec as the sandbox runs it."""
+        migrate(self.url, [self.spec])
+
+    def commit(self, records: Sequence[object] = ()) -> int:
+        """Commit the records, each a value or a Record, as one transaction, and return its txid.
+
+        A transaction that has failed is retried first, so call this without records after correcting the cause.
+        """
+        self._records += records
+        self._run_all()
+        return max(self._offsets, default=0)
+
+    def replay(self, txid: int, records: Sequence[object] | None = None) -> None:
+        """Replay a transaction. Other `records`, as many as it had, stand in for a corrected transform."""
+        offsets = self._offsets.get(txid, [])
+        if records is not None and offsets and len(records) != len(offsets):
+            raise ValueError(f"Transaction {txid} has {len(offsets)} records, so its replay needs as many.")
+        replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO)
+        for offset, record in zip(offsets, records or (), strict=False):
+            self._records[offset] = record
+        self._run_all()
+
+    def release(self, txid: int) -> None:
+        """Process a transaction's dead letters again."""
+        release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO)
+        self._run_all()
+
+    def maintain(self) -> None:
+        """Deliver what destinations lack, and abort the prepared work that can never commit."""
+        list(upkeep(self._ledger, self.spec, _is_active, self._open))
+
+    def verify(self) -> list[str]:
+        """Return the faults that `ratchet verify` would report."""
+        return [fault for check in verify(self._ledger, self.spec, opens=self._open) for fault in check.faults]
+
+    def query(self, statement: str, parameters: Sequence[object] | None = None) -> list[dict[str, Any]]:
+        """Run SQL in the temporary database, and return its rows, if any."""
+        with psycopg.connect(self.url) as conn, conn.cursor(row_factory=dict_row) as cursor:
+            cursor.execute(statement.encode(), parameters)
+            return cursor.fetchall() if cursor.description is not None else []
+
+    def _run_all(self) -> None:
+        while True:
+            run = Run(self.spec.name, f"run_{next(self._runs)}")
+            begun = begin(self._ledger, self.spec, run, self._topic, _is_active)
+            if not isinstance(begun, Begun):
+                return
+            try:
+                for part in begun.slices:
+                    work = take_try(self._ledger, self.spec, begun.claim, part.number)
+                    if isinstance(work, SliceWork):
+                        process_slice(self._ledger, self.spec, work, partial(self._job, work))
+                commit(self._ledger, self.spec, begun.claim, self._open)
+            except BaseException:
+                settle(self._ledger, self.spec, run, succeeded=False, reason="the test's call failed")
+                raise
+            settle(self._ledger, self.spec, run, succeeded=True)
+
+    def _job(self, work: SliceWork) -> Vote:
+        offsets = [offset for each in work.ranges for offset in range(each.from_offset, each.until_offset)]
+        self._offsets.setdefault(work.token.txid, offsets)
+        if letters := letters_of(work, self.url):
+            offsets = [offset for batch in letters.read(work.ranges) for offset in batch["_offset"].to_pylist()]
+        records = [self._records[offset] for offset in offsets]
+        outputs = outputs_of(self.spec, records, work.txn_time, None, self._endpoints, offsets, work)
+        stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
+        into = Into(self.url, work.token, work.ranges, work.relations, work.source, self.spec.private, stagings)
+        with Writer(into, Tag(0, 0), sinks) as writer:
+            for sink in sinks:
+                if sink.name in outputs:
+                    writer.write(sink, outputs[sink.name])
+            votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
+        return Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
+
+    def _topic(self, *_: object) -> TopicOffsets:
+        return TopicOffsets(Topics.one(self.spec.name, _WHO), {0: 0}, {0: len(self._records)})
+
+    def _open(self, destination: Destination, owner: Owner) -> Reach:
+        connection = destination.connection or self.spec.kafka
+        endpoint = self._endpoints.get(connection)
+        if endpoint is None and destination.reached_by != "path":
+            raise SettingsError(f"{destination.address} needs connection {connection!r}. Add it to endpoints.")
+        kafka = {"bootstrap.servers": endpoint.url, **endpoint.extra} if endpoint else {}
+        return destination.open(owner, Servers(kafka, self._endpoints).resolve(destination), self._endpoints)
+
+
+def _is_active(dag_id: str, run_id: str) -> bool:
+    return False
+
+
+@contextmanager
+def _database(server: str) -> Generator[str]:
+    name = f"ratchet_sandbox_{uuid4().hex}"
+    with psycopg.connect(server, autocommit=True) as conn:
+        conn.execute(sql.SQL("create database {}").format(sql.Identifier(name)))
+        try:
+            yield make_url(server).set(database=name).render_as_string(hide_password=False)
+        finally:
+            conn.execute(sql.SQL("drop database {} with (force)").format(sql.Identifier(name)))
+
+
+@contextmanager
+def _embedded_server() -> Generator[str]:
+    require("demo", "A Sandbox without a server URL")
+    from ratchet.dev.stack import Stack
+
+    with TemporaryDirectory(prefix="ratchet-sandbox-") as home:
+        # When root runs the tests, PostgreSQL runs as another user.
+        Path(home).chmod(0o755)
+        with Stack(Path(home), {"postgres"}, say=lambda _: None) as stack:
+            yield stack.ledger_url
