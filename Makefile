@@ -49,11 +49,11 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	@command -v chromium > /dev/null \
 	  || { echo "test-all needs Chromium, for the Transactions page; Debian: apt-get install chromium" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v mariadbd > /dev/null \
-	  || { echo "test-all needs MariaDB, for Debezium; Debian: apt-get install mariadb-server" >&2; exit 1; }
+	  || { echo "test-all needs MariaDB, for Debezium and SqlTable; Debian: apt-get install mariadb-server" >&2; exit 1; }
 	@unshare --mount true 2> /dev/null || { echo "test-all mounts a disk that can be filled: run it as root, or by" \
 	  "\`unshare --user --map-root-user --mount make test-all\`" >&2; exit 1; }
 	@command -v redis-server > /dev/null \
-	  || { echo "test-all needs Redis, for Celery; Debian: apt-get install redis-server" >&2; exit 1; }
+	  || { echo "test-all needs Redis, for Celery and an example; Debian: apt-get install redis-server" >&2; exit 1; }
 	@command -v docker-compose > /dev/null \
 	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
 	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" $(if $(PART),--part "$(PART)")

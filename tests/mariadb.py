@@ -1,4 +1,4 @@
-"""A server of MariaDB that writes a binary log by rows; it needs Debian's mariadb-server."""
+"""A MariaDB server; it needs Debian's mariadb-server."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PASSWORD = "changes"
 class MariaDB:
     """A server below `home`, with a user `debezium` who may follow its log; a context manager."""
 
-    def __init__(self, home: Path):
+    def __init__(self, home: Path, *, for_debezium: bool = True, version: str | None = None):
         self._home = home
         self._socket = f"/tmp/{home.name}.sock"
         with socket.socket() as held:
@@ -32,11 +32,11 @@ class MariaDB:
             f"--socket={self._socket}",
             f"--port={self.port}",
             f"--bind-address={HOST}",
-            "--log-bin=changes-bin",
-            "--binlog-format=ROW",
-            "--server-id=1",
-            "--version=5.7.19-MariaDB-log",
         ]
+        if for_debezium:
+            command += ["--log-bin=changes-bin", "--binlog-format=ROW", "--server-id=1"]
+            version = "5.7.19-MariaDB-log"
+        command += [f"--version={version}"] if version else []
         self._server = Server("mariadb", command, home / "mariadb.log", self._answers)
 
     def __enter__(self) -> Self:

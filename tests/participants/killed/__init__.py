@@ -1,0 +1,1 @@
+"""The examples with kill points, as the spec package of a stack."""

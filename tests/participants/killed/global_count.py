@@ -1,0 +1,4 @@
+from examples.global_count import PIPELINE as PIPELINE
+from tests.participants.killing import add_points
+
+add_points(type(PIPELINE.sinks[0]), "fold", lambda sink, conn, of: f"{of.pipeline}.fold")
