@@ -51,6 +51,7 @@ nav:
       - guides/debezium.md
       - guides/destinations.md
       - guides/direct-writes.md
+      - guides/participants.md
       - guides/bad-rows.md
       - guides/schema-changes.md
       - guides/querying.md
