@@ -8,6 +8,7 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Locator, Page, expect
 
+from ratchet import Committer
 from ratchet.operate import replay
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.snapshot.lag import lags
@@ -54,6 +55,26 @@ def test_a_revision_that_failed_is_given_up_and_the_line_not_halted(open_, postg
         page.goto(page.url.replace("#/line/1", "#/line"))
         expect(page.get_by_role("region", name="Transactions").get_by_text("Failed", exact=True)).to_be_visible()
         expect(page.get_by_text("Halted (aborted)")).to_have_count(0)
+
+
+def do_nothing(batch):
+    """A committer."""
+
+
+def test_a_committer_is_shown_with_its_duration(open_, postgres):
+    function = f"{__name__}:do_nothing"
+    spec = SPEC.model_copy(update={"committers": [Committer(function)]})
+    with made_anew(postgres) as ledger:
+        begun = start(ledger, spec, Log(stable={0: 5, 1: 5}), "a")
+        prepare(ledger, spec, begun)
+        commit(ledger, spec, begun.claim)
+        page = settled(open_("/ratchet/#/line"))
+        expect(page.get_by_role("region", name="Committers").get_by_text(function)).to_be_visible()
+        assert axe_of(page) == 0
+        shot(page, "committers")
+        page.goto(page.url.replace("#/line", "#/line/1"))
+        expect(page.get_by_text(f"committer {function} took")).to_be_visible()
+        shot(page, "committer-history")
 
 
 def test_what_matches_no_filter_is_said(open_, line):

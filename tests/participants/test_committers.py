@@ -212,6 +212,7 @@ FAILURES = [
     (lambda batch: False, "act", "returned bool instead of None"),
     (runs("/* /* */ select */ Commit"), "runs", "cannot run COMMIT"),
     (runs("rollback to savepoint sa_savepoint_1"), "runs", "cannot run ROLLBACK"),
+    (lambda batch: batch.execute("select %s", batch.txid), "bare", "as a list or a dict, not int"),  # bare
     (runs("; end"), "runs", "cannot run ;"),
     (runs("set statement_timeout = 0"), "runs", "cannot run SET"),
     (runs("select 1; commit"), "runs", "multiple commands"),
@@ -251,6 +252,14 @@ def test_a_failure_names_its_line_and_leaves_nothing(sandbox):
 def wait_for_late_call():
 
     until("the abandoned call has tried its statement", lambda: LATE, 10)
+
+
+def test_a_temporary_table_ends_with_its_commit(sandbox):
+    box = sandbox(spec_of(), setup=SETUP)
+    ACTIONS.append(lambda batch: batch.execute("create temp table mine as select 1") or None)
+    assert [box.commit(records(("a", 1))) for _ in range(3)] == [1, 2, 3]
+    with pytest.raises(TypeError, match="Put it into a list"):
+        box.commit(records(("a", 1))[0])
 
 
 def test_a_transient_database_error_keeps_the_transaction_prepared(sandbox):
@@ -341,6 +350,8 @@ def test_validate_rejects_what_cannot_be_called(name, message):
 
 
 def test_invalid_declarations():
+    with pytest.raises(SpecError, match=r"expected a list, such as .Committer"):
+        Pipeline(name="p", source=spec_of().source, sinks=spec_of().sinks, committers=Committer("m:f"))
     with pytest.raises(SpecError, match='expected a "module:name" string, got function'):
         Committer(act)
     for committers, message in ((["a:b"], "such as Committer"), ([Committer("a:b")] * 2, "listed twice")):

@@ -5,6 +5,7 @@ import threading
 import time
 from collections import Counter
 from datetime import timedelta
+from functools import partial
 from queue import SimpleQueue
 
 import pytest
@@ -143,7 +144,7 @@ class Interrupted(Recording):
     def apply(self, at, to, batch):
         if at is None:
             return super().apply(at, to, batch)
-        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         # Until ratchet has begun to call `close`, if it does.
         time.sleep(0.5)
         try:
@@ -155,7 +156,11 @@ class Interrupted(Recording):
     def close(self): ...
 
 
-def test_an_interrupted_delivery_does_not_see_an_early_end(sandbox, tmp_path):
+def test_an_interrupted_delivery_does_not_see_an_early_end(sandbox, tmp_path, request):
+    # A shell's background job ignores SIGINT.
+    request.addfinalizer(
+        partial(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, signal.default_int_handler))
+    )
     box = sandbox(spec_of(Custom(f"{__name__}:Interrupted", str(tmp_path))), deliver=True)
     with pytest.raises(KeyboardInterrupt):
         box.commit([{"note": "a"}])

@@ -26,16 +26,17 @@ def check_user_code(spec: Pipeline) -> list[str]:
     """
     references = [committer.function for committer in spec.committers]
     for reference in references:
-        _check_callable(load(reference, "committers"), f"Pipeline.committers: {reference}", ("batch",))
+        _check_callable(load(reference, "committers"), f"{spec.name}: committer {reference}", ("batch",))
     for destination in (each for sink in spec.sinks for each in sink.destinations):
         if (reference := destination.user_class) is None:
             continue
         references.append(reference)
-        kind, where = load(reference, "sinks"), f"Pipeline.sinks: {reference}"
+        kind, where = load(reference, "sinks"), f"{spec.name}: class {reference}"
         _check_callable(kind, where, ("context",))
-        for method, parameters in destination.user_methods.items():
-            if not hasattr(kind, method):
-                raise SpecError(f"{where} has no method {method}({', '.join(parameters)}). Add it.")
+        methods = destination.user_methods
+        if missing := [f"{name}({', '.join(methods[name])})" for name in methods if not hasattr(kind, name)]:
+            raise SpecError(f"{where} has no method {' or '.join(missing)}. Define each in the class.")
+        for method, parameters in methods.items():
             if inspect.isfunction(function := inspect.getattr_static(kind, method)):
                 _check_callable(function, f"{where}.{method}", ("self", *parameters))
     return references

@@ -104,16 +104,18 @@ class Batch:
 
         return self._code.in_caller(limited)
 
-    def _execute(self, statement: object, parameters: Sequence[object] | Mapping[str, object] | None) -> list[Row]:
+    def _execute(self, statement: object, parameters: Any) -> list[Row]:
         driver = driver_of(self._conn)
         text = statement.as_string(driver) if isinstance(statement, sql.Composable) else statement
         if not isinstance(text, str):
             raise TypeError(f"execute() takes a string or a psycopg.sql object, not {type(statement).__name__}")
         if (word := first_word(text)) not in _ALLOWED:
             raise ValueError(
-                f"a committer cannot run {word.upper() or 'an empty statement'}, because ratchet controls the database "
-                "transaction and its session"
+                f"a committer cannot run {word.upper() or 'an empty statement'}. Use a query or a statement that "
+                "changes data or schemas; ratchet controls the transaction and the session"
             )
+        if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
+            raise TypeError(f"execute() takes its parameters as a list or a dict, not {type(parameters).__name__}")
         with driver.cursor(row_factory=dict_row) as cursor:
             # Pipeline mode uses the extended protocol, in which PostgreSQL rejects a second statement.
             with driver.pipeline():

@@ -12,7 +12,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import OperationalError
 
 from ratchet.errors import Refused
-from ratchet.ledger.connection import IDLE_SECONDS, be_quick, driver_of
+from ratchet.ledger.connection import IDLE_SECONDS, driver_of
 from ratchet.ledger.rows import Transaction
 from ratchet.logs import get_logger
 from ratchet.protocol.batch import open_batch
@@ -25,6 +25,7 @@ from ratchet.values.user_code import UserCode, UserCodeError
 
 DETAIL = "committers"
 """The key under which a COMMITTED event lists its calls."""
+_SET_IDLE = "set local idle_in_transaction_session_timeout = '{}s'"
 _PERMANENT = ("54", "55")
 """The SQLSTATE classes that psycopg calls operational although the statement is to blame."""
 
@@ -65,11 +66,12 @@ class Committers:
             return {}
         # The session is idle while a committer computes.
         idle = IDLE_SECONDS + ceil(max(each.timeout for each in self._spec.committers).total_seconds())
-        self._conn.exec_driver_sql(f"set local idle_in_transaction_session_timeout = '{idle}s'")
+        self._conn.exec_driver_sql(_SET_IDLE.format(idle))
         calls = [self._call(committer) for committer in self._spec.committers]
-        for changes in self._changes.values():
-            changes.close()
-        be_quick(self._conn)
+        cleanup = [f"close {changes.cursor}" for changes in self._changes.values() if changes.cursor]
+        # The next call may or may not have this session, so none may find a committer's temporary tables.
+        cleanup += ["discard temp", _SET_IDLE.format(IDLE_SECONDS)]
+        self._conn.exec_driver_sql("; ".join(cleanup))
         return {DETAIL: [asdict(call) for call in calls]}
 
     def _call(self, committer: Committer) -> Call:

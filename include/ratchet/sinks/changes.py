@@ -32,7 +32,8 @@ class Changes:
         """Call this before the sink's `fold` or `replace`. `number` is unique among the commit's sinks."""
         self.sink, self._conn, self._delta = sink, conn, of
         self._prefix = f"ratchet_{of.txid}_{number}"
-        self._has_cursor = False
+        self.cursor: str | None = None
+        """The name of an open cursor, which the caller must close unless it rolls back."""
         self._keys: FromClause | None = None
         if isinstance(sink, Keyed):
             if not of.replaces:
@@ -67,16 +68,11 @@ class Changes:
         """The rows that a replay replaces, or the old state of the touched keys."""
         like = self._own_rows if self._keys is None else select(self.sink.target)
         table = temporary(self._conn, f"{self._prefix}_removed", like.selected_columns)
-        if self._has_cursor:
+        if self.cursor:
             drain = sql.SQL(_DRAIN).format(cursor=self._prefix, table=sql.Identifier("pg_temp", table.name))
             driver_of(self._conn).execute(drain)
         count_rows(self._conn, table)
         return table
-
-    def close(self) -> None:
-        """Close the cursor. A rollback does that too."""
-        if self._has_cursor:
-            self._conn.exec_driver_sql(f"close {self._prefix}")
 
     @property
     def _own_rows(self) -> Query:
@@ -95,7 +91,7 @@ class Changes:
         # The only values in these queries are txids.
         text = query.compile(self._conn, compile_kwargs={"literal_binds": True})
         self._conn.exec_driver_sql(f"declare {self._prefix} no scroll cursor for {text}")
-        self._has_cursor = True
+        self.cursor = self._prefix
 
     def _table(self, name: str, query: Query) -> Table:
         table = temporary(self._conn, f"{self._prefix}_{name}", query.selected_columns)

@@ -102,6 +102,8 @@ class Pipeline(Declaration, frozen=True):
         """pydantic would say the name of a class that no user knows."""
         kinds = {"sinks": (DeclaredSink, "Append(…)"), "committers": (Committer, 'Committer("module:function")')}
         kind, example = kinds.get(str(info.field_name), (DeclaredGate, "Condition(…)"))
+        if isinstance(given, kind):
+            raise ValueError(f"expected a list, such as [{example}]")
         parts = cast("Sequence[object]", given) if isinstance(given, list | tuple) else ()
         for place, part in enumerate(parts):
             if not isinstance(part, kind):

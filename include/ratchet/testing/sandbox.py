@@ -39,6 +39,7 @@ from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.testing.records import Record
 from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
 
@@ -113,13 +114,13 @@ class Sandbox:
 
         A transaction that has failed is retried first, so call this without records after correcting the cause.
         """
-        self._records += records
+        self._records += _listed(records)
         self._run_all()
         return max(self._offsets, default=0)
 
     def replay(self, txid: int, records: Sequence[object] | None = None) -> None:
         """Replay a transaction. Other `records`, as many as it had, stand in for a corrected transform."""
-        offsets = self._offsets.get(txid, [])
+        offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
             raise ValueError(f"Transaction {txid} has {len(offsets)} records, so its replay needs as many.")
         replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO)
@@ -189,6 +190,12 @@ class Sandbox:
             raise SettingsError(f"{destination.address} needs connection {connection!r}. Add it to endpoints.")
         kafka = {"bootstrap.servers": endpoint.url, **endpoint.extra} if endpoint else {}
         return destination.open(owner, Servers(kafka, self._endpoints).resolve(destination), self._endpoints)
+
+
+def _listed(records: Sequence[object]) -> list[object]:
+    if isinstance(records, Mapping | str | bytes | Record):
+        raise TypeError(f"Expected a list of records, but got a {type(records).__name__}. Put it into a list.")
+    return list(records)
 
 
 def _is_active(dag_id: str, run_id: str) -> bool:
