@@ -12,7 +12,7 @@ from deltalake.exceptions import TableNotFoundError
 from pyiceberg.catalog import load_catalog
 from pyiceberg.exceptions import NoSuchTableError
 
-from ratchet import DeltaLake, Files, Iceberg
+from ratchet import DeltaLake, Files, Iceberg, TwoPhase
 from ratchet.spec.destination import DeclaredDestination
 
 
@@ -24,6 +24,11 @@ def delete_rows_after(head: int, into: DeclaredDestination, catalogs: Mapping[st
                 for directory in Path(into.name).glob("data/*/ratchet_txid=*"):
                     if int(directory.name.partition("=")[2]) > head:
                         shutil.rmtree(directory)
+            case TwoPhase():
+                Path(into.target, "marker").unlink(missing_ok=True)
+                for file in Path(into.target).glob("*.jsonl"):
+                    if int(file.name.partition("-")[0]) > head:
+                        file.unlink()
             case DeltaLake():
                 DeltaTable(into.name).delete(f"_txid > {head}")
             case Iceberg():

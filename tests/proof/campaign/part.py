@@ -23,6 +23,7 @@ from ratchet.operate.verify import verify
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.acceptance.runs import MAINTENANCE
 from tests.acceptance.transforms import HOLDS
+from tests.mariadb import MariaDB
 from tests.proof.faults.fault import Fault
 from tests.proof.faults.kinds import STEPS, faults
 from tests.proof.faults.network import Unreachable
@@ -111,7 +112,8 @@ class Campaign:
         ):
             stack = world.stack
             create_topics(stack.kafka, LINES)
-            sent = open_.enter_context(SentLine(world, deployed))
+            mariadb = open_.enter_context(MariaDB(self._home.resolve() / f"mariadb-{os.getpid()}", for_debezium=False))
+            sent = open_.enter_context(SentLine(world, deployed, mariadb))
             lines = [open_.enter_context(CampaignLine(name, stack, world.holds, deployed)) for name in PARTITIONS]
             lines.append(sent)
             for line in lines:

@@ -22,6 +22,7 @@ from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import DEAD_LETTERS
 
+from .participants import differences
 from .restore import Committed
 
 RECENT = 4
@@ -141,6 +142,8 @@ class Reading:
         found += [f"{where}: {fault}" for fault in self._beyond(line.head)]
         if self.choice.randrange(WHOLE_EVERY) == 0:
             found += [f"{where}: {fault}" for fault in self._whole(line.head)]
+        if self.spec.committers:
+            found += [f"{where}: {fault}" for fault in differences(self.conn)]
         return found
 
     def _chosen(self, head: int) -> list[int]:

@@ -4,25 +4,30 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 from contextlib import suppress
 from pathlib import Path
 
 import psycopg
 from confluent_kafka.admin import AdminClient
 
-from ratchet import KafkaTopic
+from ratchet import Custom, KafkaTopic
+from ratchet.dev.stack.ports import HOST
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.destination import DeclaredDestination
+from ratchet.testing import Endpoint
+from tests.mariadb import PASSWORD, MariaDB
 from tests.proof.faults.world import World
 from tests.proof.witness.outside import Reach, unlike, unlike_all
 from tests.until import until
 
 from .direct import delete_rows_after
 from .line import GIVEN_UP, CampaignLine
+from .participants import differences
 from .producers import SENT, create_topics
 from .record import SentRecord
 
-DATABASE, CATALOG = "elsewhere", "lakehouse"
+DATABASE, CATALOG, MARIA = "elsewhere", "lakehouse", "maria"
 ATTACH_SECONDS, VERIFY_SECONDS = 300, 600
 PARTITIONS = 2
 FIRST = 20
@@ -31,15 +36,17 @@ FIRST = 20
 
 class SentLine(CampaignLine):
     """The pipeline `sent`, whose destinations are a database and a catalog of the stack's PostgreSQL, a topic of its
-    Kafka, and directories. None of them goes back when a backup comes in place of the ledger.
+    Kafka, a MariaDB and directories. None of them goes back when a backup comes in place of the ledger.
     """
 
-    def __init__(self, world: World, deployed: Path):
+    def __init__(self, world: World, deployed: Path, mariadb: MariaDB):
         (name,) = SENT
         super().__init__(name, world.stack, world.holds, deployed)
         self._url_there = world.stack.database_url(DATABASE)
         # Airflow's processes come by the proxy.
         self._by_proxy = re.sub(r":\d+/", f":{world.network.proxies['postgres'].port}/", self._url_there)
+        mariadb.run("create database sent")
+        self._maria = {"login": "debezium", "password": PASSWORD, "port": mariadb.port, "schema": "sent"}
         self._warehouse = f"file://{world.holds}/warehouse"
         self._to_attach: dict[str, DeclaredDestination] = {}
         self._direct = {sink.into.address for sink in self.spec.sinks if sink.is_direct}
@@ -54,13 +61,16 @@ class SentLine(CampaignLine):
         login = {"host": at["host"], "port": int(at["port"]), "login": at["user"], "password": at["password"]}
         database = {"connection_id": DATABASE, "conn_type": "postgres", **login, "schema": DATABASE}
         extra = json.dumps(self._catalog(self._by_proxy))
-        for said in (database, {"connection_id": CATALOG, "conn_type": "iceberg", "extra": extra}):
+        maria = {"connection_id": MARIA, "conn_type": "mysql", "host": HOST, **self._maria}
+        for said in (database, maria, {"connection_id": CATALOG, "conn_type": "iceberg", "extra": extra}):
             self._ok(self._http.post("/connections", json=said))
         super().ready()
 
     def command(self, *said: str, seconds: float = 60, env: dict[str, str] | None = None) -> str:
         catalog = {"url": "", "extra": self._catalog(self._url_there)}
-        reached = json.dumps({DATABASE: {"url": self._url_there}, CATALOG: catalog})
+        reached = json.dumps(
+            {DATABASE: {"url": self._url_there}, CATALOG: catalog, MARIA: {"url": HOST, **self._maria}}
+        )
         by = {"RATCHET_CONNECTIONS": reached, "RATCHET_KAFKA": json.dumps(self._kafka)}
         return super().command(*said, seconds=seconds, env={**by, **(env or {})})
 
@@ -80,9 +90,11 @@ class SentLine(CampaignLine):
             if isinstance(to, KafkaTopic):
                 self._remove(to.name)
                 self._make_topics()
+            if (address in self._direct or isinstance(to, Custom)) and not self._is_detached(address):
+                self.command("detach", self.name, address, "--reason", GIVEN_UP)
+            if isinstance(to, Custom):
+                shutil.rmtree(to.target, ignore_errors=True)
             if address in self._direct:
-                if not self._is_detached(address):
-                    self.command("detach", self.name, address, "--reason", GIVEN_UP)
                 delete_rows_after(self._head(), to, self._reach().catalogs)
             how = "--from-here" if address in self._direct else "--anew"
             self.command("attach", self.name, address, how, "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
@@ -117,7 +129,13 @@ class SentLine(CampaignLine):
 
     def _reach(self) -> Reach:
         by_psycopg = self._url_there.replace("postgresql:", "postgresql+psycopg:", 1)
-        return Reach(self._url, self._kafka, {DATABASE: self._url_there}, {CATALOG: self._catalog(by_psycopg)})
+        return Reach(
+            self._url,
+            self._kafka,
+            {DATABASE: self._url_there},
+            {CATALOG: self._catalog(by_psycopg)},
+            Endpoint(HOST, **self._maria),
+        )
 
     # What they have.
 
@@ -133,6 +151,9 @@ class SentLine(CampaignLine):
 
     def counted(self) -> list[str]:
         """What `ratchet verify --destinations` has found, in a line; nothing where it finds nothing."""
+        with psycopg.connect(self._url) as conn:
+            if wrong := differences(conn):
+                return wrong
         try:
             self.command("verify", self.name, "--destinations", seconds=VERIFY_SECONDS)
         except AssertionError as error:

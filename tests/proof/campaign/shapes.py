@@ -78,7 +78,7 @@ def plain_accounts_owed(key: bytes | None, value: bytes | None) -> Made:
     return _plain_measured(plain_accounts(key, value), "owner", sign=-1)
 
 
-SENT_ROWS = ("sent_rows", "sent_files", "sent_delta", "sent_iceberg")
+SENT_ROWS = ("sent_rows", "sent_files", "sent_delta", "sent_iceberg", "sent_renamed", "sent_first", "sent_total")
 """The sinks that get the same rows."""
 
 
@@ -107,7 +107,7 @@ def plain_sent(key: bytes | None, value: bytes | None, first: int = 0, shards: i
         last = [last[0] | row]
     living = [row for row in last if not row.get("_deleted")]
     summed = [{**row, "shard": row["id"] % shards + first} for row in living]
-    return {"sent_rows": living, "sent_last": last, "sent_sums": summed}
+    return {**dict.fromkeys(("sent_rows", "sent_first", "sent_total"), living), "sent_last": last, "sent_sums": summed}
 
 
 def sent_otherwise(df: DataFrame) -> dict[str, DataFrame]:

@@ -67,7 +67,11 @@ def test_what_spark_makes_of_a_topic_is_what_plain_python_says(name, produced, s
     widest = import_module(f"{PIPELINES}.{name}").VERSIONS[1]
     testimony = examine(widest, produced, ledger_url, 2, plains)
     assert testimony.is_exact, testimony
-    assert transactions >= 1 and testimony.records > 1_000 and min(testimony.rows.values()) > 5
+    assert (
+        transactions >= 1
+        and testimony.records > 1_000
+        and min(n for sink, n in testimony.rows.items() if sink != "sent_total") > 5
+    )
     assert len({kind for counts in testimony.bad_rows.values() for kind in counts}) == BAD_KINDS.get(name, 0)
     for _, _, difference in unlike_all(last, Reach(ledger_url, produced, {})):
         assert difference.said == []

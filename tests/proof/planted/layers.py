@@ -23,6 +23,7 @@ NO_END = f"no end within {SECONDS} s"
 _AS_SPARK_READS = "spark/test_source.py::TestColumnar::test_it_is_as_spark_reads_it"
 _OF_CODE = "unit/test_code.py"
 _SPARK = ([_OF_CODE, "kafka/test_kafka.py", *map("spark/test_{}.py".format, _OF_SPARK), _AS_SPARK_READS], "tests/{}")
+_PARTICIPANTS = ("keyed_sinks committers two_phase custom kafka_topics".split(), "tests/participants/test_{}.py")
 
 
 @dataclass(frozen=True)
@@ -44,7 +45,7 @@ def ask(copy: Copy, layer: str, seed: int) -> Answer:
     return Answer(caught, round(time.monotonic() - started, 1))
 
 
-LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK}
+LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS}
 
 
 def by_schedules(copy: Copy, seed: int, *many: str) -> str | None:

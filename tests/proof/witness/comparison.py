@@ -19,7 +19,7 @@ import psycopg
 from psycopg import sql
 from xxhash import xxh3_64_intdigest
 
-from ratchet import Accumulate, Append, Pipeline, Upsert
+from ratchet import Accumulate, Append, First, Pipeline, Upsert
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 from .console import Record, read
@@ -237,15 +237,15 @@ class _Sums:
 
 
 class _Last:
-    """An Upsert, folded in plain Python: the greatest order, then the later record of one partition."""
+    """An Upsert in plain Python: the greatest order, then the later record of one partition. Or a First."""
 
-    def __init__(self, sink: Upsert):
+    def __init__(self, sink: Upsert | First):
         self.sink, self._state = sink, {}
         self._key, self._values = [c.name for c in sink.key_columns], [c.name for c in sink.fields]
 
     def add(self, partition: int, offset: int, row: dict) -> None:
         key = tuple([row[c] for c in self._key])
-        order = row[self.sink.order] if self.sink.order else 0
+        order = -offset if isinstance(self.sink, First) else row[self.sink.order] if self.sink.order else 0
         rank = (order is not None, order or 0)
         old = self._state.get(key)
         if old is not None and old[0] == rank and old[1] != partition:

@@ -14,11 +14,14 @@ from deltalake import DeltaTable
 from psycopg import sql
 from pyiceberg.catalog import load_catalog
 
-from ratchet import DeltaLake, Files, Iceberg, KafkaTopic, Pipeline, Table
+from ratchet import Custom, DeltaLake, Files, Iceberg, KafkaTopic, Pipeline, SqlTable, Table, TwoPhase
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.destination import DeclaredDestination
+from ratchet.testing import Endpoint
 from tests.acceptance.line import committed
+from tests.participants.key_files import key_files
+from tests.participants.readers import in_mariadb, json_lines
 
 Row = tuple[object, ...]
 
@@ -31,6 +34,7 @@ class Reach:
     kafka: Mapping[str, str]
     databases: Mapping[str, str]
     catalogs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
+    mariadb: Endpoint | None = None
 
 
 @dataclass(frozen=True)
@@ -70,6 +74,11 @@ def _sent(to: DeclaredDestination, columns: list[str], by: Reach) -> Iterator[Ro
             yield from _table(by.databases[to.database], to.name, columns)
         case KafkaTopic():
             yield from _records(to, columns, by)
+        case SqlTable():
+            yield from in_mariadb(by.mariadb, f"select {', '.join(columns)} from {to.name}")  # noqa: S608
+        case Custom() | TwoPhase():
+            rows = key_files(to.target) if isinstance(to, Custom) else json_lines(to.target)
+            yield from (tuple(row[name] for name in columns) for row in rows)
         case Files():
             yield from _rows(ds.dataset(f"{to.name}/data", partitioning="hive").to_table(), columns)
         case DeltaLake():

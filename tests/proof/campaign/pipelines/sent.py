@@ -1,19 +1,25 @@
 """Rows, last rows of keys, and sums go to a destination of every kind, and Spark writes the rows directly too."""
 
 import os
+from datetime import timedelta
 
 from ratchet import (
     Accumulate,
     Append,
     Arrivals,
+    Committer,
+    Custom,
     DeltaLake,
     Files,
+    First,
     Iceberg,
     Json,
     KafkaTopic,
     Pipeline,
+    SqlTable,
     Table,
     Topic,
+    TwoPhase,
     Upsert,
 )
 from tests.acceptance.transforms import HOLDS
@@ -32,6 +38,7 @@ _FIRST = Pipeline(
             "sent_rows", columns=_ROWS, to=[
                 Table("sent.rows", database="elsewhere"), DeltaLake(f"{_HOME}/rows"),
                 Files(f"{_HOME}/files", partition_by="region"), Iceberg("sent.rows", catalog="lakehouse"),
+                SqlTable("sent_rows", database="maria"),
             ],
         ),
         Upsert(
@@ -43,11 +50,24 @@ _FIRST = Pipeline(
         Accumulate(
             "sent_sums", key="shard int not null", sum="balance bigint", count="n", to=[
                 Table("sent.sums", database="elsewhere"), DeltaLake(f"{_HOME}/sums"),
+                Custom("tests.participants.key_files:KeyFiles", f"{_HOME}/keys"),
             ],
         ),
+        First(
+            "sent_first", key="id bigint", columns="owner string, balance bigint",
+            to=SqlTable("sent_first", database="maria"),
+        ),
+        Accumulate("sent_total", sum="balance bigint", count="n", to=Table("sent.total", database="elsewhere")),
         Append("sent_files", columns=_ROWS, into=Files(f"{_HOME}/direct-files", partition_by="region")),
         Append("sent_delta", columns=_ROWS, into=DeltaLake(f"{_HOME}/direct-delta")),
         Append("sent_iceberg", columns=_ROWS, into=Iceberg("sent.direct", catalog="lakehouse")),
+        Append(
+            "sent_renamed", columns=_ROWS,
+            into=TwoPhase("examples.renamed_files:RenamedFiles", f"{_HOME}/renamed", revisable=True),
+        ),
+    ],
+    committers=[
+        Committer("tests.proof.campaign.participants:count_changes", revisable=True, timeout=timedelta(minutes=5)),
     ],
     on_bad_row="dead_letter",
     max_records=40_000,
