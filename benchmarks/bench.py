@@ -34,7 +34,9 @@ class Aim:
     """
 
     of: str
-    what: Literal["times as fast as", "times the time of", "times the memory of", "seconds", "MiB", "MB"]
+    what: Literal[
+        "times as fast as", "times the time of", "times the memory of", "seconds", "seconds more than", "MiB", "MB"
+    ]
     bound: float
     beside: str = ""
 
@@ -44,6 +46,8 @@ class Aim:
         if not self.beside:
             return mine
         other = median(figures[self.beside])
+        if self.what == "seconds more than":
+            return mine - other
         return other / mine if self.what == "times as fast as" else mine / other
 
     def is_met(self, value: float) -> bool:

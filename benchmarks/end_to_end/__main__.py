@@ -18,7 +18,7 @@ from benchmarks.backlog import PARTITIONS
 from benchmarks.command import console
 from benchmarks.end_to_end import airflow_runs, flink, report
 from benchmarks.end_to_end.contestants import Contest
-from benchmarks.end_to_end.workloads import CONTESTANTS, DELTA, FLINK, RATCHET, THREADS, WORKLOADS
+from benchmarks.end_to_end.workloads import CONTESTANTS, FLINK, OTHER_WORKLOADS, RATCHET, THREADS, WORKLOADS
 from benchmarks.works import WORKS as THREADED_WORKLOADS
 from ratchet.dev.stack import CHECKOUT, CORES, Stack
 
@@ -43,9 +43,9 @@ def main() -> None:
         raise SystemExit("The selected contestants run none of the selected workloads. Change WORKS or CONTESTANTS.")
     needed = set().union(*entrants.values())
     servers = {"postgres", "kafka"}
-    if needed & {RATCHET, THREADS, DELTA}:
+    if needed & {RATCHET, THREADS, *OTHER_WORKLOADS}:
         servers.add("connect")
-    if needed & {RATCHET, DELTA}:
+    if needed & {RATCHET, *OTHER_WORKLOADS}:
         servers.add("airflow")
 
     # Without this, SIGTERM would skip the stack's shutdown and leave Airflow's workers running.
@@ -59,7 +59,7 @@ def main() -> None:
     }
     if FLINK in needed:
         flink.build(HOME / "flink")
-    deployed = entrants.keys() | (needed & {DELTA})
+    deployed = entrants.keys() | needed.intersection(OTHER_WORKLOADS)
     env = airflow_runs.write_project(HOME / "project", (WORKLOADS[name] for name in deployed), options.records)
     with (
         Stack(

@@ -19,7 +19,7 @@ from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink
 from benchmarks.end_to_end.cpu import CpuMeter
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
-from benchmarks.end_to_end.workloads import DELTA, FLINK, RATCHET, STREAMING, THREADS, WORKLOADS, Workload
+from benchmarks.end_to_end.workloads import FLINK, OTHER_WORKLOADS, RATCHET, STREAMING, THREADS, WORKLOADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
 from benchmarks.table import PLAIN_COLUMNS, append, make, renew, spec_of
 from benchmarks.works.accumulate import check_totals
@@ -61,8 +61,7 @@ class Contest(Bench):
             is_warmup = records is warmup
             ratchet = partial(self._run_ratchet, is_warmup=is_warmup)
             run = {RATCHET: ratchet, FLINK: self._run_flink, STREAMING: self._run_streaming, THREADS: self._run_threads}
-            run[DELTA] = lambda _, records: ratchet(WORKLOADS[DELTA], records)
-            measurement = run[name](workload, records)
+            measurement = ratchet(WORKLOADS[name], records) if name in OTHER_WORKLOADS else run[name](workload, records)
             if not is_warmup:
                 measurements[name].append(measurement)
             return {name: measurement.seconds}

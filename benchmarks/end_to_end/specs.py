@@ -6,7 +6,7 @@ Airflow's tasks import this module, so it must import no more than a user's spec
 from __future__ import annotations
 
 from benchmarks import lakes
-from ratchet import Accumulate, Append, Json, KafkaTopic, Pipeline, Topic, Upsert
+from ratchet import Accumulate, Append, First, Json, KafkaTopic, Pipeline, Topic, Upsert
 
 OUTPUT_PREFIX = "bench_output_"
 """The prefix of the topics that contestants write to."""
@@ -20,6 +20,8 @@ def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: 
             sink = Accumulate(table, key="account string", sum="score int", count="n")
         case "upsert":
             sink = Upsert(table, key="id bigint", columns=columns.removeprefix("id bigint, "), order="score")
+        case "first":
+            sink = First(table, key="id bigint", columns=columns.removeprefix("id bigint, "))
         case "kafka":
             sink = Append(table, columns=columns, to=KafkaTopic(OUTPUT_PREFIX + name, key="account"))
         case "parquet" | "delta" | "iceberg":

@@ -8,8 +8,11 @@ from benchmarks import wide
 from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
 from benchmarks.bench import WARM_RECORDS, Aim
 
-RATCHET, FLINK, STREAMING, THREADS, DELTA = CONTESTANTS = ("ratchet", "flink", "streaming", "threads", "delta")
-"""ratchet through Airflow, Flink, Structured Streaming, ratchet with threads for Airflow, and its `delta` workload."""
+DELTA, UPSERT = OTHER_WORKLOADS = ("delta", "upsert")
+"""Contestants that are ratchet through Airflow with another workload."""
+RATCHET, FLINK, STREAMING, THREADS = "ratchet", "flink", "streaming", "threads"
+"""ratchet through Airflow, Flink, Structured Streaming, and ratchet with threads for Airflow."""
+CONTESTANTS = (RATCHET, FLINK, STREAMING, THREADS, *OTHER_WORKLOADS)
 STRETCH_RECORDS = 40_000_000
 STRETCH_AIM = Aim(RATCHET, "times as fast as", 2, FLINK)
 """An additional target for `append`, from STRETCH_RECORDS on."""
@@ -61,6 +64,7 @@ WORKLOADS = {
         Workload("wide", {STREAMING: 3}, divisor=8, form="wide"),
         Workload("accumulate", {FLINK: 1}),
         Workload("upsert", {FLINK: 1}, divisor=4),
+        Workload("first", {UPSERT: 1}, divisor=4),
         Workload("parquet", {STREAMING: 2.5}),
         Workload("delta", {STREAMING: 2.5}),
         Workload("iceberg", {DELTA: 0.834}),

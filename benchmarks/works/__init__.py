@@ -6,8 +6,10 @@ from benchmarks.works import (
     append,
     avro,
     commit,
+    committer,
     direct,
     executors,
+    mariadb,
     memory,
     revision,
     sent,
@@ -34,5 +36,7 @@ WORKS: dict[str, Work] = {
     "direct": direct.WORK,
     "executors": executors.WORK,
     "serial": serial.WORK,
+    "committer": committer.WORK,
+    "mariadb": mariadb.WORK,
 }
 """By the name that `make bench-threads WORKS=…` knows, in the order in which they are measured."""
