@@ -104,7 +104,7 @@ class Batch:
 
         return self._code.in_caller(limited)
 
-    def _execute(self, statement: object, parameters: Any) -> list[Row]:
+    def _execute(self, statement: object, parameters: Sequence[object] | Mapping[str, object] | None) -> list[Row]:
         driver = driver_of(self._conn)
         text = statement.as_string(driver) if isinstance(statement, sql.Composable) else statement
         if not isinstance(text, str):
@@ -114,7 +114,7 @@ class Batch:
                 f"a committer cannot run {word.upper() or 'an empty statement'}. Use a query or a statement that "
                 "changes data or schemas; ratchet controls the transaction and the session"
             )
-        if isinstance(parameters, str | bytes) or not isinstance(parameters, Sequence | Mapping | None):
+        if not _is_collection_or_none(parameters):
             raise TypeError(f"execute() takes its parameters as a list or a dict, not {type(parameters).__name__}")
         with driver.cursor(row_factory=dict_row) as cursor:
             # Pipeline mode uses the extended protocol, in which PostgreSQL rejects a second statement.
@@ -156,6 +156,10 @@ def open_batch(
         yield batch
     finally:
         batch._close()  # pyright: ignore[reportPrivateUsage]
+
+
+def _is_collection_or_none(value: object) -> bool:
+    return not isinstance(value, str | bytes) and isinstance(value, Sequence | Mapping | None)
 
 
 def first_word(statement: str) -> str:
