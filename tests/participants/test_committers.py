@@ -254,6 +254,14 @@ def wait_for_late_call():
     until("the abandoned call has tried its statement", lambda: LATE, 10)
 
 
+@pytest.mark.all
+def test_unusual_records_do_not_stop_a_committer(sandbox):
+    box = sandbox(word_counts.PIPELINE.model_copy(update={"on_bad_row": "dead_letter"}), setup=word_counts.SETUP)
+    storable, unstorable = ["", "%s", "'; --", "😀"], ["a\0b", random.Random(1).randbytes(6000).hex(), None]
+    box.commit([*({"word": word} for word in storable + unstorable), "not JSON"])
+    assert tuples(box, "select * from word_histogram") == [(0, len(storable))] and box.verify() == []
+
+
 def test_a_temporary_table_ends_with_its_commit(sandbox):
     box = sandbox(spec_of(), setup=SETUP)
     ACTIONS.append(lambda batch: batch.execute("create temp table mine as select 1") or None)
