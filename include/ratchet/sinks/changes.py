@@ -6,11 +6,22 @@ the sink as it was before the commit changed it.
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 
 from psycopg import sql
-from sqlalchemy import Connection, FromClause, Select, Table, insert, select, union_all
+from sqlalchemy import (
+    ColumnElement,
+    Connection,
+    Dialect,
+    FromClause,
+    Select,
+    Table,
+    bindparam,
+    insert,
+    select,
+    union_all,
+)
 
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks import delta
@@ -34,21 +45,20 @@ class Changes:
         self._prefix = f"ratchet_{of.txid}_{number}"
         self.cursor: str | None = None
         """The name of an open cursor, which the caller must close unless it rolls back."""
-        self._keys: FromClause | None = None
+        self._revised_keys: FromClause | None = None
         if isinstance(sink, Keyed):
             if not of.replaces:
-                rows = sink.rows_of(of.pipeline, of.txid)
-                keys = rows.with_only_columns(*(rows.selected_columns[name] for name in sink.key_names))
-                self._remember_state(keys.distinct().subquery("touched"))
+                self._open_cursor(_touched_state_sql(sink, conn.dialect), txid=of.txid)
         elif of.replaces and of.release is None:
             with delta.by_index(conn):
                 self._remember(self._own_rows)
 
     def before_refold(self, left: Touched | Taken | None) -> None:
         """Note the state of a revision's keys. The caller holds the commit lock."""
-        if isinstance(left, Touched):
+        if isinstance(left, Touched) and isinstance(self.sink, Keyed):
             # The refold drops its own table of keys, which an open cursor would prevent.
-            self._remember_state(self._table("keys", select(left.keys).distinct()))
+            self._revised_keys = self._table("keys", select(left.keys).distinct())
+            self._remember(_state(self.sink, self._revised_keys))
 
     @cached_property
     def rows(self) -> Table:
@@ -59,14 +69,15 @@ class Changes:
     @cached_property
     def added(self) -> Table:
         """The new rows, or the new state of the touched keys."""
-        if self._keys is not None:
-            return self._table("added", self._state(self._keys))
+        if isinstance(self.sink, Keyed):
+            keys = _touched_keys(self.sink, self._delta.txid) if self._revised_keys is None else self._revised_keys
+            return self._table("added", _state(self.sink, keys))
         return self._table("added", delta.named(self._delta.rows, self.sink)) if self._delta.release else self.rows
 
     @cached_property
     def removed(self) -> Table:
         """The rows that a replay replaces, or the old state of the touched keys."""
-        like = self._own_rows if self._keys is None else select(self.sink.target)
+        like = select(self.sink.target) if isinstance(self.sink, Keyed) else self._own_rows
         table = temporary(self._conn, f"{self._prefix}_removed", like.selected_columns)
         if self.cursor:
             drain = sql.SQL(_DRAIN).format(cursor=self._prefix, table=sql.Identifier("pg_temp", table.name))
@@ -78,19 +89,12 @@ class Changes:
     def _own_rows(self) -> Query:
         return self.sink.one_each(self.sink.rows_of(self._delta.pipeline, self._delta.txid).subquery("own"))
 
-    def _state(self, keys: FromClause) -> Query:
-        state = self.sink.target
-        parts = (select(state).join(keys, same) for same in same_keys(state, keys, self.sink.key_names))
-        return select(union_all(*parts).subquery("state"))
-
-    def _remember_state(self, keys: FromClause) -> None:
-        self._keys = keys
-        self._remember(self._state(keys))
-
     def _remember(self, query: Query) -> None:
         # The only values in these queries are txids.
-        text = query.compile(self._conn, compile_kwargs={"literal_binds": True})
-        self._conn.exec_driver_sql(f"declare {self._prefix} no scroll cursor for {text}")
+        self._open_cursor(str(query.compile(self._conn, compile_kwargs={"literal_binds": True})))
+
+    def _open_cursor(self, query: str, **parameters: int) -> None:
+        self._conn.exec_driver_sql(f"declare {self._prefix} no scroll cursor for {query}", parameters)
         self.cursor = self._prefix
 
     def _table(self, name: str, query: Query) -> Table:
@@ -98,3 +102,19 @@ class Changes:
         self._conn.execute(insert(table).from_select(table.columns.keys(), query))
         count_rows(self._conn, table)
         return table
+
+
+def _touched_keys(sink: Keyed, txid: int | ColumnElement[int]) -> FromClause:
+    keys = select(*(sink.delta.c[name] for name in sink.key_names)).where(sink.delta.c._txid == txid)
+    return keys.distinct().subquery("touched")
+
+
+def _state(sink: Keyed, keys: FromClause) -> Query:
+    parts = (select(sink.target).join(keys, same) for same in same_keys(sink.target, keys, sink.key_names))
+    return select(union_all(*parts).subquery("state"))
+
+
+@cache
+def _touched_state_sql(sink: Keyed, dialect: Dialect) -> str:
+    """Compile the query once, because that takes longer than PostgreSQL needs to open the cursor."""
+    return str(_state(sink, _touched_keys(sink, bindparam("txid"))).compile(dialect=dialect))
