@@ -4,15 +4,19 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.proof.campaign.shapes import MOST, SENT_ROWS, plain_events, plain_sent
+from tests.proof.campaign.shapes import MOST, ROUTES, SENT_ROWS, plain_events, plain_routed, plain_sent
 
-__all__ = ["events", "plain_events", "plain_sent", "sent"]
+__all__ = ["events", "plain_events", "plain_routed", "plain_sent", "routed", "sent"]
 
 
 def sent(records: pa.Table) -> dict[str, pa.Table]:
     living = records.filter(~pc.field("_deleted"))
     summed = living.append_column("shard", pc.bit_wise_and(living["id"], 15).cast(pa.int32()))
     return {**dict.fromkeys(SENT_ROWS, living), "sent_last": records, "sent_sums": summed}
+
+
+def routed(records: pa.Table) -> dict[str, pa.Table]:
+    return {"routed_rows": records.append_column("route", pc.take(ROUTES, pc.bit_wise_and(records["v"], 1)))}
 
 
 def events(records: pa.Table) -> dict[str, pa.Table]:

@@ -45,7 +45,7 @@ from .producers import PARTITIONS, SENT, Producers, create_topics
 from .readers import Readers
 from .record import STRUCK, Comparison, FaultRecord, Machine, PartRecord, Readings
 from .restore import Committed, LedgerRestored
-from .sent import SentLine
+from .sent import DeliveringLine, SentLine
 from .steps import Steps, killed_at_steps
 from .strikes import Hand
 
@@ -115,7 +115,8 @@ class Campaign:
             mariadb = open_.enter_context(MariaDB(self._home.resolve() / f"mariadb-{os.getpid()}", for_debezium=False))
             sent = open_.enter_context(SentLine(world, deployed, mariadb))
             lines = [open_.enter_context(CampaignLine(name, stack, world.holds, deployed)) for name in PARTITIONS]
-            lines.append(sent)
+            delivering = [sent, open_.enter_context(DeliveringLine("routed", world, deployed))]
+            lines += delivering
             for line in lines:
                 line.ready()
             lines[0].find_dag(MAINTENANCE)
@@ -139,7 +140,7 @@ class Campaign:
             left = self._drain(world, lines)
             if self._speculation:
                 self._say(f"Spark killed {world.speculated()} task attempts because another one had succeeded")
-            return self._record(world, lines, sent, commits, producers, readers, people, left)
+            return self._record(world, lines, delivering, commits, producers, readers, people, left)
 
     def _rates(self) -> dict[str, float]:
         """Records a second for each pipeline, a third of them aborted: enough within the planned time."""
@@ -263,7 +264,7 @@ class Campaign:
         await_none("process", lambda: [f"{p.pid}: {' '.join(p.cmdline())[:80]}" for p in world.strays()], 120)
         return left
 
-    def _record(self, world, lines, sent, commits, producers, readers, people, left) -> PartRecord:
+    def _record(self, world, lines, delivering, commits, producers, readers, people, left) -> PartRecord:
         stack = world.stack
         specs, compared = [line.deployed() for line in lines], []
         for line in lines:
@@ -287,8 +288,8 @@ class Campaign:
                 for check in verify(ledger, in_postgresql(spec))
                 for fault in check.faults
             ]
-        self._say(f"{sent.name}: the destinations are held against the sinks")
-        found += sent.counted()
+        self._say("comparing the destinations with their sinks")
+        found += [fault for line in delivering for fault in line.counted()]
         # Of what is voided the witness asks nothing, and here only people void anything.
         found += [f"{line.name}: {said}" for line in lines for said in line.voided() if not said.endswith(GIVEN_UP)]
         return PartRecord(
@@ -304,7 +305,7 @@ class Campaign:
             commits=commits.seen,
             operations=people.done,
             comparison=compared,
-            sent=sent.sent(),
+            sent=[record for line in delivering for record in line.sent()],
             left=left,
             history=chain,
             verify=found,

@@ -22,8 +22,8 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from .shapes import LARGE_TEXT, LONG_KEY
 
 PARTITIONS = {"orders": 4, "accounts": 2, "events": 3, "archive": 1}
-SENT = {"sent": 2}
-"""The pipeline with destinations, which the campaign alone has."""
+SENT = {"sent": 2, "routed": 4}
+"""The pipelines with destinations, which only the campaign has."""
 RATES = {"orders": 6_000.0, "accounts": 6_000.0, "events": 5_000.0, "archive": 4_000.0}
 """Records a second that are written, aborted ones too."""
 TRICKLE = 50.0
@@ -335,4 +335,5 @@ MAKES: dict[str, Make] = {
     "events": _event,
     "archive": _document,
     "sent": _sent,
+    "routed": _order,
 }

@@ -1,4 +1,4 @@
-"""The pipeline with destinations: how they are reached, what a person does after a restore, and what they have."""
+"""The pipelines with destinations: how they are reached, what a person does after a restore, and what they have."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import psycopg
 from confluent_kafka.admin import AdminClient
 
-from ratchet import Custom, KafkaTopic
+from ratchet import Custom, KafkaTopic, KafkaTopics
 from ratchet.dev.stack.ports import HOST
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.destination import DeclaredDestination
@@ -24,7 +24,7 @@ from tests.until import until
 from .direct import delete_rows_after
 from .line import GIVEN_UP, CampaignLine
 from .participants import differences
-from .producers import SENT, create_topics
+from .producers import create_topics
 from .record import SentRecord
 
 DATABASE, CATALOG, MARIA = "elsewhere", "lakehouse", "maria"
@@ -34,21 +34,96 @@ FIRST = 20
 """How many differences of a destination are named."""
 
 
-class SentLine(CampaignLine):
-    """The pipeline `sent`, whose destinations are a database and a catalog of the stack's PostgreSQL, a topic of its
-    Kafka, a MariaDB and directories. None of them goes back when a backup comes in place of the ledger.
-    """
+class DeliveringLine(CampaignLine):
+    """A pipeline with destinations, which keep their contents when the ledger is restored from a backup."""
+
+    def __init__(self, name: str, world: World, deployed: Path):
+        super().__init__(name, world.stack, world.holds, deployed)
+        self._destinations = [to for sink in self.spec.sinks for to in sink.destinations]
+        self._to_attach: dict[str, DeclaredDestination] = {}
+
+    def ready(self) -> None:
+        self._make_topics()
+        super().ready()
+
+    def command(self, *said: str, seconds: float = 60, env: dict[str, str] | None = None) -> str:
+        return super().command(*said, seconds=seconds, env={"RATCHET_KAFKA": json.dumps(self._kafka), **(env or {})})
+
+    def restored(self) -> None:
+        super().restored()
+        self._to_attach = {to.address: to for to in self._destinations}
+
+    def attach(self) -> str | None:
+        """Attach one destination that may be ahead of the restored ledger, as documented; None if there is none."""
+        for address, to in [*self._to_attach.items()]:
+            self.command("attach", self.name, address, self._reset(to), "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
+            del self._to_attach[address]
+            return address
+        return None
+
+    def _reset(self, to: DeclaredDestination) -> str:
+        """Remove what ratchet cannot remove from a destination, and return the option for `attach`."""
+        if topics := _topics_of(to):
+            for topic in topics:
+                self._remove(topic)
+            self._make_topics()
+        return "--anew"
+
+    def _reach(self) -> Reach:
+        return Reach(self._url, self._kafka, {})
+
+    def is_drained(self) -> bool:
+        return super().is_drained() and not self._behind()
+
+    def sent(self) -> list[SentRecord]:
+        """What each destination has, held against what readers see in the ledger's database."""
+        return [
+            SentRecord(f"{sink.name} to {to.kind}", other.rows, len(other.said), other.said[:FIRST])
+            for sink, to, other in unlike_all(self.spec, self._reach())
+        ]
+
+    def counted(self) -> list[str]:
+        """What `ratchet verify --destinations` has found, in a line; nothing where it finds nothing."""
+        try:
+            self.command("verify", self.name, "--destinations", seconds=VERIFY_SECONDS)
+        except AssertionError as error:
+            return [f"{self.name}: verify --destinations: {' '.join(str(error).split())}"]
+        return []
+
+    def _behind(self) -> bool:
+        query = (
+            "select from ratchet.destinations d join ratchet.pipelines p using (pipeline) "
+            "where pipeline = %s and (d.step < p.step or d.detached_at is not null)"
+        )
+        return self._ledger.execute(query, [self.name]).fetchone() is not None
+
+    def _make_topics(self) -> None:
+        """Make those that are not there."""
+        topics = [topic for to in self._destinations for topic in _topics_of(to)]
+        create_topics(self._kafka, dict.fromkeys(topics, PARTITIONS))
+
+    def _remove(self, topic: str) -> None:
+        def is_gone() -> bool:
+            with suppress(Exception):
+                for removed in admin.delete_topics([topic]).values():
+                    removed.result(30)
+            return topic not in admin.list_topics(timeout=30).topics
+
+        admin = AdminClient(dict(self._kafka))
+        until(f"topic {topic} is gone", is_gone, 120)
+
+
+class SentLine(DeliveringLine):
+    """The pipeline `sent`, which delivers to PostgreSQL, an Iceberg catalog, Kafka, MariaDB and directories."""
 
     def __init__(self, world: World, deployed: Path, mariadb: MariaDB):
-        (name,) = SENT
-        super().__init__(name, world.stack, world.holds, deployed)
+        super().__init__("sent", world, deployed)
         self._url_there = world.stack.database_url(DATABASE)
         # Airflow's processes come by the proxy.
         self._by_proxy = re.sub(r":\d+/", f":{world.network.proxies['postgres'].port}/", self._url_there)
         mariadb.run("create database sent")
         self._maria = {"login": "debezium", "password": PASSWORD, "port": mariadb.port, "schema": "sent"}
         self._warehouse = f"file://{world.holds}/warehouse"
-        self._to_attach: dict[str, DeclaredDestination] = {}
         self._direct = {sink.into.address for sink in self.spec.sinks if sink.is_direct}
         self._to_replay: dict[int, int] | None = {}
         """The revision at which each transaction differed after a restore; None until that has been looked at."""
@@ -56,7 +131,6 @@ class SentLine(CampaignLine):
     def ready(self) -> None:
         with psycopg.connect(self._url, autocommit=True) as conn:
             conn.execute(f"create database {DATABASE}")
-        self._make_topics()
         at = psycopg.conninfo.conninfo_to_dict(self._by_proxy)
         login = {"host": at["host"], "port": int(at["port"]), "login": at["user"], "password": at["password"]}
         database = {"connection_id": DATABASE, "conn_type": "postgres", **login, "schema": DATABASE}
@@ -71,36 +145,24 @@ class SentLine(CampaignLine):
         reached = json.dumps(
             {DATABASE: {"url": self._url_there}, CATALOG: catalog, MARIA: {"url": HOST, **self._maria}}
         )
-        by = {"RATCHET_CONNECTIONS": reached, "RATCHET_KAFKA": json.dumps(self._kafka)}
-        return super().command(*said, seconds=seconds, env={**by, **(env or {})})
-
-    # After a restore.
+        return super().command(*said, seconds=seconds, env={"RATCHET_CONNECTIONS": reached, **(env or {})})
 
     def restored(self) -> None:
         super().restored()
-        self._to_attach = {to.address: to for sink in self.spec.sinks for to in sink.destinations}
         self._to_replay = None
 
     def attach(self) -> str | None:
-        """Attach one anew that may have steps of the ledger that is gone, as the docs tell people; None if none may.
+        return super().attach() or self._replay_differing()
 
-        A topic that has records is made anew first.
-        """
-        for address, to in [*self._to_attach.items()]:
-            if isinstance(to, KafkaTopic):
-                self._remove(to.name)
-                self._make_topics()
-            if (address in self._direct or isinstance(to, Custom)) and not self._is_detached(address):
-                self.command("detach", self.name, address, "--reason", GIVEN_UP)
-            if isinstance(to, Custom):
-                shutil.rmtree(to.target, ignore_errors=True)
-            if address in self._direct:
-                delete_rows_after(self._head(), to, self._reach().catalogs)
-            how = "--from-here" if address in self._direct else "--anew"
-            self.command("attach", self.name, address, how, "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
-            del self._to_attach[address]
-            return address
-        return self._replay_differing()
+    def _reset(self, to: DeclaredDestination) -> str:
+        if (to.address in self._direct or isinstance(to, Custom)) and not self._is_detached(to.address):
+            self.command("detach", self.name, to.address, "--reason", GIVEN_UP)
+        if isinstance(to, Custom):
+            shutil.rmtree(to.target, ignore_errors=True)
+        if to.address in self._direct:
+            delete_rows_after(self._head(), to, self._reach().catalogs)
+            return "--from-here"
+        return super()._reset(to)
 
     def _replay_differing(self) -> str | None:
         """Replay the transactions whose rows in a direct sink are not the restored ledger's, once for each restore."""
@@ -137,50 +199,14 @@ class SentLine(CampaignLine):
             Endpoint(HOST, **self._maria),
         )
 
-    # What they have.
-
-    def is_drained(self) -> bool:
-        return super().is_drained() and not self._behind()
-
-    def sent(self) -> list[SentRecord]:
-        """What each destination has, held against what readers see in the ledger's database."""
-        return [
-            SentRecord(f"{sink.name} to {to.kind}", other.rows, len(other.said), other.said[:FIRST])
-            for sink, to, other in unlike_all(self.spec, self._reach())
-        ]
-
     def counted(self) -> list[str]:
-        """What `ratchet verify --destinations` has found, in a line; nothing where it finds nothing."""
         with psycopg.connect(self._url) as conn:
-            if wrong := differences(conn):
-                return wrong
-        try:
-            self.command("verify", self.name, "--destinations", seconds=VERIFY_SECONDS)
-        except AssertionError as error:
-            return [f"{self.name}: verify --destinations: {' '.join(str(error).split())}"]
-        return []
-
-    def _behind(self) -> bool:
-        query = (
-            "select from ratchet.destinations d join ratchet.pipelines p using (pipeline) "
-            "where pipeline = %s and (d.step < p.step or d.detached_at is not null)"
-        )
-        return self._ledger.execute(query, [self.name]).fetchone() is not None
-
-    def _make_topics(self) -> None:
-        """Make those that are not there."""
-        topics = [to.name for sink in self.spec.sinks for to in sink.destinations if isinstance(to, KafkaTopic)]
-        create_topics(self._kafka, dict.fromkeys(topics, PARTITIONS))
-
-    def _remove(self, topic: str) -> None:
-        def is_gone() -> bool:
-            with suppress(Exception):
-                for removed in admin.delete_topics([topic]).values():
-                    removed.result(30)
-            return topic not in admin.list_topics(timeout=30).topics
-
-        admin = AdminClient(dict(self._kafka))
-        until(f"topic {topic} is gone", is_gone, 120)
+            wrong = differences(conn)
+        return wrong or super().counted()
 
     def _catalog(self, url: str) -> dict[str, str]:
         return {"type": "sql", "uri": url, "warehouse": self._warehouse}
+
+
+def _topics_of(to: DeclaredDestination) -> tuple[str, ...]:
+    return to.topics if isinstance(to, KafkaTopic | KafkaTopics) else ()

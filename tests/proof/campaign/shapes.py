@@ -119,6 +119,26 @@ def plain_sent_otherwise(key: bytes | None, value: bytes | None) -> Made:
     return plain_sent(key, value, 8, 11)
 
 
+ROUTES = ("routed-even", "routed-odd")
+
+
+def routed_swapped(df: DataFrame) -> dict[str, DataFrame]:
+    """Send even values to the topic for odd ones, and vice versa. A null has no topic."""
+    route = F.when(F.col("v") % 2 == 0, ROUTES[1]).when(F.col("v").isNotNull(), ROUTES[0])
+    return {"routed_rows": df.withColumn("route", route)}
+
+
+def plain_routed(_: bytes | None, value: bytes | None, routes: tuple[str, ...] = ROUTES) -> Made:
+    row = _row(value, k=_text, v=_bigint, note=_text)
+    if row is None:
+        return GIVEN_UP
+    return bad_row("no topic") if row["v"] is None else {"routed_rows": [{**row, "route": routes[row["v"] % 2]}]}
+
+
+def plain_routed_swapped(key: bytes | None, value: bytes | None) -> Made:
+    return plain_routed(key, value, ROUTES[::-1])
+
+
 def events(df: DataFrame, most: int = MOST) -> dict[str, DataFrame]:
     """As many rows as the record says; `v` counts on from row to row, and sums, which are asked for by SQL of a view
     that has the same name in every slice, leave out every third.

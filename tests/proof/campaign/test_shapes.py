@@ -10,7 +10,7 @@ from uuid import uuid4
 
 import pytest
 
-from ratchet import Files, KafkaTopic
+from ratchet import Files, KafkaTopic, KafkaTopics
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
@@ -32,15 +32,16 @@ from tests.until import until
 
 from .line import PIPELINES
 from .producers import PARTITIONS, SENT, Producers, create_topics
+from .shapes import ROUTES
 
 LINES = {**PARTITIONS, **SENT}
-BAD_KINDS = {"events": 1, "archive": 1, "sent": 3}
+BAD_KINDS = {"events": 1, "archive": 1, "sent": 3, "routed": 1}
 
 
 @pytest.fixture(scope="module")
 def produced(kafka) -> dict[str, str]:
     """Client properties; some records of every pipeline are in its topic, and all is decided."""
-    create_topics(kafka.kafka, {**LINES, "sent-last": 2})
+    create_topics(kafka.kafka, {**LINES, **dict.fromkeys(("sent-last", *ROUTES), 2)})
     with Producers(kafka.kafka, 1, dict.fromkeys(LINES, 5_000.0), committed=25_000) as producers:
         producers.wait(60)
     for name in LINES:
@@ -86,7 +87,9 @@ def _with_limiting_destinations(sink, directory):
     if sink.is_direct:
         return sink.model_copy(update={"into": Files(str(directory / sink.name))})
     files = [to.model_copy(update={"name": str(directory / "to")}) for to in sink.destinations if isinstance(to, Files)]
-    return sink.model_copy(update={"to": (*files, *(to for to in sink.destinations if isinstance(to, KafkaTopic)))})
+    return sink.model_copy(
+        update={"to": (*files, *(to for to in sink.destinations if isinstance(to, KafkaTopic | KafkaTopics)))}
+    )
 
 
 def _commit(session, ledger: Ledger, spec: Pipeline, client: Kafka, kafka: dict[str, str], most: int | None) -> int:

@@ -14,7 +14,7 @@ from deltalake import DeltaTable
 from psycopg import sql
 from pyiceberg.catalog import load_catalog
 
-from ratchet import Custom, DeltaLake, Files, Iceberg, KafkaTopic, Pipeline, SqlTable, Table, TwoPhase
+from ratchet import Custom, DeltaLake, Files, Iceberg, KafkaTopic, KafkaTopics, Pipeline, SqlTable, Table, TwoPhase
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.destination import DeclaredDestination
@@ -73,7 +73,12 @@ def _sent(to: DeclaredDestination, columns: list[str], by: Reach) -> Iterator[Ro
         case Table():
             yield from _table(by.databases[to.database], to.name, columns)
         case KafkaTopic():
-            yield from _records(to, columns, by)
+            yield from _records(to.name, columns, by)
+        case KafkaTopics():
+            # A record in the wrong topic must differ from its row, whatever its own value says.
+            at = columns.index(to.by)
+            for topic in to.topics:
+                yield from ((*row[:at], topic, *row[at + 1 :]) for row in _records(topic, columns, by))
         case SqlTable():
             yield from in_mariadb(by.mariadb, f"select {', '.join(columns)} from {to.name}")  # noqa: S608
         case Custom() | TwoPhase():
@@ -98,10 +103,10 @@ def _table(url: str, name: str, columns: list[str]) -> Iterator[Row]:
         yield from conn.execute(query)
 
 
-def _records(to: KafkaTopic, columns: list[str], by: Reach) -> Iterator[Row]:
+def _records(topic: str, columns: list[str], by: Reach) -> Iterator[Row]:
     """Of records that have a position all; of those of a key the last one, as compaction leaves it."""
     last: dict[bytes | None, Row | None] = {}
-    for record in committed(dict(by.kafka), to.name):
+    for record in committed(dict(by.kafka), topic):
         said = json.loads(dict(record.headers)["ratchet"])
         row = json.loads(record.value) if record.value is not None else {}
         row |= {f"_{name}": number for name, number in said.items()}
