@@ -13,7 +13,7 @@ import pytest
 from fastavro import schemaless_reader
 from sqlalchemy import text, update
 
-from ratchet import Append, Avro, Json, KafkaTopic, Pipeline, Topic, Upsert
+from ratchet import Accumulate, Append, Avro, Json, KafkaTopic, Pipeline, Topic, Upsert
 from ratchet.destinations.kafka.avro_schema import record_of, schema_of
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SpecError
 from ratchet.formats.port import Use
@@ -274,6 +274,23 @@ def test_a_destination_is_not_started_where_the_registry_does_not_take_its_schem
 
 
 @pytest.mark.invariant("I1")
+@pytest.mark.all
+def test_a_total_without_a_key_is_one_record_key(ledger, kafka_properties, make_topic):
+    to = KafkaTopic(make_topic(3), format="avro", registry=REGISTRY)
+    total, source = Accumulate("total", max="a bigint", count="n", to=to), Topic("t", value=Json("a bigint"))
+    spec = Pipeline(name="line", source=source, transform="tests.ledger.staging:rows_of", sinks=[total])
+    migrate(ledger.url, [spec])
+    with answering(KNOWN) as server:
+        sent = Sent(ledger, kafka_properties, spec, registries={REGISTRY: server.endpoint})
+        for run, end in (("a", 3), ("b", 10)):
+            sent.log.stable = {0: end, 1: 0}
+            sent.run(run, lambda _, offset: {"a_max": offset, "n": 1, "_all": True})
+    records = sent.records()
+    rows = [read_by(server.sent[0]["schema"], record.value) for record in records]
+    assert {record.key for record in records} == {b"true"}
+    assert [(row["n"], row["a_max"]) for row in rows] == [(3, 2), (10, 9)]
+
+
 def test_a_key_without_a_row_is_a_tombstone_among_avro(ledger, kafka_properties, make_topic):
     to = KafkaTopic(make_topic(3), format="avro", registry=REGISTRY, record="shop.Stock")
     columns = "a bigint, place struct<x: int, inner: struct<y: date not null>>"

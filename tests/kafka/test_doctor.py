@@ -16,7 +16,7 @@ from packaging.requirements import Requirement
 from sqlalchemy import make_url, text
 from typer.testing import CliRunner
 
-from ratchet import Append, Arrivals, Json, Pipeline, Topic, cli
+from ratchet import Append, Arrivals, Committer, Json, Pipeline, Topic, cli
 from ratchet.commands import context as command
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
@@ -109,6 +109,20 @@ def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     absent = {"airflow", "airflow-version", "dag", "destination", "imports", "pool", "spark", "user-code"}
     assert set(found) == set(CODES) - absent
     assert found["retention"][0].what == "Kafka's retention is unlimited"
+
+
+@pytest.mark.parametrize(
+    ("function", "severity", "message"),
+    [
+        ("json:dumps", Severity.OK, "json:dumps can be imported and has the right signature"),
+        ("os:getpid", Severity.FAULT, "committer os:getpid must accept the arguments (batch)"),
+        ("json:absent", Severity.FAULT, "absent"),
+    ],
+)
+def test_user_code_is_checked(function, severity, message):
+    spec = spec_of("t").model_copy(update={"committers": [Committer(function)]})
+    (finding,) = seen(surroundings.checks([], [spec]))["user-code"]
+    assert finding.severity is severity and message in finding.what
 
 
 def test_a_ledger_that_does_not_answer_stops_what_needs_it_and_nothing_else(begun, kafka_properties):

@@ -7,7 +7,7 @@ import pyarrow as pa
 import pytest
 
 from examples import deduplicated, global_count
-from ratchet import Accumulate, DeltaLake, First, Json, Pipeline, Table, Topic, testing
+from ratchet import Accumulate, DeltaLake, First, Iceberg, Json, Pipeline, Table, Topic, testing
 from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.compact import compact
@@ -55,6 +55,21 @@ def test_totals_reach_destinations(sandbox, databases, tmp_path):
     assert DeltaTable(tmp_path / "lake").to_pyarrow_table(columns=["amount_max", "n"]).to_pylist() == [
         {"amount_max": 9, "n": 3}
     ]
+
+
+@pytest.mark.all
+def test_totals_reach_iceberg(sandbox, tmp_path):
+    from pyiceberg.catalog import load_catalog
+
+    properties = {"type": "sql", "uri": f"sqlite:///{tmp_path}/catalog.db", "warehouse": f"file://{tmp_path}"}
+    total = Accumulate("total", max="amount bigint", count="n", to=Iceberg("shop.total", catalog="lake"))
+    spec = global_count.PIPELINE.model_copy(update={"sinks": [total]})
+    box = sandbox(spec, deliver=True, endpoints={"lake": Endpoint("", extra=properties)})
+    box.commit([{"amount": 1}, {"amount": 9}])
+    box.commit([{"amount": 3}])
+    box.replay(1, [{"amount": 1}, {"amount": 2}])
+    table = load_catalog("lake", **properties).load_table("shop.total").scan().to_arrow()
+    assert table.select(["amount_max", "n"]).to_pylist() == [{"amount_max": 3, "n": 3}]
 
 
 @pytest.mark.invariant("I1")

@@ -96,6 +96,17 @@ def test_it_shows_what_a_slice_of_the_same_records_writes(rig, transform):
     assert letters == [(p, o, e, bytes(v)) for p, o, e, v in dead] and len(letters) == (2 if transform is None else 4)
 
 
+@pytest.mark.all
+@pytest.mark.parametrize("transform", [None, Sql(total="select a from records")])
+def test_a_total_without_a_key_is_previewed_before_it_is_merged(rig, transform):
+    topic = rig.topic(2)
+    rig.send(topic, *numbered(range(5)))
+    rig.send(topic, *numbered(range(5, 8)), partition=1)
+    spec = spec_of(topic, transform, "a int", sinks=[Accumulate("total", sum="a int", count="n")])
+    for spark in [rig.spark] if transform else [rig.spark, None]:
+        assert [row["a"] for row in look(rig, spec, spark).sinks["total"]] == list(range(8))
+
+
 def test_the_next_records_follow_what_is_planned_and_any_others_are_named(rig):
     topic = rig.topic(2)
     rig.send(topic, *numbered(range(30)))
