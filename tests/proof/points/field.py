@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -12,9 +13,10 @@ from unittest.mock import patch
 import psycopg
 from psycopg import sql
 
+from ratchet import Pipeline
 from ratchet.dev.stack import Stack
 from ratchet.operate.migrate import migrate
-from ratchet.spec.loading import load_pipelines
+from ratchet.spec.loading import load_pipelines, modules
 from tests.acceptance.runs import LASTING_DAGS
 
 from . import inject
@@ -50,8 +52,7 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
     steered = {"RATCHET_PIPELINES": LINES, ASKED: str(asked), points.DIRECTORY: str(armoury.directory)}
     env = {**steered, **LASTING_DAGS, "PYTHONPATH": str(INJECT)}
     env[f"AIRFLOW_CONN_{CATALOG.upper()}"] = json.dumps({"conn_type": "iceberg", "extra": catalog_in(asked)})
-    with patch.dict(os.environ, steered):
-        specs = load_pipelines()
+    specs = load_specs(asked)
     hook.install(str(armoury.directory), "runner")
     wanted = sorted(names or specs)
 
@@ -76,6 +77,14 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
             for victim in victims.values():
                 victim.__exit__()
             hook.rest()
+
+
+def load_specs(asked: Path) -> dict[str, Pipeline]:
+    """Import the specs again, because those of an earlier stack in this process have that stack's paths."""
+    with patch.dict(os.environ, {"RATCHET_PIPELINES": LINES, ASKED: str(asked)}):
+        for name in modules():
+            sys.modules.pop(name, None)
+        return load_pipelines()
 
 
 def _log_statements(stack: Stack) -> None:
