@@ -104,6 +104,7 @@ def two_phase(reference, directory):
 
 
 @pytest.mark.all
+@pytest.mark.timeout(900)
 def test_the_two_phase_example_passes(tmp_path):
     check_two_phase(two_phase("examples.renamed_files:RenamedFiles", tmp_path), json_lines)
     assert len(list(tmp_path.iterdir())) > 50

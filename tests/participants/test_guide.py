@@ -28,6 +28,7 @@ def test_the_committer_replaces_its_result_at_a_replay(sandbox):
 
 
 @pytest.mark.all
+@pytest.mark.timeout(900)
 def test_the_guides_tests_pass(tmp_path):
     NAMES["test_the_histogram_follows_a_replay"]()
     NAMES["test_the_sink_conforms"](tmp_path)
