@@ -52,6 +52,8 @@ def followed(home: Path, servers: Path) -> Iterator[Followed]:
             "RATCHET_SPARK": stack.spark,
             "RATCHET_AIRFLOW_URL": stack.airflow_url,
         }
+        # PySpark sets this when any earlier test of this process has used Spark Connect.
+        env.pop("SPARK_CONNECT_MODE_ENABLED", None)
         yield Followed(home, env)
 
 

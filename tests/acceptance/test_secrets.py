@@ -164,13 +164,15 @@ def test_no_password_is_in_a_command_line_a_log_a_database_or_a_page(whole, secr
 
 
 @pytest.mark.all
+@pytest.mark.timeout(600)
 def test_no_password_is_shown_by_a_submitted_driver(whole, secret_cold_line: Line):
     stack, _ = whole
     secret_cold_line.publish(50)
     secret_cold_line.hold()
     with Watch() as watch:
         run = secret_cold_line.trigger()
-        driver = secret_cold_line.held()
+        # A submitted driver starts its own JVM.
+        driver = secret_cold_line.held(180)
         shown = shown_by_spark(driver)
         secret_cold_line.release()
         assert secret_cold_line.ended(run, 150) == "success"

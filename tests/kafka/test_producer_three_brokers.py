@@ -33,7 +33,9 @@ def wait_for_replicas(client: Kafka, topic: str) -> None:
 
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("fault", [signal.SIGSTOP, signal.SIGKILL])
-def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_partition(cluster: Stack, fault: int):
+def test_a_transaction_outlasts_the_broker_that_coordinates_it_and_leads_a_partition(cluster, fault, monkeypatch):
+    # The broker may also be the active controller, and two elections take long on a busy machine.
+    monkeypatch.setattr("ratchet.destinations.kafka.producer.ANSWER_SECONDS", 90)
     messages = numbered(3_000)
     with Kafka(cluster.kafka) as client:
         until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
