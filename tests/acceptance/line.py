@@ -104,8 +104,8 @@ class Line(Runs, Shown):
         """Make the next job that starts wait."""
         (self.holds / f"{self.name}.hold").touch()
 
-    def held(self, seconds: float = 90) -> int:
-        """Wait until a job has taken the hold; its process id."""
+    def held(self, seconds: float = 180) -> int:
+        """Wait until a job has taken the hold; its process id. A submitted driver must first start its JVM."""
         found = until("a job is held", lambda: next(self.holds.glob(f"{self.name}.held.*"), None), seconds)
         return int(found.suffix[1:])
 

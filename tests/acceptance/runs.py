@@ -89,10 +89,16 @@ class Runs:
 
     def rest(self) -> None:
         """Pause the maintenance DAG when it has nothing to do."""
-        for paused in (False, True):
-            # Of a DAG that is paused, Airflow looks only every minute whether a run has ended.
-            self.pause(paused, MAINTENANCE)
-            until("maintenance is done", lambda: not self.active(MAINTENANCE, "running"), 240)
+
+        def pause_if_idle() -> bool:
+            # A run that starts just before the pause cannot finish until the DAG is unpaused again.
+            for paused in (False, True):
+                self.pause(paused, MAINTENANCE)
+                if self.active(MAINTENANCE, "running"):
+                    return False
+            return True
+
+        until("maintenance is done", pause_if_idle, 240)
 
     def maintain(self) -> str:
         """Have maintenance done once more, and wait for it; what its task wrote of this pipeline."""

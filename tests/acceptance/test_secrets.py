@@ -171,8 +171,7 @@ def test_no_password_is_shown_by_a_submitted_driver(whole, secret_cold_line: Lin
     secret_cold_line.hold()
     with Watch() as watch:
         run = secret_cold_line.trigger()
-        # A submitted driver starts its own JVM.
-        driver = secret_cold_line.held(180)
+        driver = secret_cold_line.held()
         shown = shown_by_spark(driver)
         secret_cold_line.release()
         assert secret_cold_line.ended(run, 150) == "success"
