@@ -273,7 +273,6 @@ def test_a_destination_is_not_started_where_the_registry_does_not_take_its_schem
     assert sent.records("read_uncommitted") == []
 
 
-@pytest.mark.invariant("I1")
 @pytest.mark.all
 def test_a_total_without_a_key_is_one_record_key(ledger, kafka_properties, make_topic):
     to = KafkaTopic(make_topic(3), format="avro", registry=REGISTRY)
@@ -291,6 +290,7 @@ def test_a_total_without_a_key_is_one_record_key(ledger, kafka_properties, make_
     assert [(row["n"], row["a_max"]) for row in rows] == [(3, 2), (10, 9)]
 
 
+@pytest.mark.invariant("I1")
 def test_a_key_without_a_row_is_a_tombstone_among_avro(ledger, kafka_properties, make_topic):
     to = KafkaTopic(make_topic(3), format="avro", registry=REGISTRY, record="shop.Stock")
     columns = "a bigint, place struct<x: int, inner: struct<y: date not null>>"
