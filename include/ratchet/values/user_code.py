@@ -62,6 +62,7 @@ class UserCode:
         self._jobs = SimpleQueue[Callable[[], None] | None]()
         self._inbox: SimpleQueue[_Request | _Outcome] | None = None
         self._lock = Lock()
+        self._unanswered: set[_Request] = set()
         self._deadline = 0.0
         self._stuck: UserCodeError | None = None
         self._thread = Thread(target=self._run_jobs, name=reference, daemon=True)
@@ -94,8 +95,8 @@ class UserCode:
         inbox = self._inbox = SimpleQueue[_Request | _Outcome]()
         self._deadline = monotonic() + self._limit
         context = copy_context()
-        self._jobs.put(lambda: context.run(_report, inbox, function, arguments))
         try:
+            self._jobs.put(lambda: context.run(_report, inbox, function, arguments))
             outcome = self._serve(label, inbox)
         except BaseException as error:
             if not isinstance(error, UserCodeError):
@@ -103,7 +104,7 @@ class UserCode:
                 self._stuck = UserCodeError(f"{label} was interrupted")
             raise
         finally:
-            self._stop_serving(inbox)
+            self._stop_serving()
         if outcome.error is not None:
             raise self._raised(label, outcome.error, frames_of(outcome.error), function)
         if returns is not None and not isinstance(outcome.value, returns):
@@ -119,8 +120,13 @@ class UserCode:
         with self._lock:
             if self._inbox is None:
                 raise _expired()
+            self._unanswered.add(request)
             self._inbox.put(request)
-        return request.reply.result()
+        try:
+            return request.reply.result()
+        finally:
+            with self._lock:
+                self._unanswered.discard(request)
 
     def error(self, problem: str, function: object) -> UserCodeError:
         """Return an error that points to a function's definition."""
@@ -163,12 +169,13 @@ class UserCode:
                 self._stuck = failure
                 raise failure
 
-    def _stop_serving(self, inbox: SimpleQueue[_Request | _Outcome]) -> None:
+    def _stop_serving(self) -> None:
         with self._lock:
             self._inbox = None
-        while not inbox.empty():
-            if isinstance(message := inbox.get(), _Request):
-                message.reply.set_exception(_expired())
+            # A signal may have arrived just after a request was taken from the inbox.
+            for request in self._unanswered:
+                if not request.reply.done():
+                    request.reply.set_exception(_expired())
 
     def _stack(self) -> list[Frame]:
         frame = sys._current_frames().get(self._thread.ident or 0)  # pyright: ignore[reportPrivateUsage]
