@@ -6,7 +6,7 @@ the sink as it was before the commit changed it.
 
 from __future__ import annotations
 
-from functools import cache, cached_property
+from functools import cached_property, lru_cache
 from typing import Any
 
 from psycopg import sql
@@ -114,7 +114,7 @@ def _state(sink: Keyed, keys: FromClause) -> Query:
     return select(union_all(*parts).subquery("state"))
 
 
-@cache
+@lru_cache(maxsize=128)
 def _touched_state_sql(sink: Keyed, dialect: Dialect) -> str:
     """Compile the query once, because that takes longer than PostgreSQL needs to open the cursor."""
     return str(_state(sink, _touched_keys(sink, bindparam("txid"))).compile(dialect=dialect))
