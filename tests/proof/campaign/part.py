@@ -45,7 +45,8 @@ from .producers import PARTITIONS, SENT, Producers, create_topics
 from .readers import Readers
 from .record import STRUCK, Comparison, FaultRecord, Machine, PartRecord, Readings
 from .restore import Committed, LedgerRestored
-from .sent import DeliveringLine, SentLine
+from .routed import RoutedLine
+from .sent import SentLine
 from .steps import Steps, killed_at_steps
 from .strikes import Hand
 
@@ -115,7 +116,14 @@ class Campaign:
             mariadb = open_.enter_context(MariaDB(self._home.resolve() / f"mariadb-{os.getpid()}", for_debezium=False))
             sent = open_.enter_context(SentLine(world, deployed, mariadb))
             lines = [open_.enter_context(CampaignLine(name, stack, world.holds, deployed)) for name in PARTITIONS]
-            delivering = [sent, open_.enter_context(DeliveringLine("routed", world, deployed))]
+
+            def restored(lost: Committed) -> None:
+                readers.restored(lost)
+                for line in lines:
+                    line.restored()
+
+            restore = LedgerRestored(stack, restored)
+            delivering = [sent, open_.enter_context(RoutedLine(world, deployed, restore))]
             lines += delivering
             for line in lines:
                 line.ready()
@@ -129,12 +137,6 @@ class Campaign:
                     # Of a line that has never run, maintenance knows nothing.
                     line.trigger()
 
-                def restored(lost: Committed) -> None:
-                    readers.restored(lost)
-                    for line in lines:
-                        line.restored()
-
-                restore = LedgerRestored(stack, restored)
                 self._strike(world, steps, restore, commits, people, producers)
             self._say(f"{self._struck()} faults are over; what is left is committed")
             left = self._drain(world, lines)

@@ -36,6 +36,8 @@ class LedgerRestored:
     def __init__(self, stack: Stack, tell: Callable[[Committed], None]):
         self._stack, self._tell = stack, tell
         self._ledger = urlsplit(stack.ledger_url).path.lstrip("/")
+        self.lost: list[tuple[str, int, range]] = []
+        """The pipeline, partition and offsets of the commits that each restore has lost."""
 
     def strike(self) -> None:
         try:
@@ -58,8 +60,9 @@ class LedgerRestored:
                     self._close(conn, self._ledger)
                     conn.execute(_named("alter database {} rename to {}", self._ledger, LOST))
                 self._open(conn, LOST)
-                with psycopg.connect(self._stack.database_url(LOST)) as lost:
-                    committed = {(name, partition): offset for name, partition, offset in lost.execute(_COMMITTED)}
+                committed, kept = self._committed(LOST), self._committed(BACKUP)
+                lost = [(*of, range(kept.get(of, 0), until)) for of, until in committed.items()]
+                self.lost += [one for one in lost if one not in self.lost]
                 # Before anybody can see that it is gone.
                 self._tell(committed)
                 conn.execute(_named("alter database {} rename to {}", BACKUP, self._ledger))
@@ -67,6 +70,10 @@ class LedgerRestored:
             conn.execute(_named("drop database if exists {} with (force)", LOST))
             return True
         return False
+
+    def _committed(self, database: str) -> Committed:
+        with psycopg.connect(self._stack.database_url(database)) as conn:
+            return {(name, partition): offset for name, partition, offset in conn.execute(_COMMITTED)}
 
     def _give_up(self) -> None:
         """Nothing is different from before."""

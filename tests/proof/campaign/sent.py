@@ -56,10 +56,13 @@ class DeliveringLine(CampaignLine):
     def attach(self) -> str | None:
         """Attach one destination that may be ahead of the restored ledger, as documented; None if there is none."""
         for address, to in [*self._to_attach.items()]:
-            self.command("attach", self.name, address, self._reset(to), "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
+            self._attach(to)
             del self._to_attach[address]
             return address
         return None
+
+    def _attach(self, to: DeclaredDestination) -> None:
+        self.command("attach", self.name, to.address, self._reset(to), "--reason", GIVEN_UP, seconds=ATTACH_SECONDS)
 
     def _reset(self, to: DeclaredDestination) -> str:
         """Remove what ratchet cannot remove from a destination, and return the option for `attach`."""

@@ -16,6 +16,7 @@ from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote
 from tests.ledger.staging import SPEC, Log, a_try, appended, committed, planned, start, vote_of, write_all
 from tests.ledger.test_spec_changes import WIDER, wider_rows
+from tests.proof.witness.outside import Restores
 
 from .restore import LedgerRestored
 
@@ -38,6 +39,7 @@ def test_what_was_committed_since_is_gone_told_and_committed_again(scratch):
                 lost = committed(ledger, Log(stable={0: 30, 1: 5}), "b")
                 restore.heal()
                 assert told.pop() == {("line", 0): 30, ("line", 1): 5} and not told
+                assert sorted(restore.lost, key=str) == [("line", 0, range(20, 30)), ("line", 1, range(5))]
                 assert appended(ledger) == planned(first)
             again = committed(ledger, Log(stable={0: 30, 1: 5}), "c")
             assert again.claim.txid == lost.claim.txid == 2
@@ -78,3 +80,12 @@ def test_a_backup_from_before_a_migration_is_migrated_again_and_a_late_job_chang
         assert isinstance(commit(ledger, WIDER, begun.claim), Committed)
         assert appended(ledger) == planned(first, begun)
         assert [fault for check in verify(ledger, WIDER) for fault in check.faults] == []
+
+
+def test_a_restore_explains_only_skipped_transactions_and_one_more_copy_of_lost_records():
+    restores = Restores({7}, [(0, range(20, 30)), (0, range(25, 40))])
+    assert [restores.explains_missing({"_txid": txid}) for txid in (6, 7, 8)] == [False, True, False]
+    copies = {(0, 19): 0, (0, 20): 1, (0, 29): 2, (0, 30): 1, (0, 40): 0, (1, 25): 0}
+    for (partition, offset), allowed in copies.items():
+        row = {"_partition": partition, "_offset": offset}
+        assert [times for times in (1, 2, 3) if restores.explains_extra(row, times)] == [*range(1, allowed + 1)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 import psycopg
@@ -27,6 +27,24 @@ Row = tuple[object, ...]
 
 
 @dataclass(frozen=True)
+class Restores:
+    """The documented effects of ledger restores on topics that were then attached with `--from-here`."""
+
+    skipped: Collection[int] = ()
+    """The txids that were not delivered."""
+    lost: Sequence[tuple[int, range]] = ()
+    """The source partition and offsets of lost commits, whose records stay in the topics."""
+
+    def explains_missing(self, row: Mapping[str, object]) -> bool:
+        return row["_txid"] in self.skipped
+
+    def explains_extra(self, row: Mapping[str, object], times: int) -> bool:
+        return times <= sum(
+            row["_partition"] == partition and row["_offset"] in offsets for partition, offsets in self.lost
+        )
+
+
+@dataclass(frozen=True)
 class Reach:
     """By what they are read: the ledger's URL, URLs of databases and properties of catalogs by connection, Kafka's."""
 
@@ -35,6 +53,7 @@ class Reach:
     databases: Mapping[str, str]
     catalogs: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     mariadb: Endpoint | None = None
+    restores: Restores | None = None
 
 
 @dataclass(frozen=True)
@@ -54,8 +73,13 @@ def unlike(sink: Sink, to: DeclaredDestination, by: Reach) -> Unlike:
         columns = [c for c in columns if c not in ("_partition", "_offset")]
     here = Counter(_table(by.ledger_url, ".".join(sink.table), columns))
     there = Counter(_sent(to, columns, by))
-    lacks = [f"{to.address} lacks {row}, {n} times" for row, n in (here - there).items()]
-    too_many = [f"{to.address} has {row}, {n} times too often" for row, n in (there - here).items()]
+    missing, extra = here - there, there - here
+    if restores := by.restores:
+        named = {row: dict(zip(columns, row, strict=True)) for row in (*missing, *extra)}
+        missing = {row: n for row, n in missing.items() if not restores.explains_missing(named[row])}
+        extra = {row: n for row, n in extra.items() if not restores.explains_extra(named[row], n)}
+    lacks = [f"{to.address} lacks {row}, {n} times" for row, n in missing.items()]
+    too_many = [f"{to.address} has {row}, {n} times too often" for row, n in extra.items()]
     return Unlike(there.total(), lacks + too_many)
 
 
