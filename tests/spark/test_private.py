@@ -166,7 +166,7 @@ CASES = {
         before=MINE.format("constraint once unique"),
     ),
     "a check constraint": Case(
-        "CheckViolation (23514), schema public, table mine, constraint short",
+        "sink 'mine' cannot hold the row: it violates check constraint 'short'",
         sinks=OWN,
         before=MINE.format("constraint short check (length(b) < 3)"),
     ),

@@ -47,8 +47,8 @@ class TestColumnar(Conformance):
 
     @pytest.mark.parametrize("version", [11, 12])
     def test_brokers_that_know_topics_by_name_only(self, kafka_properties, everything, monkeypatch, version):
-        monkeypatch.setitem(wire._HIGHEST, wire.FetchRequest, version)
-        monkeypatch.setitem(wire._HIGHEST, wire.MetadataRequest, 9)
+        monkeypatch.setitem(wire.Connection._HIGHEST, wire.FetchRequest, version)
+        monkeypatch.setitem(wire.Connection._HIGHEST, wire.MetadataRequest, 9)
         found = checked(ColumnarSource(kafka_properties), everything.ranges)
         assert Counter(found) == Counter(everything.records)
 
