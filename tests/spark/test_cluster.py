@@ -240,6 +240,9 @@ def test_of_a_task_that_runs_twice_by_speculation_and_stages_twice_one_attempt_i
             "spark.speculation.interval": "100ms",
             "spark.speculation.quantile": "0.5",
             "spark.speculation.minTaskRuntime": "100ms",
+            # By default Spark waits several times as long as the other task took, which is minutes on a busy machine.
+            "spark.speculation.multiplier": "0.1",
+            "spark.speculation.efficiency.enabled": "false",
         }
     )
     tasks = [job.held(0, attempt_number) for attempt_number in (0, 1)]

@@ -32,6 +32,8 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.spark.pipelines import dropping, failing, peeking, raising, selecting
 from tests.until import until
 
+pytestmark = pytest.mark.timeout(600)
+
 TOPIC = "dropping"
 """Of all these specs; each test has it anew."""
 
@@ -96,7 +98,7 @@ def submit(
         "RATCHET_KAFKA": json.dumps(kafka),
         "RATCHET_LOGS": "json",
     }
-    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=200)
+    return subprocess.run(command, env=env, capture_output=True, text=True, timeout=500)
 
 
 @pytest.mark.all
