@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.until import until
+
 from .field import Field, field
 from .points import Point
 from .sidebyside import side_by_side
@@ -126,6 +128,7 @@ def test_of_two_lines_one_behind_the_other_the_second_has_each_record_of_the_fir
     grounds: Field, outcomes: list[Outcome]
 ):
     first, second = grounds.victims["chained"], grounds.victims["onward"]
+    until("the second pipeline has caught up", lambda: second.unrest() is None, 300)
     assert outcomes and first.faults() == second.faults() == []
     sent, taken = (sorted(of.rows_in(f"public.{of.name}_rows")) for of in (first, second))
     assert len(sent) > 400

@@ -73,12 +73,18 @@ class Trial:
             self._armed[self.armoury.arm(self.line.name, point)] = _Armed(point)
         try:
             scenarios_of(self.line.name)[self.scenario](self.line)
-            unrest = self._wait()
+            ends, unrest = self.line.ends(), self._wait()
         finally:
             for ticket in self._armed:
                 self.armoury.disarm(self.line.name, ticket)
             self.line.forget()
-        return [f"not finished within {SECONDS} s: {unrest}"] if unrest else self.line.faults()
+        while not unrest:
+            faults = self.line.faults()
+            if not faults or self.line.ends() == ends:
+                return faults
+            # Another pipeline feeds this topic, and records that arrived during the check only seem to be lost.
+            ends, unrest = self.line.ends(), self._wait()
+        return [f"not finished within {SECONDS} s: {unrest}"]
 
     def _wait(self) -> str | None:
         """What is left to do at the end, in a line; None if nothing is."""

@@ -127,13 +127,16 @@ class Victim(Line):
 
     # Whether it is whole.
 
+    def ends(self) -> dict[int, int]:
+        """Return the last stable offset of each partition of its topic."""
+        with Kafka(self._kafka) as kafka:
+            return dict(kafka.offsets(self.name).stable)
+
     def unrest(self) -> str | None:
         """What is still to be done, in a line; None if nothing is: all is committed, no run is active."""
         if self.unfinished():
             return f"{self.unfinished()} transactions are unfinished"
-        with Kafka(self._kafka) as kafka:
-            ends = kafka.offsets(self.name).stable
-        planned = self._planned()
+        ends, planned = self.ends(), self._planned()
         waiting = {partition: end for partition, end in ends.items() if planned.get(partition, 0) != end}
         if waiting:
             return f"records wait up to {waiting}, planned are {planned}"
