@@ -26,7 +26,7 @@ class People:
 
     By the command transactions are replayed, aborted and voided, and voided ones replayed; specs change, with and
     without columns, and back. First of all a line that is halted is retried, what is left of a deployment done, and
-    what has steps of a ledger that is gone attached anew.
+    destinations are attached after a ledger restore.
     """
 
     lines: list[CampaignLine]
@@ -52,7 +52,7 @@ class People:
                         self._do("switch path", CampaignLine.switch_path, line)
                     self._do("finish deploying", CampaignLine.finish_deploying, line)
                     self._do("retry", CampaignLine.retry_halted, line)
-                    self._do("attach anew", lambda line: line.attach(), line)
+                    self._do("attach", lambda line: line.attach(), line)
                 line = self.random.choice(self.lines)
                 what, do = self.random.choice(
                     [

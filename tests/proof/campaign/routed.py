@@ -19,7 +19,10 @@ _POSITION = """
 
 
 class RoutedLine(DeliveringLine):
-    """Follows the runbook after a restore: the topics keep their records and are attached with `--from-here`."""
+    """After a restore, the topics keep their records and are attached with `--from-here`.
+
+    The runbook pauses the pipeline first. Here it keeps running, so the attach can skip commits, which are recorded.
+    """
 
     def __init__(self, world: World, deployed: Path, restore: LedgerRestored):
         super().__init__("routed", world, deployed)
