@@ -45,8 +45,13 @@ def imports(recorded: Iterable[str]) -> Surface:
     return surface
 
 
+def _existing(modules: Iterable[str]) -> Iterator[str]:
+    # An earlier release lacks the newer modules. One that was removed is found through its recorded paths.
+    return filter(find_spec, modules)
+
+
 def _exports() -> Iterator[str]:
-    for module in map(import_module, EXPORTING_MODULES):
+    for module in map(import_module, _existing(EXPORTING_MODULES)):
         for name in module.__all__:
             yield f"{module.__name__}:{name}"
             if callable(value := getattr(module, name)):
@@ -54,8 +59,7 @@ def _exports() -> Iterator[str]:
 
 
 def _extension_api() -> Iterator[str]:
-    # An earlier release lacks the newer modules. One that was removed is found through its recorded paths.
-    for module in filter(find_spec, EXTENSION_MODULES):
+    for module in _existing(EXTENSION_MODULES):
         for name in _defined(ast.parse(inspect.getsource(import_module(module))).body):
             yield f"{module}:{name}"
             value = resolve_name(f"{module}:{name}")
