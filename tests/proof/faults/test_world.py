@@ -41,6 +41,7 @@ def test_a_server_that_is_killed_is_another_process_when_it_is_healed(world: Wor
     killed, before = fault(world, f"{NAMES[server]} killed"), world.process(server)
     killed.strike()
     assert not before.is_running()
+    assert before not in world.strays()
     killed.heal()
     killed.heal()
     assert world.process(server) != before

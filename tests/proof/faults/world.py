@@ -116,11 +116,14 @@ class World:
     def strays(self) -> list[psutil.Process]:
         """What a server has left behind, and what stands still."""
         # Whatever was started from here shares the mount that nobody else sees.
-        ours, known = os.readlink("/proc/thread-self/ns/mnt"), [self.process(server) for server in self.servers]
-        mine = psutil.Process()
-        # The ledger of other tests, which may be started amid these.
-        others = [child for child in mine.children() if child.name() == "postgres" and child not in known]
-        known = [*known, *(child for server in (*known, *others) for child in server.children(recursive=True))]
+        ours, mine = os.readlink("/proc/thread-self/ns/mnt"), psutil.Process()
+        servers, known = self.stack.pids().values(), []
+        for child in mine.children():
+            # A server can exit at any time, as Airflow's do when they lose PostgreSQL.
+            with suppress(psutil.NoSuchProcess):
+                # Other tests may start a PostgreSQL of their own meanwhile.
+                if child.pid in servers or child.name() == "postgres":
+                    known += child.children(recursive=True)
         found = []
         for process in psutil.process_iter():
             with suppress(psutil.NoSuchProcess, OSError):
