@@ -1,0 +1,55 @@
+"""The runbook's steps for an Append sink's topics after the ledger is restored from a backup."""
+
+import json
+from collections import Counter
+from dataclasses import replace
+
+import pytest
+
+from ratchet import Append, Json, KafkaTopic, KafkaTopics, Pipeline, Topic
+from ratchet.errors import MarkMoved
+from ratchet.ledger.connection import Ledger
+from ratchet.operate.destinations import How, attach
+
+from .sent import read, sending
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("routed", [False, True], ids=["KafkaTopic", "KafkaTopics"])
+def test_attaching_before_the_next_run_repeats_lost_commits_and_skips_nothing(
+    routed, databases, ledger_url, kafka_properties, make_topic
+):
+    def row(partition, offset):
+        return {"k": topics[offset % len(topics)], "a": 100 * partition + offset}
+
+    def received():
+        return Counter(json.loads(record.value)["a"] for topic in topics for record in read(kafka_properties, topic))
+
+    def committed(pipeline):
+        return Counter(values[-1] for values in pipeline.rows())
+
+    topics = [make_topic(3) for _ in range(2 if routed else 1)]
+    to = KafkaTopics(topics, by="k") if routed else KafkaTopic(topics[0])
+    spec = Pipeline(
+        name="line",
+        source=Topic("t", value=Json("a bigint")),
+        transform="tests.ledger.staging:rows_of",
+        sinks=[Append("entries", columns="k string, a bigint", to=to)],
+        max_records=20,
+    )
+    with Ledger(ledger_url) as ledger:
+        original = sending(ledger, kafka_properties, spec)
+        original.run("before the backup", row)
+        kept = committed(original)
+    with databases.backup(ledger_url) as url, Ledger(url) as backup, Ledger(ledger_url) as ledger:
+        original, restored = replace(original, ledger=ledger), replace(original, ledger=backup)
+        original.run("lost", row)
+        lost = committed(original) - kept
+        with pytest.raises(MarkMoved):
+            restored.look()
+        attach(backup, spec, to.address, How.FROM_HERE, "restored", "a test", restored.opens)
+        assert received() == kept + lost
+        restored.run("the same records again", row)
+        restored.run("new records", row)
+        assert (len(kept), len(lost), len(committed(restored))) == (20, 20, 60)
+        assert received() == committed(restored) + lost
