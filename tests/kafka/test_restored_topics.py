@@ -15,9 +15,9 @@ from .sent import read, sending
 
 
 @pytest.mark.all
-@pytest.mark.parametrize("routed", [False, True], ids=["KafkaTopic", "KafkaTopics"])
+@pytest.mark.parametrize(("routed", "lost_commits"), [(False, 1), (True, 3)], ids=["KafkaTopic", "KafkaTopics"])
 def test_attaching_before_the_next_run_repeats_lost_commits_and_skips_nothing(
-    routed, databases, ledger_url, kafka_properties, make_topic
+    routed, lost_commits, databases, ledger_url, kafka_properties, make_topic
 ):
     def row(partition, offset):
         return {"k": topics[offset % len(topics)], "a": 100 * partition + offset}
@@ -43,13 +43,15 @@ def test_attaching_before_the_next_run_repeats_lost_commits_and_skips_nothing(
         kept = committed(original)
     with databases.backup(ledger_url) as url, Ledger(url) as backup, Ledger(ledger_url) as ledger:
         original, restored = replace(original, ledger=ledger), replace(original, ledger=backup)
-        original.run("lost", row)
+        for number in range(lost_commits):
+            original.run(f"lost {number}", row)
         lost = committed(original) - kept
         with pytest.raises(MarkMoved):
             restored.look()
         attach(backup, spec, to.address, How.FROM_HERE, "restored", "a test", restored.opens)
         assert received() == kept + lost
-        restored.run("the same records again", row)
+        for number in range(lost_commits):
+            restored.run(f"repeated {number}", row)
         restored.run("new records", row)
-        assert (len(kept), len(lost), len(committed(restored))) == (20, 20, 60)
+        assert (len(kept), len(lost), len(committed(restored))) == (20, 20 * lost_commits, 20 * (lost_commits + 2))
         assert received() == committed(restored) + lost
