@@ -12,6 +12,7 @@ import shutil
 import sys
 import time
 from pathlib import Path
+from random import Random
 
 from rich.console import Console
 
@@ -20,7 +21,7 @@ from tests.proof.parts import Part, wide_console
 
 from .catalogue import Catalogue, derive
 from .field import field
-from .killing import Killing
+from .killing import Agenda, Killing
 from .points import Point
 from .report import Report
 from .results import Result, Results
@@ -32,7 +33,7 @@ SECONDS = 38 * 60
 
 def main() -> int:
     """The exit status: 1 if something is lost, doubled, unfinished, written past the hook, or never reached."""
-    console, deadline = wide_console(), time.monotonic() + SECONDS
+    console = wide_console()
     part = Part.asked()
     results = Results(part)
     listed = STATE / f"catalogue-{results.commit}.json"
@@ -46,7 +47,7 @@ def main() -> int:
     left = [p for p in todo if os.environ.get("POINT") or p not in results.done()]
     console.print(f"{len(catalogue.reached)} points and sides, {len(todo)} in this part, {len(left)} to be killed")
     if left:
-        _kill(catalogue, results, part, left, deadline, console)
+        _kill(catalogue, results, part, left, time.monotonic() + SECONDS, console)
     report = Report(catalogue, results)
     report.show(console)
     saved = STATE / f"report-{results.commit}-{part.seed}.json"
@@ -86,21 +87,23 @@ def _derive(listed: Path, console: Console) -> bool:
 def _kill(
     catalogue: Catalogue, results: Results, part: Part, left: list[Point], deadline: float, console: Console
 ) -> None:
-    started = time.monotonic()
-    with field(_fresh(f"{part.number}-of-{part.of}")) as grounds:
-        killing = Killing(grounds, catalogue, results, left)
+    """Start new servers as long as points are left: some are passed only in a pipeline's first run."""
+    started, agenda = time.monotonic(), Agenda(catalogue, list(left), Random(part.seed))
+    bad: list[Result] = []
 
-        def tell(found: list[Result]) -> None:
-            killed = [result for result in found if result.fired]
-            minutes = (time.monotonic() - started) / 60
-            slowest = max((r.seconds or 0 for r in killed), default=0)
-            said = f"{len(killed)} killed, all whole again after {slowest:.0f} s"
-            for bad in found[:1]:
-                said = bad.state if bad.is_bad else said
-            where = f"{found[0].line} {found[0].scenario}" if found else ""
-            console.print(f"{minutes:5.1f} min, {len(killing.agenda.todo):4} to go: {where}: {said}", markup=False)
+    def tell(found: list[Result]) -> None:
+        killed = [result for result in found if result.fired]
+        bad.extend(result for result in found if result.is_bad)
+        minutes = (time.monotonic() - started) / 60
+        slowest = max((r.seconds or 0 for r in killed), default=0)
+        said = found[0].state if found[0].is_bad else f"{len(killed)} killed, all whole again after {slowest:.0f} s"
+        where = f"{found[0].line} {found[0].scenario}"
+        console.print(f"{minutes:5.1f} min, {len(agenda.todo):4} to go: {where}: {said}", markup=False)
 
-        killing.run(tell, deadline)
+    # After a failure the servers' files are kept for inspection.
+    while not agenda.is_done() and not bad and time.monotonic() < deadline:
+        with field(_fresh(f"{part.number}-of-{part.of}")) as grounds:
+            Killing(grounds, agenda, results).run(tell, deadline)
 
 
 def _fresh(name: str) -> Path:

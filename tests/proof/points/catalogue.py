@@ -13,21 +13,22 @@ from pathlib import Path
 
 from .field import Field
 from .points import Point, is_killable, read_trace
+from .scenarios import FIRST
 from .sidebyside import side_by_side
 from .trial import MINUTE, QUIET, Trial
 from .written import Logged, group_points, group_writes, unseen
 
 SEQUENCES: dict[str, tuple[str, ...]] = {
-    "connect_1": ("flow", "revised", "released", "refused", "gated", "lost"),
-    "connect_2": ("flow", "halved", "left", "voided", "forgotten"),
-    "connect_3": ("failed", "grown", "late", "aborted", "retried"),
-    "compacting": ("flow", "lost"),
-    "sending": ("flow", "revised", "released"),
-    "direct": ("flow", "revised", "released"),
-    "keyed_1": ("flow", "rekeyed"),
-    "keyed_2": ("flow", "rekeyed"),
-    "chained": ("flow", "released"),
-    "submit": ("alone", "refused", "failed"),
+    "connect_1": (FIRST, "flow", "revised", "released", "refused", "gated", "lost"),
+    "connect_2": (FIRST, "halved", "left", "voided", "forgotten"),
+    "connect_3": (FIRST, "failed", "grown", "late", "aborted", "retried"),
+    "compacting": (FIRST, "flow", "lost"),
+    "sending": (FIRST, "flow", "revised", "released"),
+    "direct": (FIRST, "flow", "revised", "released"),
+    "keyed_1": (FIRST, "flow", "rekeyed"),
+    "keyed_2": (FIRST, "rekeyed"),
+    "chained": (FIRST, "flow", "released"),
+    "submit": (FIRST, "alone", "refused", "failed"),
 }
 """What each pipeline is asked to do, one after the other: every scenario of every shape."""
 
@@ -52,6 +53,15 @@ class Catalogue:
     @classmethod
     def load(cls, file: Path) -> Catalogue:
         return cls({Point(row["name"], row["side"]): row["reached"] for row in json.loads(file.read_text())})
+
+    def routes(self, point: Point) -> dict[str, int]:
+        """Return where to arm a point. A first run is listed only if no repeatable scenario passes the point."""
+        reached = self.reached[point]
+        return {key: count for key, count in reached.items() if not key.endswith(f":{FIRST}")} or reached
+
+    def needs_first_run(self, point: Point) -> bool:
+        """Whether only a pipeline that has never run passes the point."""
+        return all(key.endswith(f":{FIRST}") for key in self.reached[point])
 
     def shuffled(self, seed: int) -> list[Point]:
         """Every point, in the order in which the seed has them."""

@@ -15,13 +15,14 @@ from psycopg import sql
 
 from ratchet import Pipeline
 from ratchet.dev.stack import Stack
+from ratchet.dev.stack.server import Server
 from ratchet.operate.migrate import migrate
 from ratchet.spec.loading import load_pipelines, modules
 from tests.acceptance.runs import LASTING_DAGS
 
 from . import inject
 from .inject.ratchet_points import hook, points
-from .lines.shape import CATALOG, GATE, catalog_in
+from .lines.shape import CATALOG, GATE, catalog_in, databases_of
 from .points import Armoury
 from .transforms import ASKED
 from .victim import LINES, Victim
@@ -45,7 +46,7 @@ class Field:
 def field(home: Path, names: set[str] | None = None, *, traced: bool = False) -> Iterator[Field]:
     """The stack below `home`, ended with the block; `names` of the pipelines, by default all.
 
-    Where it is `traced`, PostgreSQL writes down each statement in the ledger's database from now on.
+    Where it is `traced`, PostgreSQL writes down each statement in the ledger's and the destinations' databases.
     """
     armoury, asked = Armoury(home / "faults"), home / "asked"
     asked.mkdir(parents=True, exist_ok=True)
@@ -55,19 +56,29 @@ def field(home: Path, names: set[str] | None = None, *, traced: bool = False) ->
     specs = load_specs(asked)
     hook.install(str(armoury.directory), "runner")
     wanted = sorted(names or specs)
+    databases = sorted(name for spec in specs.values() for name in databases_of(spec))
+
+    def add_connections(server: Server) -> None:
+        if ledger := server.env.get("AIRFLOW_CONN_RATCHET_LEDGER"):
+            for name in databases:
+                server.env[f"AIRFLOW_CONN_{name.upper()}"] = json.dumps({**json.loads(ledger), "schema": name})
 
     def prepare(stack: Stack) -> None:
         migrate(stack.ledger_url, specs.values())
         with psycopg.connect(stack.ledger_url, autocommit=True) as conn:
             gate = sql.SQL("create table if not exists {} (line text, until timestamptz)")
             conn.execute(gate.format(sql.Identifier(GATE)))
-            conn.execute("create schema if not exists elsewhere")
+            for name in databases:
+                conn.execute(sql.SQL("create database {}").format(sql.Identifier(name)))
+                with psycopg.connect(stack.database_url(name)) as destination:
+                    destination.execute("create schema elsewhere")
         if traced:
             armoury.trace.touch()
-            _log_statements(stack)
+            _log_statements(stack, ["ratchet", *databases])
 
     here = patch.dict(os.environ, {ASKED: str(asked)})
-    with here, Stack(home / "stack", env=env, before_airflow=prepare, say=lambda _: None) as stack:
+    servers = Stack(home / "stack", env=env, before_airflow=prepare, say=lambda _: None, alter=add_connections)
+    with here, servers as stack:
         victims = {name: Victim(name, stack.ledger_url, stack.kafka, stack.airflow_url, asked, env) for name in wanted}
         try:
             for victim in victims.values():
@@ -87,8 +98,9 @@ def load_specs(asked: Path) -> dict[str, Pipeline]:
         return load_pipelines()
 
 
-def _log_statements(stack: Stack) -> None:
+def _log_statements(stack: Stack, databases: list[str]) -> None:
     with psycopg.connect(stack.database_url("postgres"), autocommit=True) as conn:
         conn.execute("alter system set log_line_prefix = '%p|%d|%a> '")
         conn.execute("select pg_reload_conf()")
-        conn.execute("alter database ratchet set log_statement = 'all'")
+        for name in databases:
+            conn.execute(sql.SQL("alter database {} set log_statement = 'all'").format(sql.Identifier(name)))

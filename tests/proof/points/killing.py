@@ -13,11 +13,14 @@ from .catalogue import Catalogue, shape_of
 from .field import Field
 from .points import Point
 from .results import Result, Results
+from .scenarios import FIRST
 from .sidebyside import side_by_side
 from .trial import Outcome, Trial
 
 TOGETHER = 2
 """So many points of one role are armed at once for a pipeline: a task has three tries."""
+TOGETHER_AT_FIRST = 4
+"""The same limit in a pipeline's first run, which cannot be repeated without new servers."""
 ATTEMPTS = 6
 """A point that nobody has come to in so many trials is given up, and fails the run."""
 ALONE_FROM = 3
@@ -40,6 +43,8 @@ class Agenda:
     _taken: set[Point] = field(default_factory=set)
     _lines: set[str] = field(default_factory=set)
     """The pipelines that are at work."""
+    _used: set[str] = field(default_factory=set)
+    """The pipelines that have run on the current servers."""
     _missed: Counter[tuple[Point, str]] = field(default_factory=Counter)
     """{(point, "shape:scenario"): how often nobody came to it there}."""
 
@@ -48,6 +53,7 @@ class Agenda:
         with self._lock:
             self._lines.add(line)
             free = [p for p in self.todo if p not in self._taken]
+            free.sort(key=lambda point: not self.catalogue.needs_first_run(point))
             first = next((p for p in free if self._due(p, line)), None)
             if first is None:
                 return None
@@ -56,6 +62,7 @@ class Agenda:
             points = [first]
             if self.attempts[first] < ALONE_FROM:
                 points += self._beside(first, free, line, scenario)
+            self._used.add(line)
             self._taken.update(points)
             self.attempts.update(points)
             return scenario, points
@@ -77,6 +84,10 @@ class Agenda:
         with self._lock:
             self._lines.discard(line)
 
+    def start_anew(self) -> None:
+        """Note that the servers are new, so that every pipeline has its first run ahead of it."""
+        self._used.clear()
+
     def is_done(self) -> bool:
         return not self.todo
 
@@ -90,7 +101,7 @@ class Agenda:
         What a pipeline passes only once in its life it passes nowhere else again, however often it is asked.
         """
         shapes = {shape_of(other) for other in self._lines}
-        keys = [key for key in self.catalogue.reached[point] if key.partition(":")[0] in shapes]
+        keys = [key for key in self.catalogue.routes(point) if key.partition(":")[0] in shapes]
         least = min((self._missed[point, key] for key in keys), default=0)
         return {
             scenario: count
@@ -103,17 +114,23 @@ class Agenda:
         if point.role == "trigger" and any(p.role == "trigger" for p in self._taken):
             # It takes the waits of every pipeline with it, and half a minute to come back.
             return {}
-        by = self.catalogue.reached[point]
+        if line in self._used and self.catalogue.needs_first_run(point):
+            return {}
+        by = self.catalogue.routes(point)
         return {key.removeprefix(shape): count for key, count in by.items() if key.startswith(shape)}
 
     def _beside(self, first: Point, free: list[Point], line: str, scenario: str) -> list[Point]:
         """Others that are reached on the same way, each role with as many as it has tries for."""
         of_role, found = Counter([first.role]), []
+        together = TOGETHER_AT_FIRST if scenario == FIRST else TOGETHER
         for point in free:
-            room = 1 if point.role in ("trigger", "maintenance", "command") else TOGETHER
+            room = 1 if point.role in ("trigger", "maintenance", "command") else together
             fits = point != first and of_role[point.role] < room and self.attempts[point] < ALONE_FROM
             # Where the job that holds the line up is killed, nobody has to wait.
             if {point.role, *of_role} >= {"trigger"} and UPSTREAM & {point.role, *of_role}:
+                fits = False
+            # A killed `ratchet release` requests nothing, so no task would reach its point.
+            if scenario == "released" and "command" in (first.role, point.role):
                 fits = False
             if fits and scenario in self._due(point, line):
                 of_role[point.role] += 1
@@ -122,16 +139,16 @@ class Agenda:
 
 
 class Killing:
-    """One part, on a field of its own."""
+    """Work through an agenda on one set of new servers."""
 
-    def __init__(self, field: Field, catalogue: Catalogue, results: Results, todo: list[Point]):
-        self._field, self._results = field, results
-        self.agenda = Agenda(catalogue, list(todo), Random(results.seed))
+    def __init__(self, field: Field, agenda: Agenda, results: Results):
+        self._field, self.agenda, self._results = field, agenda, results
         self._deadline = float("inf")
 
     def run(self, tell: Callable[[list[Result]], None], deadline: float) -> None:
         """Kill what is to do, as far as it is begun before `deadline`; each pipeline tells its results as they come."""
         self._deadline = deadline
+        self.agenda.start_anew()
         side_by_side(lambda line: self._work(line, tell), self._field.victims)
 
     def _work(self, line: str, tell: Callable[[list[Result]], None]) -> None:

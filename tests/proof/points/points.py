@@ -19,7 +19,7 @@ Where it only reads, the first time: how often it reads depends on what others h
 """
 _READING = re.compile(r": (SELECT|FETCH|CLOSE) [^:]*$")
 _OPENING = re.compile(
-    r": (;|BEGIN.*|ROLLBACK|DEALLOCATE .*|show .*|(RELEASE|SAVEPOINT) \"_pg3_1\"|set (local|session) .*"
+    r": (;|BEGIN.*|ROLLBACK|DEALLOCATE .*|unlisten .*|show .*|(RELEASE|SAVEPOINT) \"_pg3_1\"|set (local|session) .*"
     r"|(?i:select) (pg_type|pg_backend_pid|set_config|current_schema|pg_catalog\.version|clock_timestamp))( #\d+)?$"
 )
 """Statements that change nothing and lock nothing: those by which a connection or a transaction is opened or kept."""

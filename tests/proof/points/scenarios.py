@@ -14,6 +14,8 @@ from tests.until import until
 from .victim import WANTED, Victim
 
 Scenario = Callable[[Victim], object]
+FIRST = "first"
+"""The scenario of a pipeline that has never run: it registers its topic and creates its destinations."""
 
 
 def flow(line: Victim) -> None:
@@ -170,6 +172,10 @@ CLEARS: dict[str, Scenario] = {f.__name__: f for f in (revised, released, halved
 
 def scenarios_of(pipeline: str) -> dict[str, Scenario]:
     """What a pipeline can be asked to do."""
+    return {FIRST: alone if pipeline == "submit" else flow, **_repeatable(pipeline)}
+
+
+def _repeatable(pipeline: str) -> dict[str, Scenario]:
     if pipeline == "compacting":
         return {"flow": flow, "lost": lost}
     if pipeline in ("sending", "direct"):

@@ -71,6 +71,28 @@ def test_a_pipeline_that_has_left_is_not_waited_for():
     assert agenda.take("submit") == ("alone", [point])
 
 
+def test_points_of_a_first_run_are_armed_before_all_others_and_again_only_on_new_servers():
+    once, always = POINTS[0], POINTS[8]
+    catalogue = Catalogue({always: {"connect:first": 1, "connect:flow": 1}, once: {"connect:first": 1}})
+    agenda = Agenda(catalogue, [always, once], Random(1))
+    assert agenda.take("connect_1") == ("first", [once])
+    agenda.give_back([Outcome(once, "first", "connect_1", None, None, ())])
+    assert agenda.take("connect_1") == ("flow", [always])
+    agenda.give_back([outcome(always, fired=True)])
+    assert agenda.take("connect_1") is None and not agenda.can_come("connect_1") and not agenda.is_done()
+    agenda.start_anew()
+    assert agenda.take("connect_1") == ("first", [once])
+
+
+@pytest.mark.parametrize("command_first", [True, False])
+def test_a_kill_of_the_release_command_shares_its_trial_with_no_task(command_first: bool):
+    command, tasks = Point("command: step", "before"), [POINTS[0], POINTS[8]]
+    todo = [command, *tasks] if command_first else [*tasks, command]
+    agenda = Agenda(Catalogue({point: {"connect:released": 1} for point in todo}), todo, Random(1))
+    armed = [agenda.take(line)[1] for line in ("connect_1", "connect_2")]
+    assert sorted(armed, key=len) == [[command], tasks]
+
+
 @pytest.mark.parametrize(
     ("statement", "name"),
     [
@@ -102,6 +124,7 @@ def test_a_statement_is_named_by_what_it_does_to_which_table(statement: str, nam
         ("commit: protocol.commit._commit > protocol.gates.judge: BEGIN ISOLATION LEVEL REPEATABLE READ", False),
         ("begin: begin.begin > begin._register: SELECT pg_type", False),
         ("commit: leftovers.discard_finished > sinks.stage.drop: DEALLOCATE ALL", False),
+        ('trigger: waiting.Waiting._attend > waiting.Waiting._listen: unlisten "ratchet_other"', False),
         ("begin: begin.begin > begin._register: connect", True),
         ("maintenance: status.status > status._standing: SELECT ratchet.slices", True),
         ("maintenance: status.status > status._standing: SELECT ratchet.slices #2", False),

@@ -30,7 +30,7 @@ from tests.proof.witness.outside import Reach, unlike_all
 from tests.proof.witness.plain import plain_of
 from tests.until import until
 
-from .lines.shape import CATALOG, GATE, catalog_in, otherwise
+from .lines.shape import CATALOG, GATE, catalog_in, databases_of, otherwise
 
 LINES = f"{__package__}.lines"
 WANTED = "the test wants it so"
@@ -160,7 +160,8 @@ class Victim(Line):
             said = [fault for check in checks for fault in check.faults]
         # Of what is voided nothing is asked, so it must be what a person has said.
         said += [voided for voided in self.voided() if not voided.endswith(WANTED)]
-        by = Reach(self._url, self._kafka, {"ratchet_ledger": self._url}, {CATALOG: catalog})
+        urls = {name: f"{self._url.rpartition('/')[0]}/{name}" for name in databases_of(self.spec)}
+        by = Reach(self._url, self._kafka, urls, {CATALOG: catalog})
         said += [fault for _, _, difference in unlike_all(self.spec, by) for fault in difference.said]
         versions = getattr(import_module(f"{LINES}.{self.name}"), "VERSIONS", (self.spec,))
         plains = {spec.code_hash: plain_of(spec) for spec in versions}
@@ -188,9 +189,10 @@ class Victim(Line):
         return self._ledger.execute(query, [self.name]).fetchone().n
 
     def _sessions(self) -> int:
-        """How many sessions hold a transaction of this database open for longer than a statement takes."""
+        """How many sessions hold a transaction open too long, in the ledger's database or a destination's."""
         row = self._ledger.execute(
-            "select count(*) as n from pg_stat_activity where datname = current_database() "
-            "and state like 'idle in transaction%%' and state_change < clock_timestamp() - interval '20 seconds'"
+            "select count(*) as n from pg_stat_activity where (datname = current_database() or datname = any(%s)) "
+            "and state like 'idle in transaction%%' and state_change < clock_timestamp() - interval '20 seconds'",
+            [sorted(databases_of(self.spec))],
         ).fetchone()
         return row.n

@@ -15,7 +15,6 @@ from kafka import KafkaConsumer, TopicPartition
 from .inject.ratchet_points.naming import fingerprint
 from .points import read_trace
 
-DATABASE = "ratchet"
 OFFSETS = "__consumer_offsets"
 _LINE = re.compile(r"^(\d+)\|([^|]*)\|([^>]*)> ([A-Z]+):  (.*)$")
 _SAID = re.compile(r"^(?:statement|execute [^:]+): (.*)$", re.DOTALL)
@@ -30,12 +29,12 @@ class Logged(NamedTuple):
 
 
 def logged(log: Path) -> Iterator[Logged]:
-    """Every statement in the ledger's database that PostgreSQL has begun to execute."""
+    """Every statement that PostgreSQL has begun to execute in a database that logs them."""
     entry: list[str] = []
     head: tuple[int, str, str] | None = None
     for line in [*log.read_text(errors="replace").splitlines(), "0|||> LOG:  end"]:
         if found := re.match(r"^(\d+)\|([^|]*)\|([^>]*)> ", line):
-            said = _SAID.match("\n".join(entry)) if head and head[1] == DATABASE else None
+            said = _SAID.match("\n".join(entry)) if head else None
             if said:
                 yield Logged(head[0], head[2], said.group(1))
             parts = _LINE.match(line)

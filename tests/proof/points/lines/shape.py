@@ -64,7 +64,7 @@ def sending(name: str) -> Pipeline:
     """A pipeline whose rows go to a table, to a Delta Lake table and to files."""
     home = f"{os.environ[ASKED]}/{name}"
     return _sent(
-        name, Table(f"elsewhere.{name}", database="ratchet_ledger"), DeltaLake(f"{home}/lake"), Files(f"{home}/files")
+        name, Table(f"elsewhere.{name}", database=f"to_{name}"), DeltaLake(f"{home}/lake"), Files(f"{home}/files")
     )
 
 
@@ -74,6 +74,14 @@ def direct(name: str) -> Pipeline:
     homes = Files(f"{home}/files"), DeltaLake(f"{home}/lake"), Iceberg(f"faults.{name}", catalog=CATALOG)
     sinks = [Append(f"{name}_{into.kind}", columns=rows.columns, into=into) for into in homes]
     return through_connect(name, sinks=[rows, *sinks])
+
+
+def databases_of(spec: Pipeline) -> set[str]:
+    """Return the databases of a pipeline's `Table` destinations. Each has an Airflow connection of the same name.
+
+    Pipelines share none, so that each creates its own marker table and can be killed while it does.
+    """
+    return {to.database for sink in spec.sinks for to in sink.destinations if isinstance(to, Table)}
 
 
 def catalog_in(directory: Path) -> dict[str, str]:
@@ -88,7 +96,7 @@ def keyed(name: str) -> tuple[Pipeline, Pipeline]:
     home = f"{os.environ[ASKED]}/{name}"
 
     def to(what: str) -> tuple[Destination, ...]:
-        return Table(f"elsewhere.{name}_{what}", database="ratchet_ledger"), DeltaLake(f"{home}/{what}")
+        return Table(f"elsewhere.{name}_{what}", database=f"to_{name}"), DeltaLake(f"{home}/{what}")
 
     sinks = [
         Upsert(f"{name}_last", key="k string not null", columns="v bigint", order="v", to=to("last")),
