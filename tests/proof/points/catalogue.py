@@ -54,14 +54,9 @@ class Catalogue:
     def load(cls, file: Path) -> Catalogue:
         return cls({Point(row["name"], row["side"]): row["reached"] for row in json.loads(file.read_text())})
 
-    def routes(self, point: Point) -> dict[str, int]:
-        """Return where to arm a point. A first run is listed only if no repeatable scenario passes the point."""
-        reached = self.reached[point]
-        return {key: count for key, count in reached.items() if not key.endswith(f":{FIRST}")} or reached
-
-    def needs_first_run(self, point: Point) -> bool:
-        """Whether only a pipeline that has never run passes the point."""
-        return all(key.endswith(f":{FIRST}") for key in self.reached[point])
+    def routes(self, point: Point, *, first: bool) -> dict[str, int]:
+        """Return the first runs that pass a point, or the repeatable scenarios that do."""
+        return {key: count for key, count in self.reached[point].items() if key.endswith(f":{FIRST}") == first}
 
     def shuffled(self, seed: int) -> list[Point]:
         """Every point, in the order in which the seed has them."""

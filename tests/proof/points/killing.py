@@ -53,7 +53,7 @@ class Agenda:
         with self._lock:
             self._lines.add(line)
             free = [p for p in self.todo if p not in self._taken]
-            free.sort(key=lambda point: not self.catalogue.needs_first_run(point))
+            free.sort(key=lambda point: not self._needs_first_run(point))
             first = next((p for p in free if self._due(p, line)), None)
             if first is None:
                 return None
@@ -101,7 +101,7 @@ class Agenda:
         What a pipeline passes only once in its life it passes nowhere else again, however often it is asked.
         """
         shapes = {shape_of(other) for other in self._lines}
-        keys = [key for key in self.catalogue.routes(point) if key.partition(":")[0] in shapes]
+        keys = [key for key in self._routes(point) if key.partition(":")[0] in shapes]
         least = min((self._missed[point, key] for key in keys), default=0)
         return {
             scenario: count
@@ -109,14 +109,23 @@ class Agenda:
             if self._missed[point, f"{shape_of(line)}:{scenario}"] == least
         }
 
+    def _needs_first_run(self, point: Point) -> bool:
+        """Whether only a first run passes the point, or one does and two other trials have missed it."""
+        if not self.catalogue.routes(point, first=False):
+            return True
+        return self.attempts[point] >= 2 and bool(self.catalogue.routes(point, first=True))
+
+    def _routes(self, point: Point) -> dict[str, int]:
+        return self.catalogue.routes(point, first=self._needs_first_run(point))
+
     def _scenarios(self, point: Point, line: str) -> dict[str, int]:
         shape = shape_of(line) + ":"
         if point.role == "trigger" and any(p.role == "trigger" for p in self._taken):
             # It takes the waits of every pipeline with it, and half a minute to come back.
             return {}
-        if line in self._used and self.catalogue.needs_first_run(point):
+        if line in self._used and self._needs_first_run(point):
             return {}
-        by = self.catalogue.routes(point)
+        by = self._routes(point)
         return {key.removeprefix(shape): count for key, count in by.items() if key.startswith(shape)}
 
     def _beside(self, first: Point, free: list[Point], line: str, scenario: str) -> list[Point]:

@@ -84,6 +84,16 @@ def test_points_of_a_first_run_are_armed_before_all_others_and_again_only_on_new
     assert agenda.take("connect_1") == ("first", [once])
 
 
+def test_a_point_that_two_repeatable_trials_have_missed_is_armed_in_a_first_run():
+    point = POINTS[0]
+    agenda = Agenda(Catalogue({point: {"keyed:first": 1, "keyed:flow": 1}}), [point], Random(1))
+    for _ in range(2):
+        assert agenda.take("keyed_1") == ("flow", [point])
+        agenda.give_back([Outcome(point, "flow", "keyed_1", None, None, ())])
+    assert agenda.take("keyed_1") is None
+    assert agenda.take("keyed_2") == ("first", [point])
+
+
 @pytest.mark.parametrize("command_first", [True, False])
 def test_a_kill_of_the_release_command_shares_its_trial_with_no_task(command_first: bool):
     command, tasks = Point("command: step", "before"), [POINTS[0], POINTS[8]]
