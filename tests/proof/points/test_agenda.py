@@ -116,6 +116,7 @@ def test_a_kill_of_the_release_command_shares_its_trial_with_no_task(command_fir
         ("WITH x AS (SELECT 1) DELETE FROM public.line_last USING x", "DELETE public.*_last"),
         ("WITH x AS (SELECT FOR NO KEY UPDATE OF t) UPDATE ratchet.heads t SET txid = 1", "UPDATE ratchet.heads"),
         ("DROP TABLE anew_line_last", "DROP anew_*_last"),
+        ("analyze touched_public_line_last", "ANALYZE touched_public_*_last"),
         ("SELECT pg_notify($1, $2)", "NOTIFY"),
         ('listen "ratchet_line"; unlisten "ratchet_other"', "LISTEN"),
         ("SAVEPOINT sa_savepoint_3", "SAVEPOINT"),

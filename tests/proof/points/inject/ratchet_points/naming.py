@@ -17,7 +17,7 @@ _PLUMBING = {
 _WORDS = re.compile(rb"\b(insert\s+into|update|delete\s+from)\s+(?!of\b)([\w.\"]+)", re.IGNORECASE)
 _FROM = re.compile(rb"\bfrom\s+([\w.\"]+)", re.IGNORECASE)
 _OBJECT = re.compile(
-    rb"^\s*(create|drop|copy|truncate|alter|lock)\s+(?:unique\s+|temporary\s+|temp\s+)?"
+    rb"^\s*(create|drop|copy|truncate|alter|lock|analyze)\s+(?:unique\s+|temporary\s+|temp\s+)?"
     rb"(?:table\s+|index\s+)?(?:if\s+(?:not\s+)?exists\s+)?([\w.\"]+)",
     re.IGNORECASE,
 )
