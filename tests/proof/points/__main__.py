@@ -1,7 +1,7 @@
 """`make faults`: every point is derived, then killed before and after, and the pipelines have to finish by themselves.
 
-`SEED=7 PART=2/4 make faults` does one part of four; without PART all is one part. A part goes on where it stopped,
-and takes an hour at most. `POINT="after commit: …"` kills at that one point alone.
+`SEED=7 PART=2/4 make faults` does one part of four; without PART all is one part. A part stops after a time limit
+and resumes when it is run again. `POINT="after commit: …"` kills at that one point alone.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from .results import Result, Results
 
 STATE = CHECKOUT / ".state" / "points"
 SECONDS = 38 * 60
-"""After these, no trial is begun in a part; the last trials and the faults of servers take the rest of the hour."""
+"""After these, no trial is begun; the time to derive the catalogue does not count."""
 
 
 def main() -> int:
