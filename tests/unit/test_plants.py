@@ -5,8 +5,10 @@ from __future__ import annotations
 import pytest
 
 from ratchet.dev.stack import CHECKOUT
-from tests.proof.planted.plant import Plant
+from tests.proof.planted.__main__ import is_needed
+from tests.proof.planted.plant import Change, Plant
 from tests.proof.planted.plants import PLANTS
+from tests.proof.planted.relevance import by_relevance
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.name)
@@ -14,3 +16,27 @@ def test_every_mistake_can_be_planted(plant: Plant):
     for change in plant.changes:
         text = (CHECKOUT / "include" / "ratchet" / change.file).read_text()
         assert text.count(change.old) == 1 and change.new != change.old
+
+
+@pytest.mark.parametrize(
+    ("known", "every_layer", "needed"),
+    [
+        ({}, False, True),
+        ({"ledger": None}, False, True),
+        ({"ledger": "test_x"}, False, False),
+        ({"ledger": "test_x"}, True, True),
+        ({"schedules": None}, True, False),
+    ],
+)
+def test_a_layer_is_skipped_only_if_it_has_run_or_the_bug_is_found(known, every_layer, needed):
+    results = [{"layer": layer, "caught_by": caught_by} for layer, caught_by in known.items()]
+    assert is_needed("schedules", results, every_layer=every_layer) is needed
+
+
+def test_the_most_relevant_file_runs_first_and_none_is_dropped(tmp_path):
+    (tmp_path / "test_empty.py").write_text("")
+    (tmp_path / "test_gates.py").write_text("def test_a_gate_halts(): ...")
+    (tmp_path / "test_tries.py").write_text("def test_a_vote_counts(): ...\ndef test_leases_expire(): ...")
+    bug = Plant("a lease is never renewed", (Change("protocol/fence.py", "old", "new"),))
+    files = ["test_empty.py", "test_gates.py", "test_tries.py::test_leases_expire"]
+    assert by_relevance(bug, tmp_path, files) == files[::-1]

@@ -2,7 +2,7 @@
 
 The untouched code passes first. A mistake that nothing sees fails the target: it is a hole in the tests.
 `PART=2/3 make planted` does one part of three; a part goes on where it stopped. `PLANT=lease` asks only for those whose
-name has that in it.
+name has that in it. The first layer of tests that finds a bug ends its run; `EVERY_LAYER=1` runs the others too.
 """
 
 from __future__ import annotations
@@ -33,14 +33,16 @@ def main() -> int:
     mine = [plant for plant in part.mine(PLANTS) if os.environ.get("PLANT", "") in plant.name]
     copy = Copy(CHECKOUT / ".state" / "planted" / f"copy-{part.number}")
     untouched = Plant(UNTOUCHED, (), tuple(sorted({layer for plant in mine for layer in plant.layers})))
+    every_layer = os.environ.get("EVERY_LAYER") == "1"
     started = time.monotonic()
     for plant in [untouched, *mine]:
         for layer in plant.layers:
-            if any(_is_of(found, plant, layer, part) for found in results):
+            known = [found for found in results if _is_of(found, plant, part)]
+            if not is_needed(layer, known, every_layer=every_layer):
                 continue
             try:
                 with copy.with_planted(plant):
-                    answer = ask(copy, layer, part.seed)
+                    answer = ask(copy, plant, layer, part.seed)
             except DoesNotFit as error:
                 console.print(str(error), markup=False, soft_wrap=True)
                 return 1
@@ -54,9 +56,15 @@ def main() -> int:
     return _report(console, list(results))
 
 
-def _is_of(found: dict[str, Any], plant: Plant, layer: str, part: Part) -> bool:
-    mine = plant.name != UNTOUCHED or found["part"] == str(part)
-    return mine and (found["plant"], found["layer"]) == (plant.name, layer)
+def is_needed(layer: str, known: list[dict[str, Any]], *, every_layer: bool) -> bool:
+    """Whether a layer must still run for a bug with these results."""
+    if any(found["layer"] == layer for found in known):
+        return False
+    return every_layer or not any(found["caught_by"] for found in known)
+
+
+def _is_of(found: dict[str, Any], plant: Plant, part: Part) -> bool:
+    return found["plant"] == plant.name and (plant.name != UNTOUCHED or found["part"] == str(part))
 
 
 def _report(console: Console, results: list[dict[str, Any]]) -> int:

@@ -79,7 +79,7 @@ PLANTS = [
         "ledger/fence.py",
         "    check_try(row, current, token)\n",
         "",
-        layers=("schedules", "ledger", "spark"),
+        layers=("ledger", "schedules", "spark"),
     ),
     plant(
         "Spark reads what its producer has not committed",

@@ -7,6 +7,8 @@ import time
 from dataclasses import dataclass
 
 from tests.proof.planted.checkout import Copy
+from tests.proof.planted.plant import Plant
+from tests.proof.planted.relevance import by_relevance
 
 SCHEDULES = 300
 """Enough for every mistake that schedules find at all, as the planted ones show."""
@@ -34,14 +36,14 @@ class Answer:
     seconds: float
 
 
-def ask(copy: Copy, layer: str, seed: int) -> Answer:
+def ask(copy: Copy, plant: Plant, layer: str, seed: int) -> Answer:
     """Run a layer of tests on the copy, until something fails; schedules are drawn by the seed."""
     started = time.monotonic()
     if layer == "schedules":
         caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES))
     else:
         names, where = LAYERS[layer]
-        caught = by_tests(copy, *map(where.format, names))
+        caught = by_tests(copy, *by_relevance(plant, copy.home, [where.format(name) for name in names]))
     return Answer(caught, round(time.monotonic() - started, 1))
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-LEDGER = ("schedules", "ledger")
-"""What may catch a mistake in the ledger's code."""
+LEDGER = ("ledger", "schedules")
+"""What may catch a mistake in the ledger's code, the cheaper layer first."""
 SPARK = ("spark",)
 """What may catch one in the code that Spark runs, or that asks Kafka."""
 
