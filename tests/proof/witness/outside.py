@@ -10,6 +10,9 @@ from dataclasses import dataclass, field
 import psycopg
 import pyarrow as pa
 import pyarrow.dataset as ds
+
+# load_catalog would import the ORM on first use, and SQLAlchemy expressions fail in other threads during that import.
+import sqlalchemy.orm  # noqa: F401
 from deltalake import DeltaTable
 from psycopg import sql
 from pyiceberg.catalog import load_catalog
