@@ -89,6 +89,7 @@ def _kill(
 ) -> None:
     """Start new servers as long as points are left: some are passed only in a pipeline's first run."""
     started, agenda = time.monotonic(), Agenda(catalogue, list(left), Random(part.seed))
+    agenda.resume(results)
     bad: list[Result] = []
 
     def tell(found: list[Result]) -> None:

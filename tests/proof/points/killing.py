@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from random import Random
 
@@ -78,6 +78,12 @@ class Agenda:
                     self._missed[point, f"{shape_of(outcome.line)}:{outcome.scenario}"] += 1
                     if self.attempts[point] < ATTEMPTS:
                         self.todo.append(point)
+
+    def resume(self, earlier: Iterable[Result]) -> None:
+        """Count the misses of an interrupted run, so that a point it could not reach beside others is armed alone."""
+        for result in earlier:
+            if not result.fired:
+                self.attempts[result.point] = min(self.attempts[result.point] + 1, ALONE_FROM)
 
     def leave(self, line: str) -> None:
         """This pipeline takes nothing any more."""

@@ -10,8 +10,9 @@ from tests.proof.parts import Part
 
 from .catalogue import Catalogue
 from .inject.ratchet_points.naming import said
-from .killing import ATTEMPTS, Agenda
+from .killing import ALONE_FROM, ATTEMPTS, Agenda
 from .points import Kill, Point, is_killable
+from .results import Result
 from .trial import Outcome
 
 POINTS = [Point(f"{role}: step {n}", side) for role in ("begin", "commit") for n in range(8) for side in ("before",)]
@@ -46,6 +47,16 @@ def test_what_is_not_reached_is_armed_again_at_last_alone_and_then_given_up():
     assert agenda.is_done() and len([n for n in armed if n]) >= ATTEMPTS
     assert agenda.attempts[POINTS[0]] == ATTEMPTS and armed[-1] == 1
     assert agenda.attempts[POINTS[1]] == 1
+
+
+@pytest.mark.parametrize(("misses", "armed"), [(1, 2), (ALONE_FROM, 1), (2 * ATTEMPTS, 1)])
+def test_a_resumed_run_arms_an_often_missed_point_alone_and_still_retries_it(misses, armed):
+    agenda = Agenda(CATALOGUE, POINTS[:2], Random(1))
+    agenda.resume([Result("commit", 1, "1/1", POINTS[0], "flow", "connect_1", False, None, "not reached")] * misses)
+    _, points = agenda.take("connect_1")
+    assert points == POINTS[:armed]
+    agenda.give_back([outcome(point, fired=False) for point in points])
+    assert POINTS[0] in agenda.todo
 
 
 def test_what_is_passed_once_in_a_lines_life_is_armed_in_every_other_scenario_before_one_is_repeated():
