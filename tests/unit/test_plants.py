@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from subprocess import CompletedProcess
+from types import SimpleNamespace
+
 import pytest
 
 from ratchet.dev.stack import CHECKOUT
 from tests.proof.planted.__main__ import is_needed
+from tests.proof.planted.layers import LAYERS, NO_END, ask
 from tests.proof.planted.plant import Change, Plant
 from tests.proof.planted.plants import PLANTS
 from tests.proof.planted.relevance import by_relevance
@@ -40,3 +44,10 @@ def test_the_most_relevant_file_runs_first_and_none_is_dropped(tmp_path):
     bug = Plant("a lease is never renewed", (Change("protocol/fence.py", "old", "new"),))
     files = ["test_empty.py", "test_gates.py", "test_tries.py::test_leases_expire"]
     assert by_relevance(bug, tmp_path, files) == files[::-1]
+
+
+@pytest.mark.parametrize("layer", LAYERS)
+def test_a_timeout_finds_the_bug_only_in_a_full_run(layer):
+    hanging = SimpleNamespace(home=CHECKOUT, run=lambda *said, seconds: CompletedProcess(said, None, "", ""))
+    assert ask(hanging, PLANTS[0], layer, 1).caught_by == NO_END
+    assert ask(hanging, PLANTS[0], layer, 1, brief=True).caught_by is None

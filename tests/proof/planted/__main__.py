@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 import time
+from itertools import product
 from typing import Any
 
 from rich.console import Console
@@ -36,16 +37,20 @@ def main() -> int:
     every_layer = os.environ.get("EVERY_LAYER") == "1"
     started = time.monotonic()
     for plant in [untouched, *mine]:
-        for layer in plant.layers:
+        # Try every layer briefly first: a layer that cannot see the bug takes minutes to say so.
+        has_choice = len(plant.layers) > 1 and plant is not untouched and not every_layer
+        for brief, layer in product((True, False) if has_choice else (False,), plant.layers):
             known = [found for found in results if _is_of(found, plant, part)]
             if not is_needed(layer, known, every_layer=every_layer):
                 continue
             try:
                 with copy.with_planted(plant):
-                    answer = ask(copy, plant, layer, part.seed)
+                    answer = ask(copy, plant, layer, part.seed, brief=brief)
             except DoesNotFit as error:
                 console.print(str(error), markup=False, soft_wrap=True)
                 return 1
+            if brief and not answer.caught_by:
+                continue
             said = f"seen after {answer.seconds:.0f} s: {answer.caught_by}" if answer.caught_by else "nothing is seen"
             minutes = (time.monotonic() - started) / 60
             console.print(f"{minutes:5.1f} min: {plant.name}: {layer}: {said}", markup=False, soft_wrap=True)

@@ -14,6 +14,8 @@ SCHEDULES = 300
 """Enough for every mistake that schedules find at all, as the planted ones show."""
 SECONDS = 900
 """What has not ended by then is caught too: nothing of it goes on for ever in the code as it is."""
+BRIEF_SECONDS = 60
+"""The length of a brief run. Most bugs that a layer finds at all, it finds in this time."""
 _LEDGER = (
     "begin claims commit refused_commits applied refusals gates moves deadlines late_tries".split()
     + "replay repartitioned doubles revisions losses schema stopped unknown_outcomes verify".split()
@@ -36,23 +38,27 @@ class Answer:
     seconds: float
 
 
-def ask(copy: Copy, plant: Plant, layer: str, seed: int) -> Answer:
-    """Run a layer of tests on the copy, until something fails; schedules are drawn by the seed."""
-    started = time.monotonic()
+def ask(copy: Copy, plant: Plant, layer: str, seed: int, *, brief: bool = False) -> Answer:
+    """Run a layer of tests on the copy, until something fails; schedules are drawn by the seed.
+
+    A brief run that reaches its time limit has found nothing.
+    """
+    started, seconds = time.monotonic(), BRIEF_SECONDS if brief else SECONDS
     if layer == "schedules":
-        caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES))
+        caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES), seconds=seconds)
     else:
         names, where = LAYERS[layer]
-        caught = by_tests(copy, *by_relevance(plant, copy.home, [where.format(name) for name in names]))
-    return Answer(caught, round(time.monotonic() - started, 1))
+        files = by_relevance(plant, copy.home, [where.format(name) for name in names])
+        caught = by_tests(copy, *files, seconds=seconds)
+    return Answer(None if brief and caught == NO_END else caught, round(time.monotonic() - started, 1))
 
 
 LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS}
 
 
-def by_schedules(copy: Copy, seed: int, *many: str) -> str | None:
+def by_schedules(copy: Copy, seed: int, *many: str, seconds: float = SECONDS) -> str | None:
     """What has failed in so many schedules, the same ones for each seed; None if nothing has."""
-    done = copy.run("-m", "tests.proof.simulate", *many, "--seed", str(seed), "--unshrunk", seconds=SECONDS)
+    done = copy.run("-m", "tests.proof.simulate", *many, "--seed", str(seed), "--unshrunk", seconds=seconds)
     if done.returncode == 0:
         return None
     if done.returncode is None:
@@ -62,9 +68,9 @@ def by_schedules(copy: Copy, seed: int, *many: str) -> str | None:
     return errors[-1][:160] if errors else (done.stdout + done.stderr).strip().splitlines()[-1]
 
 
-def by_tests(copy: Copy, *which: str) -> str | None:
+def by_tests(copy: Copy, *which: str, seconds: float = SECONDS) -> str | None:
     """The first of these tests that has failed; None if none has."""
-    done = copy.run("-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *which, seconds=SECONDS)
+    done = copy.run("-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *which, seconds=seconds)
     if done.returncode == 0:
         return None
     if done.returncode is None:
