@@ -1,6 +1,6 @@
 """`make planted`: wrong versions of the protocol, one at a time, and which tests see each, and how soon.
 
-The untouched code passes first. A mistake that nothing sees fails the target: it is a hole in the tests.
+The untouched code must pass, which part 1 checks first. A mistake that nothing sees fails the target: it is a hole in the tests.
 `PART=2/3 make planted` does one part of three; a part goes on where it stopped. `PLANT=lease` asks only for those whose
 name has that in it. The first layer of tests that finds a bug ends its run; `EVERY_LAYER=1` runs the others too.
 """
@@ -31,16 +31,17 @@ def main() -> int:
     console = wide_console()
     part = Part.asked()
     results = Results("planted", part)
-    mine = [plant for plant in part.mine(PLANTS) if os.environ.get("PLANT", "") in plant.name]
+    chosen = [plant for plant in PLANTS if os.environ.get("PLANT", "") in plant.name]
     copy = Copy(CHECKOUT / ".state" / "planted" / f"copy-{part.number}")
-    untouched = Plant(UNTOUCHED, (), tuple(sorted({layer for plant in mine for layer in plant.layers})))
+    layers = sorted({layer for plant in chosen for layer in plant.layers}) if part.number == 1 else []
+    untouched = Plant(UNTOUCHED, (), tuple(layers))
     every_layer = os.environ.get("EVERY_LAYER") == "1"
     started = time.monotonic()
-    for plant in [untouched, *mine]:
+    for plant in [untouched, *part.mine(chosen)]:
         # Try every layer briefly first: a layer that cannot see the bug takes minutes to say so.
         has_choice = len(plant.layers) > 1 and plant is not untouched and not every_layer
         for brief, layer in product((True, False) if has_choice else (False,), plant.layers):
-            known = [found for found in results if _is_of(found, plant, part)]
+            known = [found for found in results if found["plant"] == plant.name]
             if not is_needed(layer, known, every_layer=every_layer):
                 continue
             try:
@@ -68,10 +69,6 @@ def is_needed(layer: str, known: list[dict[str, Any]], *, every_layer: bool) -> 
     return every_layer or not any(found["caught_by"] for found in known)
 
 
-def _is_of(found: dict[str, Any], plant: Plant, part: Part) -> bool:
-    return found["plant"] == plant.name and (plant.name != UNTOUCHED or found["part"] == str(part))
-
-
 def _report(console: Console, results: list[dict[str, Any]]) -> int:
     """A line for each mistake that any part has planted by now."""
     table = Table("mistake", "seen by", "after", "what failed")
@@ -87,6 +84,8 @@ def _report(console: Console, results: list[dict[str, Any]]) -> int:
     console.print(table)
     commits = sorted({(found["commit"], found["seed"], found["part"]) for found in results})
     console.print("parts: " + ", ".join(f"{part} of {commit}, seed {seed}" for commit, seed, part in commits))
+    passed = sorted({found["layer"] for found in results if found["plant"] == UNTOUCHED})
+    console.print(f"{UNTOUCHED} has passed: {', '.join(passed) or 'nothing yet; run part 1'}")
     done = len({found["plant"] for found in results} - {UNTOUCHED})
     console.print(f"{done} of {len(PLANTS)} mistakes were planted; seen by nothing: {', '.join(holes) or 'none'}")
     return 1 if holes else 0

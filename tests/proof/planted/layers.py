@@ -12,8 +12,8 @@ from tests.proof.planted.relevance import by_relevance
 
 SCHEDULES = 300
 """Enough for every mistake that schedules find at all, as the planted ones show."""
-SECONDS = 900
-"""What has not ended by then is caught too: nothing of it goes on for ever in the code as it is."""
+SECONDS = 2400
+"""A longer run counts as a hang, and thus as finding the bug. Schedules take over 900 s beside another part."""
 BRIEF_SECONDS = 60
 """The length of a brief run. Most bugs that a layer finds at all, it finds in this time."""
 _LEDGER = (
