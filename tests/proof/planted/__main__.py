@@ -1,8 +1,9 @@
 """`make planted`: wrong versions of the protocol, one at a time, and which tests see each, and how soon.
 
-The untouched code must pass, which part 1 checks first. A mistake that nothing sees fails the target: it is a hole in the tests.
-`PART=2/3 make planted` does one part of three; a part goes on where it stopped. `PLANT=lease` asks only for those whose
-name has that in it. The first layer of tests that finds a bug ends its run; `EVERY_LAYER=1` runs the others too.
+A test that fails must pass without the bug, and part 1 runs the schedules on the untouched code first.
+A bug that nothing finds fails the target: it is a hole in the tests.
+`PART=2/3 make planted` runs one part of three, and resumes where it stopped. `PLANT=lease` selects bugs by name.
+The first layer of tests that finds a bug ends its run; `EVERY_LAYER=1` runs the others too.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from rich.table import Table
 from ratchet.dev.stack import CHECKOUT
 from tests.proof.parts import Part, Results, wide_console
 from tests.proof.planted.checkout import Copy, DoesNotFit
-from tests.proof.planted.layers import ask
+from tests.proof.planted.layers import ask, is_confirmed
 from tests.proof.planted.plant import Plant
 from tests.proof.planted.plants import PLANTS
 
@@ -33,14 +34,13 @@ def main() -> int:
     results = Results("planted", part)
     chosen = [plant for plant in PLANTS if os.environ.get("PLANT", "") in plant.name]
     copy = Copy(CHECKOUT / ".state" / "planted" / f"copy-{part.number}")
-    layers = sorted({layer for plant in chosen for layer in plant.layers}) if part.number == 1 else []
-    untouched = Plant(UNTOUCHED, (), tuple(layers))
+    simulates = part.number == 1 and any("schedules" in plant.layers for plant in chosen)
+    untouched = Plant(UNTOUCHED, (), ("schedules",) if simulates else ())
     every_layer = os.environ.get("EVERY_LAYER") == "1"
     started = time.monotonic()
     for plant in [untouched, *part.mine(chosen)]:
         # Try every layer briefly first: a layer that cannot see the bug takes minutes to say so.
-        has_choice = len(plant.layers) > 1 and plant is not untouched and not every_layer
-        for brief, layer in product((True, False) if has_choice else (False,), plant.layers):
+        for brief, layer in product((False,) if plant is untouched else (True, False), plant.layers):
             known = [found for found in results if found["plant"] == plant.name]
             if not is_needed(layer, known, every_layer=every_layer):
                 continue
@@ -57,6 +57,9 @@ def main() -> int:
             console.print(f"{minutes:5.1f} min: {plant.name}: {layer}: {said}", markup=False, soft_wrap=True)
             if plant is untouched and answer.caught_by:
                 # Not written down: whoever starts this again begins with it again.
+                return 1
+            if answer.caught_by and layer != "schedules" and not is_confirmed(copy, answer.caught_by):
+                console.print("That also fails without the bug, or is not a test.")
                 return 1
             results.add(plant=plant.name, layer=layer, caught_by=answer.caught_by, seconds=answer.seconds)
     return _report(console, list(results))

@@ -16,10 +16,12 @@ SECONDS = 2400
 """A longer run counts as a hang, and thus as finding the bug. Schedules take over 900 s beside another part."""
 BRIEF_SECONDS = 60
 """The length of a brief run. Most bugs that a layer finds at all, it finds in this time."""
+BRIEF_TESTS = 60
+"""A brief run takes the most relevant tests; for the ledger it chooses among all of them."""
 _LEDGER = (
     "begin claims commit refused_commits applied refusals gates moves deadlines late_tries".split()
     + "replay repartitioned doubles revisions losses schema stopped unknown_outcomes verify".split()
-    + "other_code due drop restored folds revised_keys release release_checks several_topics".split(),
+    + "other_code due drop restored folds revised_keys release release_checks several_topics leftovers".split(),
     "tests/ledger/test_{}.py",
 )
 _OF_SPARK = "slice sessions transforms topic_faults failures".split()
@@ -48,9 +50,17 @@ def ask(copy: Copy, plant: Plant, layer: str, seed: int, *, brief: bool = False)
         caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES), seconds=seconds)
     else:
         names, where = LAYERS[layer]
-        files = by_relevance(plant, copy.home, [where.format(name) for name in names])
-        caught = by_tests(copy, *files, seconds=seconds)
+        files = [where.format(name) for name in names]
+        if brief and layer == "ledger":
+            files = sorted(str(file.relative_to(copy.home)) for file in copy.home.glob(where.format("*")))
+        tests = by_relevance(plant, copy.home, files)
+        caught = by_tests(copy, *(tests[:BRIEF_TESTS] if brief else tests), seconds=seconds)
     return Answer(None if brief and caught == NO_END else caught, round(time.monotonic() - started, 1))
+
+
+def is_confirmed(copy: Copy, caught_by: str) -> bool:
+    """Whether a failure was the bug's: it names a test, and that test passes on the untouched copy."""
+    return caught_by == NO_END or ("::" in caught_by and by_tests(copy, caught_by.partition("[")[0]) is None)
 
 
 LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS}
@@ -75,5 +85,5 @@ def by_tests(copy: Copy, *which: str, seconds: float = SECONDS) -> str | None:
         return None
     if done.returncode is None:
         return NO_END
-    failed = re.search(r"^(?:FAILED|ERROR) \S+::(\S+)", done.stdout, re.MULTILINE)
+    failed = re.search(r"^(?:FAILED|ERROR) (\S+::\S+)", done.stdout, re.MULTILINE)
     return failed[1] if failed else (done.stdout + done.stderr).strip().splitlines()[-1]
