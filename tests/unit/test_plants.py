@@ -41,12 +41,12 @@ def test_the_most_relevant_test_runs_first_and_none_is_dropped(tmp_path):
     (tmp_path / "test_empty.py").write_text("")
     (tmp_path / "test_gates.py").write_text("def helper(): ...\nclass TestGates: ...")
     (tmp_path / "test_tries.py").write_text("def test_a_vote_counts(): ...\ndef test_leases_expire(): ...")
-    bug = Plant("a lease is never renewed", (Change("protocol/fence.py", "old", "new"),))
+    bug = Plant("the lease is never renewed", (Change("protocol/fence.py", "old", "new"),))
     files = ["test_empty.py", "test_gates.py", "test_tries.py", "test_x.py::TestX::test_it"]
     assert by_relevance(bug, tmp_path, files) == [
         "test_tries.py::test_leases_expire",
-        "test_tries.py::test_a_vote_counts",
         "test_gates.py::TestGates",
+        "test_tries.py::test_a_vote_counts",
         "test_x.py::TestX::test_it",
     ]
 
