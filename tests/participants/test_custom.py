@@ -144,6 +144,8 @@ class Interrupted(Recording):
     def apply(self, at, to, batch):
         if at is None:
             return super().apply(at, to, batch)
+        # Python handles a signal that arrives just before a wait only when that wait ends.
+        time.sleep(0.2)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
         # Until ratchet has begun to call `close`, if it does.
         time.sleep(0.5)

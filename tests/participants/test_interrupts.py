@@ -3,6 +3,7 @@
 from contextlib import closing
 from datetime import timedelta
 from queue import SimpleQueue
+from threading import Event
 
 import pytest
 
@@ -31,3 +32,30 @@ def test_a_request_fails_if_the_signal_arrives_just_after_it_is_received(monkeyp
         with pytest.raises(KeyboardInterrupt):
             code.call("request", request)
         assert "only during the call" in errors.get(timeout=10)
+
+
+def test_a_later_call_does_not_serve_the_interrupted_code(monkeypatch):
+    resumed, seen, signals = Event(), SimpleQueue(), [KeyboardInterrupt]
+
+    class Inbox(SimpleQueue):
+        def get(self, **options):
+            if signals:
+                raise signals.pop()
+            resumed.set()
+            return super().get(**options)
+
+    def request():
+        resumed.wait(10)
+        try:
+            seen.put(code.in_caller(lambda: "served"))
+        except RuntimeError as error:
+            seen.put(str(error))
+
+    with closing(user_code.UserCode("json:loads", timedelta(minutes=1), private=False)) as code:
+        monkeypatch.setattr(user_code, "SimpleQueue", Inbox)
+        with pytest.raises(KeyboardInterrupt):
+            code.call("request", request)
+        with pytest.raises(user_code.UserCodeError, match="request was interrupted"):
+            code.call("close", lambda: None)
+        resumed.set()
+        assert "only during the call" in seen.get(timeout=10)

@@ -29,7 +29,10 @@ NO_END = f"no end within {SECONDS} s"
 _AS_SPARK_READS = "spark/test_source.py::TestColumnar::test_it_is_as_spark_reads_it"
 _OF_CODE = "unit/test_code.py"
 _SPARK = ([_OF_CODE, "kafka/test_kafka.py", *map("spark/test_{}.py".format, _OF_SPARK), _AS_SPARK_READS], "tests/{}")
-_PARTICIPANTS = ("keyed_sinks committers two_phase custom kafka_topics".split(), "tests/participants/test_{}.py")
+_PARTICIPANTS = (
+    "keyed_sinks committers two_phase custom kafka_topics interrupts".split(),
+    "tests/participants/test_{}.py",
+)
 
 
 @dataclass(frozen=True)
