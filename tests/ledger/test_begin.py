@@ -304,3 +304,21 @@ def test_where_another_run_plans_meanwhile_the_end_of_the_interval_is_looked_for
     begun = begin(ledger, DATED, Run("dag", "one"), offsets, always_active, interval_end=ONE)
     assert taken(begun) == ["t-0[5,9)"]
     assert [asked.starts for asked in dated.asked] == [{}, {}, {0: 5, 1: 7}]
+
+
+def test_an_interval_end_is_looked_up_again_if_another_run_plans_on_a_started_pipeline(ledger, dated):
+    """Only the plans change here. A pipeline's first run also registers its topic, which alone forces a new lookup."""
+    start(ledger, DATED, dated, "noon", interval_end=NOON)
+    dated.asked.clear()
+
+    def offsets(before=None, known=None):
+        is_first = not dated.asked
+        answer = dated.offsets(before, known)
+        if is_first:
+            start(ledger, DATED, dated, "one", interval_end=ONE)
+            return replace(answer, wanted={0: 12, 1: 7})
+        return answer
+
+    begun = begin(ledger, DATED, Run("dag", "two"), offsets, always_active, interval_end=TWO)
+    assert {r.partition: r.until_offset for part in begun.slices for r in part.ranges} == {0: 30, 1: 20}
+    assert dated.asked[-1].starts == {0: 9, 1: 7}
