@@ -34,8 +34,9 @@ def test_a_request_fails_if_the_signal_arrives_just_after_it_is_received(monkeyp
         assert "only during the call" in errors.get(timeout=10)
 
 
-def test_a_later_call_does_not_serve_the_interrupted_code(monkeypatch):
-    resumed, seen, signals = Event(), SimpleQueue(), [KeyboardInterrupt]
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit, TimeoutError])
+def test_a_later_call_does_not_serve_the_interrupted_code(monkeypatch, interrupt):
+    resumed, seen, signals = Event(), SimpleQueue(), [interrupt]
 
     class Inbox(SimpleQueue):
         def get(self, **options):
@@ -53,7 +54,7 @@ def test_a_later_call_does_not_serve_the_interrupted_code(monkeypatch):
 
     with closing(user_code.UserCode("json:loads", timedelta(minutes=1), private=False)) as code:
         monkeypatch.setattr(user_code, "SimpleQueue", Inbox)
-        with pytest.raises(KeyboardInterrupt):
+        with pytest.raises(interrupt):
             code.call("request", request)
         with pytest.raises(user_code.UserCodeError, match="request was interrupted"):
             code.call("close", lambda: None)

@@ -65,3 +65,17 @@ def test_a_timeout_finds_the_bug_only_in_a_full_run(layer):
 def test_a_failure_counts_only_if_the_test_passes_without_the_bug(caught_by, status, confirmed):
     untouched = SimpleNamespace(run=lambda *said, seconds: CompletedProcess(said, status, "FAILED a::b", ""))
     assert is_confirmed(untouched, caught_by) is confirmed
+
+
+@pytest.mark.parametrize("layer", ["ledger", "spark", "participants"])
+def test_a_full_run_includes_every_test_of_the_brief_run(layer):
+    runs = []
+
+    def run(*said, seconds):
+        runs.append([argument for argument in said if "::" in argument])
+        return CompletedProcess(said, 0, "", "")
+
+    for is_brief in (True, False):
+        ask(SimpleNamespace(home=CHECKOUT, run=run), PLANTS[0], layer, 1, brief=is_brief)
+    brief, full = runs
+    assert brief and set(brief) <= set(full) and len(full) == len(set(full))

@@ -12,8 +12,10 @@ from tests.proof.planted.relevance import by_relevance
 
 SCHEDULES = 300
 """Enough for every mistake that schedules find at all, as the planted ones show."""
-SECONDS = 2400
-"""A longer run counts as a hang, and thus as finding the bug. Schedules take over 900 s beside another part."""
+SECONDS = 900
+"""The default limit. A longer run counts as a hang, and thus as finding the bug."""
+FULL_SECONDS = 2400
+"""The limit of a whole layer. Schedules take over 900 s beside another part."""
 BRIEF_SECONDS = 60
 """The length of a brief run. Most bugs that a layer finds at all, it finds in this time."""
 BRIEF_TESTS = 60
@@ -26,7 +28,7 @@ _LEDGER = (
     "tests/ledger/test_{}.py",
 )
 _OF_SPARK = "slice sessions transforms topic_faults failures".split()
-NO_END = f"no end within {SECONDS} s"
+NO_END = "no end within the time limit"
 _AS_SPARK_READS = "spark/test_source.py::TestColumnar::test_it_is_as_spark_reads_it"
 _OF_CODE = "unit/test_code.py"
 _SPARK = ([_OF_CODE, "kafka/test_kafka.py", *map("spark/test_{}.py".format, _OF_SPARK), _AS_SPARK_READS], "tests/{}")
@@ -49,16 +51,19 @@ def ask(copy: Copy, plant: Plant, layer: str, seed: int, *, brief: bool = False)
 
     A brief run that reaches its time limit has found nothing.
     """
-    started, seconds = time.monotonic(), BRIEF_SECONDS if brief else SECONDS
+    started, seconds = time.monotonic(), BRIEF_SECONDS if brief else FULL_SECONDS
     if layer == "schedules":
         caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES), seconds=seconds)
     else:
         names, where = LAYERS[layer]
         files = [where.format(name) for name in names]
-        if brief and layer == "ledger":
-            files = sorted(str(file.relative_to(copy.home)) for file in copy.home.glob(where.format("*")))
-        tests = by_relevance(plant, copy.home, files)
-        caught = by_tests(copy, *(tests[:BRIEF_TESTS] if brief else tests), seconds=seconds)
+        candidates = files
+        if layer == "ledger":
+            candidates = sorted(str(file.relative_to(copy.home)) for file in copy.home.glob(where.format("*")))
+        tests = by_relevance(plant, copy.home, candidates)[:BRIEF_TESTS]
+        if not brief:
+            tests += [test for test in by_relevance(plant, copy.home, files) if test not in tests]
+        caught = by_tests(copy, *tests, seconds=seconds)
     return Answer(None if brief and caught == NO_END else caught, round(time.monotonic() - started, 1))
 
 
