@@ -25,7 +25,11 @@ ATTEMPTS = 6
 """A point that nobody has come to in so many trials is given up, and fails the run."""
 ALONE_FROM = 3
 """From so many trials on, nothing else is armed beside it."""
+STALLS = ("PostgresClient.apply", "MERGE a version", None)
+"""Where a first run's commit task is suspended in each of the trials that arm one of its points alone.
 
+Some points are reached only by a task that another one overtakes during delivery, which seldom happens by chance.
+"""
 
 UPSTREAM = frozenset({"begin", "process", "spark worker", "driver"})
 """Who works before a transaction can wait for its turn."""
@@ -66,6 +70,13 @@ class Agenda:
             self._taken.update(points)
             self.attempts.update(points)
             return scenario, points
+
+    def stall(self, scenario: str, point: Point) -> str | None:
+        """Return the step at which to suspend a commit task in the trial that has just taken `point`."""
+        earlier_alone = self.attempts[point] - 1 - ALONE_FROM
+        if scenario != FIRST or point.role != "commit" or earlier_alone < 0:
+            return None
+        return STALLS[earlier_alone % len(STALLS)]
 
     def give_back(self, outcomes: list[Outcome]) -> None:
         """Those that were not reached go to the end of the line, unless they have been tried often enough."""
@@ -183,7 +194,8 @@ class Killing:
                     return
                 continue
             scenario, points = taken
-            outcomes = Trial(self._field.victims[line], self._field.armoury, scenario, points).run()
+            stall = self.agenda.stall(scenario, points[0])
+            outcomes = Trial(self._field.victims[line], self._field.armoury, scenario, points, stall=stall).run()
             self.agenda.give_back(outcomes)
             tell(self._results.add(outcomes))
             if any(outcome.faults for outcome in outcomes):

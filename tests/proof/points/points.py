@@ -91,7 +91,7 @@ class Armoury:
 
     def __init__(self, directory: Path):
         self.directory = directory
-        for name in ("armed", "killed"):
+        for name in ("armed", "killed", "stalls"):
             (directory / name).mkdir(parents=True, exist_ok=True)
         self._tickets = 0
 
@@ -114,6 +114,20 @@ class Armoury:
     def disarm(self, pipeline: str, ticket: str) -> None:
         """Take a ticket back, fired or not."""
         (self.directory / "armed" / pipeline / ticket).unlink(missing_ok=True)
+
+    def stall(self, pipeline: str, step: str) -> None:
+        """Suspend the pipeline's next commit task that reaches a point with `step` in its name."""
+        fresh = self.directory / f"{pipeline}-stall"
+        fresh.write_text(step)
+        fresh.rename(self.directory / "stalls" / pipeline)
+
+    def is_stalled(self, pipeline: str) -> bool:
+        return (self.directory / "stalls" / f"{pipeline}.taken").exists()
+
+    def resume(self, pipeline: str) -> None:
+        """Withdraw a stall, and resume the task that it has suspended."""
+        for name in (pipeline, f"{pipeline}.taken"):
+            (self.directory / "stalls" / name).unlink(missing_ok=True)
 
     def kill(self, ticket: str) -> Kill | None:
         """What the ticket has done; None if nobody has come to its point yet."""

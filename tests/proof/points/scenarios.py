@@ -149,14 +149,17 @@ def fed(line: Victim) -> None:
 
 
 def _working(line: Victim):
-    """The transaction of a job that takes its time; None if none has come so far, as when its begin was killed."""
+    """Return a transaction with one slice held and the other written, so that ending it leaves rows to remove.
+
+    Returns None if there is none within a minute, as when its begin task was killed.
+    """
     line.ask("hold")
     line.publish(60)
     line.trigger()
     deadline = time.monotonic() + 60
     while time.monotonic() < deadline:
         with suppress(AssertionError):
-            row = line.is_tried()
+            row = line.partly_written()
             if row:
                 return row
         time.sleep(0.1)

@@ -10,7 +10,7 @@ from tests.proof.parts import Part
 
 from .catalogue import Catalogue
 from .inject.ratchet_points.naming import said
-from .killing import ALONE_FROM, ATTEMPTS, Agenda
+from .killing import ALONE_FROM, ATTEMPTS, STALLS, Agenda
 from .points import Kill, Point, is_killable
 from .results import Result
 from .trial import Outcome
@@ -103,6 +103,20 @@ def test_a_point_that_two_repeatable_trials_have_missed_is_armed_in_a_first_run(
         agenda.give_back([Outcome(point, "flow", "keyed_1", None, None, ())])
     assert agenda.take("keyed_1") is None
     assert agenda.take("keyed_2") == ("first", [point])
+
+
+@pytest.mark.parametrize(
+    ("point", "scenario", "alone"),
+    [(POINTS[8], "first", STALLS), (POINTS[8], "flow", [None] * 3), (POINTS[0], "first", [None] * 3)],
+)
+def test_only_an_often_missed_commit_point_of_a_first_run_is_tried_with_each_stall(point, scenario, alone):
+    agenda = Agenda(Catalogue({point: {f"keyed:{scenario}": 1}}), [point], Random(1))
+    stalls = []
+    while agenda.take("keyed_1"):
+        stalls.append(agenda.stall(scenario, point))
+        agenda.give_back([Outcome(point, scenario, "keyed_1", None, None, ())])
+        agenda.start_anew()
+    assert stalls == [*[None] * ALONE_FROM, *alone]
 
 
 @pytest.mark.parametrize("command_first", [True, False])

@@ -57,6 +57,8 @@ class Trial:
     scenario: str
     points: Iterable[Point]
     quiet: float = QUIET
+    stall: str | None = None
+    """A step at which a commit task is suspended until another process has delivered its commits."""
     _armed: dict[str, _Armed] = field(default_factory=dict)
 
     def run(self) -> list[Outcome]:
@@ -71,12 +73,15 @@ class Trial:
         """Arm, set going, wait until nothing is left to do, and say what is not as it should be then."""
         for point in self.points:
             self._armed[self.armoury.arm(self.line.name, point)] = _Armed(point)
+        if self.stall:
+            self.armoury.stall(self.line.name, self.stall)
         try:
             scenarios_of(self.line.name)[self.scenario](self.line)
             ends, unrest = self.line.ends(), self._wait()
         finally:
             for ticket in self._armed:
                 self.armoury.disarm(self.line.name, ticket)
+            self.armoury.resume(self.line.name)
             self.line.forget()
         while not unrest:
             faults = self.line.faults()
@@ -117,5 +122,7 @@ class Trial:
     def _unrest(self) -> str | None:
         with suppress(psycopg.Error, httpx.HTTPError, AssertionError):
             self.line.tend()
+            if self.armoury.is_stalled(self.line.name) and not self.line.behind():
+                self.armoury.resume(self.line.name)
             return self.line.unrest()
         return "it does not answer"

@@ -101,10 +101,11 @@ class Victim(Line):
             [self.name, state],
         ).fetchone()
 
-    def is_tried(self) -> Any:
-        """The newest OPEN transaction of which a slice has been taken, None if there is none."""
+    def partly_written(self) -> Any:
+        """Return the newest OPEN transaction if one of its slices has voted, and otherwise None."""
         row = self.newest("OPEN")
-        return row if row and any(self.tries(row.txid).values()) else None
+        query = "select from ratchet.slices where pipeline = %s and txid = %s and epoch = %s and voted_at is not null"
+        return row if row and self._ledger.execute(query, [self.name, row.txid, row.epoch]).rowcount else None
 
     def settle_as(self, run_id: str) -> None:
         """End the claim of a run that Airflow does not have."""
@@ -140,8 +141,8 @@ class Victim(Line):
         waiting = {partition: end for partition, end in ends.items() if planned.get(partition, 0) != end}
         if waiting:
             return f"records wait up to {waiting}, planned are {planned}"
-        if self._behind():
-            return f"destinations lack steps: {', '.join(self._behind())}"
+        if self.behind():
+            return f"destinations lack steps: {', '.join(self.behind())}"
         if self._asked():
             return f"{self._asked()} revisions or releases are asked for"
         if self.leftovers():
@@ -167,7 +168,7 @@ class Victim(Line):
         plains = {spec.code_hash: plain_of(spec) for spec in versions}
         return compare(self.spec, self.topic(), self._url, plains=plains).faults() + said
 
-    def _behind(self) -> list[str]:
+    def behind(self) -> list[str]:
         """The destinations that have yet to get what is committed."""
         query = (
             "select destination from ratchet.destinations d join ratchet.pipelines p using (pipeline) "

@@ -16,7 +16,8 @@ is done, and which time within the same operation where it is not the first. It 
 
 In the directory, `trace.jsonl` gets a line for each point that is passed, if the file is there. A file in
 `armed/PIPELINE/` holds a point and a side: the process that comes to it takes the file's namesake in `killed/`, which
-only one can, and sends itself SIGKILL.
+only one can, and sends itself SIGKILL. `stalls/PIPELINE` holds part of a point's name: the first commit task to reach
+that point is suspended there.
 """
 
 from __future__ import annotations

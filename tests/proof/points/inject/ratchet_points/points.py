@@ -21,6 +21,8 @@ from .naming import fingerprint, where
 
 DIRECTORY = "RATCHET_FAULTS"
 """Names the directory by which the hook is steered."""
+STALL_SECONDS = 45
+"""The longest stall, which is shorter than the ledger's timeout for an idle transaction."""
 
 
 class Operation:
@@ -68,6 +70,7 @@ def point(what: str, *, backend: int | None = None, statement: bytes | None = No
     doing.passed[name] += 1
     if doing.passed[name] > 1:
         name = f"{name} #{doing.passed[name]}"
+    _stall_if_asked(doing, name)
     _pass(doing, name, "before", backend, statement)
     try:
         yield
@@ -96,6 +99,23 @@ def _trace(doing: Operation, name: str, side: str, backend: int | None, statemen
         os.write(file, json.dumps(line).encode() + b"\n")
     finally:
         os.close(file)
+
+
+def _stall_if_asked(doing: Operation, name: str) -> None:
+    """Suspend the first commit task that reaches the requested step, until the runner resumes it."""
+    if doing.role != "commit":
+        return
+    request = f"{_directory}/stalls/{doing.pipeline}"
+    try:
+        with open(request) as file:
+            if file.read() not in name:
+                return
+        os.rename(request, f"{request}.taken")
+    except FileNotFoundError:
+        return
+    deadline = time.monotonic() + STALL_SECONDS
+    while os.path.exists(f"{request}.taken") and time.monotonic() < deadline:
+        time.sleep(0.1)
 
 
 def _die_if_armed(doing: Operation, name: str, side: str) -> None:
