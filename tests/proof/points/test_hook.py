@@ -15,7 +15,7 @@ from ratchet.operate.migrate import migrate
 
 from . import inject
 from .inject.ratchet_points.points import DIRECTORY
-from .points import Armoury, Point
+from .points import Armoury, Point, read_trace
 
 ASKS_TWICE = """
 import contextlib, os
@@ -32,24 +32,51 @@ with Ledger(os.environ["LEDGER"]) as ledger:
 """
 """The second question finds the connection of the first one free, and makes none."""
 
+REUSED_WORKER = """
+import os, sys
+import pyarrow as pa
+from ratchet.ledger.topics import Topics
+from ratchet.ledger.work import OffsetRange, SliceWork
+from ratchet.source.letters import Letters
+from ratchet.spark.decode import Decoding
+from ratchet.spark.intake import Intake
+from ratchet.spark.servers import Servers
+from ratchet.spark.worker_lane import Giving
+from tests.proof.points.lines.connect_1 import PIPELINE as spec
+
+topics, ranges = Topics.one("t"), (OffsetRange("t", 0, 0, 10),)
+for name in ("first", "second", "first"):
+    intake = Intake.of(spec, topics, Servers({}), (ranges,), Letters(os.environ["LEDGER"], name, 1, ""))
+    work = SliceWork(None, ranges, {}, None, topics, 0, {})
+    task = Decoding(intake) if sys.argv[1] == "Decoding" else Giving(spec, intake, work, "dead_letters")
+    list(task(iter([pa.record_batch({"part": [0]})])))
+"""
+
+
+def hooked(script, ledger_url, directory, *arguments):
+    """Run a script under the hook and return its exit status."""
+    path = str(Path(inject.__file__).parent)
+    env = {**os.environ, DIRECTORY: str(directory), "PYTHONPATH": path, "LEDGER": ledger_url}
+    return subprocess.run([sys.executable, "-c", script, *arguments], env=env, cwd=CHECKOUT).returncode
+
+
+@pytest.mark.parametrize("task", ["Decoding", "Giving"])
+def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: str, tmp_path: Path, task: str):
+    migrate(ledger_url, [])
+    trace = Armoury(tmp_path).trace
+    trace.touch()
+    assert hooked(REUSED_WORKER, ledger_url, tmp_path, task) == 0
+    connect = Point("spark worker: spark.intake.Intake._part > source.letters.Letters.read: connect", "before")
+    assert [passed.pipeline for passed in read_trace(trace) if passed.point == connect] == ["first", "second", "first"]
+
 
 @pytest.mark.parametrize("side", ["before", "after"])
 def test_who_is_armed_to_die_as_it_connects_has_to_connect(ledger_url: str, tmp_path: Path, side: str):
     migrate(ledger_url, [])
     armoury = Armoury(tmp_path)
-    env = {
-        **os.environ,
-        DIRECTORY: str(tmp_path),
-        "PYTHONPATH": str(Path(inject.__file__).parent),
-        "LEDGER": ledger_url,
-    }
-
-    def ask() -> int:
-        return subprocess.run([sys.executable, "-c", ASKS_TWICE], env=env, cwd=CHECKOUT).returncode
-
     armoury.trace.touch()
-    assert ask() == 0
+    assert hooked(ASKS_TWICE, ledger_url, tmp_path) == 0
     assert armoury.trace.read_text().count(': connect"') == len(("before", "after"))
     ticket = armoury.arm("-", Point("other: operate.snapshot.status.status: connect", side))
-    assert ask() == -signal.SIGKILL
+    assert hooked(ASKS_TWICE, ledger_url, tmp_path) == -signal.SIGKILL
     assert armoury.kill(ticket) is not None

@@ -121,6 +121,20 @@ def _worker_lanes(module: ModuleType) -> None:
             yield from call(self, given)
 
     module.WorkerLane.__call__ = working
+    _releases(module.Giving)
+
+
+def _releases(task: Any) -> None:
+    """Start a new operation when a task reads dead letters; a reused worker would count on from its previous task."""
+    call = task.__call__
+
+    @functools.wraps(call)
+    def reading(self: Any, given: Any):
+        if self.intake.letters is not None:
+            current.set(Operation("spark worker", self.intake.letters.pipeline))
+        yield from call(self, given)
+
+    task.__call__ = reading
 
 
 def _lakes(module: ModuleType) -> None:
@@ -163,6 +177,7 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.airflow.maintenance": _passes,
     "ratchet.airflow.trigger": _triggers,
     "ratchet.airflow.waiting": _waitings,
+    "ratchet.spark.decode": lambda module: _releases(module.Decoding),
     "ratchet.spark.writing": _writings,
     "ratchet.spark.worker_lane": _worker_lanes,
     "ratchet.protocol.process": lambda module: wrap(module, "process_slice", lambda *_: "the job"),
