@@ -26,7 +26,7 @@ ATTEMPTS = 6
 ALONE_FROM = 3
 """From so many trials on, nothing else is armed beside it."""
 STALLS = ("PostgresClient.apply", "ledger.steps.reached", "MERGE a version")
-"""Where a first run's commit task is suspended in each of the trials that arm one of its points alone.
+"""The steps at which a first run's commit task is suspended, one per trial that arms one of its points alone.
 
 Some points are reached only by a task that another one overtakes during delivery, which seldom happens by chance.
 """

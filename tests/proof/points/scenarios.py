@@ -149,7 +149,7 @@ def fed(line: Victim) -> None:
 
 
 def _working(line: Victim):
-    """Return a transaction with one slice held and the other written, so that ending it leaves rows to remove.
+    """Hold one slice and return its transaction once the other has voted, so that ending it leaves rows to remove.
 
     Returns None if there is none within a minute, as when its begin task was killed.
     """

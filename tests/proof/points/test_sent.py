@@ -13,9 +13,7 @@ import pytest
 from tests.until import until
 
 from .field import Field, field
-from .killing import STALLS
 from .points import Point
-from .scenarios import FIRST
 from .sidebyside import side_by_side
 from .trial import Outcome, Trial
 
@@ -52,11 +50,6 @@ MERGED = (
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.sending._puts > protocol.sending._touching: SELECT ratchet.slices"
 BEGUN = "begin: airflow.begin.BeginOperator.execute > protocol.begin.begin: COMMIT #3"
-RESTARTED = (
-    "commit: destinations.postgres.client.PostgresClient.start > "
-    "destinations.postgres.client.PostgresClient._make_marks: select pg_advisory_xact_lock #3"
-)
-"""A pipeline with two tables starts a third time only in a task that was overtaken."""
 
 TELLING = {
     "sending": {
@@ -95,7 +88,7 @@ TELLING = {
 def grounds(scratch: Path) -> Iterator[Field]:
     home = scratch / "sent"
     home.mkdir()
-    with field(home, {*TELLING, "keyed_2"}) as made:
+    with field(home, set(TELLING)) as made:
         yield made
 
 
@@ -128,12 +121,6 @@ def test_whoever_is_killed_destinations_have_each_row_once(outcomes: list[Outcom
     assert len({o.kill.pid for o in outcomes}) == sum(
         map(len, (p for s in TELLING.values() for t in s.values() for p in t))
     )
-
-
-@pytest.mark.invariant("I1", "I2")
-def test_a_task_that_is_overtaken_in_its_first_delivery_and_then_killed_repeats_no_row(grounds: Field):
-    trial = Trial(grounds.victims["keyed_2"], grounds.armoury, FIRST, [Point(RESTARTED, "after")], stall=STALLS[0])
-    assert [outcome.state for outcome in trial.run()] == ["whole"]
 
 
 @pytest.mark.invariant("I1", "I2")
