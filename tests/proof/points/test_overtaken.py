@@ -26,11 +26,11 @@ SECOND_LOOK = "commit: protocol.follow.undisturbed > destinations.send_lock.acqu
 @pytest.mark.invariant("I1", "I2")
 @pytest.mark.parametrize(
     ("pipeline", "point", "stall"),
-    [("keyed_2", THIRD_START, STALLS[0]), ("chained", SECOND_LOOK, STALLS[1])],
+    [("keyed_2", Point(THIRD_START, "before"), STALLS[0]), ("chained", Point(SECOND_LOOK, "after"), STALLS[1])],
     ids=["tables", "topic"],
 )
 def test_a_task_that_is_overtaken_in_its_first_delivery_and_then_killed_repeats_no_row(
-    scratch: Path, pipeline: str, point: str, stall: str
+    scratch: Path, pipeline: str, point: Point, stall: str
 ):
     # Whether another process delivers during the stall depends on timing. A miss is repeated, and a fault is not.
     for attempt in range(5):
@@ -38,7 +38,7 @@ def test_a_task_that_is_overtaken_in_its_first_delivery_and_then_killed_repeats_
         home.mkdir()
         # `chained` delivers to the topic of `onward`.
         with field(home, {pipeline, "onward"}) as servers:
-            trial = Trial(servers.victims[pipeline], servers.armoury, FIRST, [Point(point, "after")], stall=stall)
+            trial = Trial(servers.victims[pipeline], servers.armoury, FIRST, [point], stall=stall)
             [outcome] = trial.run()
         if outcome.state != "not reached":
             break
