@@ -112,3 +112,14 @@ def test_the_documented_table_has_the_supported_and_locked_versions():
     for product, package in {"Airflow": "apache-airflow", "Spark": "pyspark", "SQLAlchemy": "sqlalchemy"}.items():
         assert rows[product][1:] == [oldest[package], newest[package]]
     assert {f"`{extra}`" for extra in EXTRAS} <= set(rows)
+
+
+@pytest.mark.parametrize("name", ["kafka-python", "numba", "pyiceberg"])
+def test_a_package_whose_internals_are_used_is_capped_at_the_tested_minor_version(name):
+    tested = Version(dict(locked("requirements.txt"))[name])
+    assert f"{tested.major}.{tested.minor + 1}" not in DECLARED[name].specifier
+
+
+@pytest.mark.parametrize("lock", ["requirements.txt", "tests/oldest/requirements.txt"])
+def test_the_mariadb_extra_installs_the_ed25519_login(lock):
+    assert "ed25519" in DECLARED["pymysql"].extras and "pynacl" in dict(locked(lock))
