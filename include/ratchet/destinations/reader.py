@@ -1,0 +1,40 @@
+"""The interface through which `ratchet verify` reads a destination's rows back."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Generator, Iterable, Sequence
+from typing import TYPE_CHECKING, ClassVar
+
+from ratchet.sinks.types import TXID
+from ratchet.spec.columns import Column
+
+if TYPE_CHECKING:
+    import pyarrow as pa
+
+BATCH_ROWS = 16_384
+
+
+class Reader(ABC):
+    """One version of a destination. Methods may raise the errors of the client library."""
+
+    IS_ISOLATED: ClassVar[bool] = True
+    """Whether later deliveries leave this version readable and unchanged."""
+
+    @abstractmethod
+    def rows(self, columns: Sequence[Column], first: int | None) -> Generator[pa.RecordBatch]:
+        """Yield all rows, or at least those from transaction `first` on, in batches of bounded size.
+
+        A batch has those of the columns that are stored, in any type that casts to the declared one. Documents may
+        also be their canonical JSON text.
+        """
+
+    def counts(self) -> Iterable[tuple[int, int]]:
+        """Count the rows that have a txid, as (txid, count) pairs in which a txid may repeat."""
+        for batch in self.rows([TXID], None):
+            for count in batch.column(TXID.name).drop_null().value_counts().to_pylist():
+                yield count["values"], count["counts"]
+
+    def is_lossy(self, column: Column) -> bool:
+        """Return whether the stored form of a column does not determine its values."""
+        return False
