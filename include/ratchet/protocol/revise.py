@@ -164,7 +164,7 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
             f"{where} is older than the spec's keep_deltas: the deltas up to {line.compacted} are merged into a base, "
             "in which no single one can be replaced; the old result stays"
         )
-    expired = retention.until(conn, spec.name, [sink.table for sink in sinks_of(spec)])
+    expired = retention.in_any_sink(conn, spec.name)
     if txid <= expired:
         raise NotRevisable(
             f"{where} is older than an Append keeps its rows: those up to transaction {expired} are deleted, and would "
@@ -174,7 +174,7 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
 
 def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[int, str]:
     """{txid: why it is not revised any more} of those of these transactions of which a person has erased rows."""
-    found = erasures.among(conn, spec.name, [sink.table for sink in sinks_of(spec)], first, last)
+    found = erasures.among(conn, spec.name, first, last)
     return dict.fromkeys(sorted(found), "rows of it were erased by a person, and would come back; the old result stays")
 
 

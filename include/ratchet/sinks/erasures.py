@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
-from sqlalchemy import Connection, func, insert, select, tuple_
+from sqlalchemy import Connection, func, insert, select
 
 from ratchet.ledger.schema import erasures
 from ratchet.ledger.work import Relation
@@ -22,10 +22,10 @@ def of(conn: Connection, pipeline: str, table: Relation, first: int, last: int) 
     return {txid: (int(rows), int(checksum)) for txid, rows, checksum in conn.execute(query)}
 
 
-def among(conn: Connection, pipeline: str, tables: Iterable[Relation], first: int, last: int) -> set[int]:
-    """Those of these transactions of which rows were erased in some of these tables of sinks."""
+def among(conn: Connection, pipeline: str, first: int, last: int) -> set[int]:
+    """Return the txids in a range that have erased rows in any sink, even one that the spec no longer declares."""
     c = erasures.c
-    mine = (c.pipeline == pipeline, c.txid.between(first, last), tuple_(c.schema, c.name).in_(list(tables)))
+    mine = (c.pipeline == pipeline, c.txid.between(first, last))
     return set(conn.execute(select(c.txid).where(*mine).distinct()).scalars())
 
 

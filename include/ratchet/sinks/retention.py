@@ -17,6 +17,12 @@ def until(conn: Connection, pipeline: str, tables: Iterable[Relation]) -> int:
     return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(*mine)).scalar_one()
 
 
+def in_any_sink(conn: Connection, pipeline: str) -> int:
+    """Return the last txid that has expired from any sink, even one that the spec no longer declares, or 0."""
+    c = expired.c
+    return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(c.pipeline == pipeline)).scalar_one()
+
+
 def note(conn: Connection, pipeline: str, table: Relation, after: int, until_txid: int, rows: int) -> None:
     """Remember it, in the database transaction that deletes them; what follows on the same day adds to its row."""
     c, (schema, name) = expired.c, table

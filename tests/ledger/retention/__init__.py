@@ -1,0 +1,1 @@
+"""Commands that delete rows or history lose nothing else, and deleted rows stay deleted."""

@@ -1,0 +1,66 @@
+"""Erased and expired rows stay deleted, whatever happens to their sink."""
+
+from datetime import timedelta
+from unittest.mock import patch
+
+import pytest
+
+from ratchet import Append, Files
+from ratchet.errors import NotRevisable
+from ratchet.operate import replay
+from ratchet.operate.erase import erase
+from ratchet.protocol.commit import commit
+
+from .sandbox import AUDIT, COLUMNS, ids_in, records, spec_of
+
+OLD, NEW = Append("sales.old", columns=COLUMNS), Append("new", columns=COLUMNS)
+
+
+def test_a_new_sink_gets_no_erased_rows(sandbox, tmp_path):
+    box, lake = sandbox(OLD), Files(str(tmp_path))
+    box.commit([*records(17, 18), "bad"])
+    box.commit(records(19))
+    box.erase("sales.old", id=17)
+    box.deploy(spec_of(NEW, Append("lake", columns=COLUMNS, into=lake)))
+    for revise in (box.replay, box.release):
+        with pytest.raises(NotRevisable, match="erased"):
+            revise(1)
+    assert replay.ask(box.ledger, box.spec, 1, 2, *AUDIT).txids == (2,)
+    box.commit()
+    assert box.ids("new") == ids_in(lake) == [19]
+
+
+@pytest.mark.all
+def test_a_new_sink_gets_no_expired_rows(sandbox):
+    box = sandbox(Append("old", columns=COLUMNS, keep=timedelta(microseconds=1)))
+    box.commit([*records(1), "bad"])
+    box.clean()
+    box.deploy(spec_of(NEW))
+    for revise in (box.replay, box.release):
+        with pytest.raises(NotRevisable, match="would come back"):
+            revise(1)
+
+
+@pytest.mark.all
+def test_a_queued_replay_restores_nothing(sandbox):
+    box = sandbox(OLD)
+    box.commit(records(17, 18))
+    replay.ask(box.ledger, box.spec, 1, 1, *AUDIT)
+    box.erase("sales.old", id=17)
+    box.deploy(spec_of(NEW))
+    box.commit(records(19))
+    assert box.ids("new") == [19]
+
+
+@pytest.mark.all
+def test_a_prepared_replay_restores_nothing(sandbox):
+    def erase_and_commit(*arguments):
+        erase(box.ledger, spec_of(OLD), "sales.old", {"id": "17"}, *AUDIT)
+        return commit(*arguments)
+
+    box = sandbox(OLD)
+    box.commit(records(17, 18))
+    box.deploy(spec_of(NEW))
+    with patch("ratchet.testing.sandbox.commit", erase_and_commit), pytest.raises(NotRevisable, match="erased"):
+        box.replay(1)
+    assert box.ids("new") == []
