@@ -71,6 +71,13 @@ def published_until(conn: Connection, line: Line) -> int:
     return min((row.txid - 1 for row in unpublished(conn, line.pipeline)), default=line.head)
 
 
+def delivered_until(conn: Connection, line: Line) -> int:
+    """Return the last txid before the first with a commit that an attached destination lacks."""
+    oldest = select(func.min(destinations.c.step)).where(*_attached(line.pipeline)).scalar_subquery()
+    pending = select(steps.c.txid).where(steps.c.pipeline == line.pipeline, steps.c.step > oldest)
+    return min((txid - 1 for txid in conn.execute(pending).scalars()), default=line.head)
+
+
 def destinations_of(conn: Connection, pipeline: str) -> list[DestinationRow]:
     """All that the ledger knows of a pipeline, in the order of their addresses."""
     return destinations_of_all(conn, [pipeline]).get(pipeline, [])

@@ -44,7 +44,7 @@ from ratchet.ledger.schema import (
     writers,
 )
 from ratchet.ledger.states import State
-from ratchet.ledger.steps import published_until
+from ratchet.ledger.steps import delivered_until, published_until
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
 from ratchet.operate.roles import check_owner
@@ -137,7 +137,7 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
         raise IllegalMove(
             f"{spec.name}: no transaction after {line.pruned} can be pruned, so nothing was changed. A transaction is "
             f"kept while it is newer than keep_deltas, is not compacted, is among the newest {KEPT:,}, has Append "
-            "rows that are yet to expire, or has unfinished or unpublished work."
+            "rows that are yet to expire, or has unfinished or undelivered work."
         )
     values = {"pruned": until}
     if not merges:
@@ -171,7 +171,7 @@ def _until(conn: Connection, spec: Pipeline, line: Line, *, merges: bool) -> int
     mine = c.pipeline == spec.name
     until = min(line.merged if merges else old_until(conn, line, line.compacted, spec.keep_deltas), line.head - KEPT)
     committed = select(c.txid).where(mine, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
-    until = min(until, published_until(conn, line))
+    until = min(until, published_until(conn, line), delivered_until(conn, line))
     # The first commit that stays names the last that does not.
     until = min(until, (conn.execute(committed).scalar_one_or_none() or 0) - 1)
     # Somebody may still do something with a revision, or remove what it has written.

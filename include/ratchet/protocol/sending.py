@@ -48,6 +48,8 @@ def next_of(
         if line is not None and at.step < line.step:
             raise _gone(of, at.step, line)
         return None
+    if step.txid <= line.pruned and not sink.key_columns:
+        raise _pruned(of, step)
     if sink.is_direct:
         row = read_transaction(conn, step.pipeline, step.txid, step.revision)
         staged = to_publish(conn, row, sink)
@@ -145,14 +147,18 @@ class _Touching:
 
 
 def _touching(conn: Connection, pipeline: str, sink: Sink, after: int, last: int) -> list[_Touching]:
-    """The steps behind `after` up to the last that were decided by a spec that has the sink, in their order."""
+    """The steps behind `after` up to the last that were decided by a spec that has the sink, in their order.
+
+    A step whose transaction was pruned is included, because it may have changed the sink.
+    """
     t, s = transactions.c, slices.c
     of_epoch = (s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch, s.voted_at.is_not(None))
     votes = select(func.jsonb_agg(s.sinks[sink.name])).where(*of_epoch).scalar_subquery()
     n = schema.steps.c
     same = and_(t.pipeline == n.pipeline, t.txid == n.txid, t.revision == n.revision)
-    query = select(t.txid, t.revision, t.releases, votes.label("votes")).join_from(transactions, schema.steps, same)
-    mine = (n.pipeline == pipeline, n.step > after, n.step <= last, t.applied.has_key(sink.name))
+    query = select(n.txid, n.revision, t.releases, votes.label("votes"))
+    query = query.outerjoin_from(schema.steps, transactions, same)
+    mine = (n.pipeline == pipeline, n.step > after, n.step <= last, t.txid.is_(None) | t.applied.has_key(sink.name))
     return [
         _Touching(row.txid, row.revision, row.releases is not None, [*map(vote_from_json, row.votes or ())])
         for row in conn.execute(query.where(*mine).order_by(n.step))
@@ -183,6 +189,16 @@ def _fields(conn: Connection, step: StepRow, sink: Sink) -> tuple[Column, ...]:
 
 def _rebuild(of: DestinationRow) -> str:
     return command_for("attach", of.pipeline, of.destination, "--anew")
+
+
+def _pruned(of: DestinationRow, step: StepRow) -> StageMismatch:
+    remedy = f"`{_rebuild(of)}` to rebuild the destination"
+    if of.direct:
+        remedy = f"`{command_for('attach', of.pipeline, of.destination, '--from-here')}` to continue without it"
+    return StageMismatch(
+        f"{of.pipeline}: {of.destination} lacks commit sequence number {step.step}, but its transaction {step.txid} "
+        f"was pruned. Run {remedy}."
+    )
 
 
 def _gone(of: DestinationRow, step: int, line: Line) -> StageMismatch:

@@ -8,7 +8,7 @@ import pytest
 from sqlalchemy import delete, select
 
 from ratchet import Append, Table
-from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, SettingsError, StageMismatch
+from ratchet.errors import DestinationRefused, IllegalMove, MarkMoved, SettingsError, StageMismatch
 from ratchet.ledger import steps as numbered
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import steps
@@ -237,7 +237,7 @@ def test_a_prune_leaves_the_steps_that_tell_where_destinations_are(ledger, log, 
     with ledger.begin() as conn:
         assert list(conn.execute(select(steps.c.step).order_by(steps.c.step)).scalars()) == [2, 3, 4, 5]
     assert faults(ledger) == []
-    with pytest.raises(Fenced, match="transaction 3 is pruned"):
+    with pytest.raises(StageMismatch, match="transaction 3 was pruned.*--anew"):
         back(ledger, elsewhere)
     assert "DETACHED since" in said(ledger) and "catch-up delivery failed" in said(ledger)
     back(ledger, elsewhere, How.ANEW)
