@@ -12,7 +12,10 @@ from sqlalchemy import ColumnElement, Connection, and_, exists, func, insert, se
 
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
-from ratchet.ledger.schema import destinations, pipelines, steps, transactions
+from ratchet.ledger.schema import destinations, events, pipelines, steps, transactions
+
+ABANDON = "abandon"
+"""The history event of an unpublished commit whose direct sink was removed from the spec."""
 
 
 def record(conn: Connection, row: Transaction) -> None:
@@ -55,20 +58,38 @@ def is_behind(conn: Connection, pipeline: str) -> bool:
     return conn.execute(select(exists().where(lacks))).scalar_one()
 
 
-def unpublished(conn: Connection, pipeline: str, address: str | None = None) -> list[Transaction]:
-    """Return the commits that a direct destination, or any of them, is not known to have published, in their order."""
+def unpublished(
+    conn: Connection, pipeline: str, address: str | None = None, *, abandoned: bool = True
+) -> list[Transaction]:
+    """Return the commits that a direct destination, or any of them, is not known to have published, in their order.
+
+    `abandoned=False` omits the abandoned commits of detached destinations.
+    """
     of, t = destinations.c, transactions.c
     lacks = (of.pipeline == pipeline, of.direct, of.step < steps.c.step, t.applied.has_key(of.sink))
     lacks += () if address is None else (of.destination == address,)
+    lacks += () if abandoned else (of.detached_at.is_(None) | ~_abandoned(of.destination),)
     oldest = select(func.min(of.step)).where(of.pipeline == pipeline, of.direct).scalar_subquery()
     same = and_(t.pipeline == steps.c.pipeline, t.txid == steps.c.txid, t.revision == steps.c.revision)
     query = select(transactions).join(steps, same).where(steps.c.pipeline == pipeline, steps.c.step > oldest)
     return Transaction.all(conn.execute(query.where(exists().where(*lacks)).order_by(steps.c.step)))
 
 
+def is_abandoned(conn: Connection, step: StepRow, address: str) -> bool:
+    """Whether the pipeline has continued without publishing a commit to a direct destination."""
+    query = select(steps.c.step).where(steps.c.pipeline == step.pipeline, steps.c.step == step.step)
+    return conn.execute(query.where(_abandoned(address))).first() is not None
+
+
+def _abandoned(address: str | ColumnElement[str]) -> ColumnElement[bool]:
+    c = events.c
+    same = c.pipeline == steps.c.pipeline, c.txid == steps.c.txid, c.revision == steps.c.revision
+    return exists().where(*same, c.move == ABANDON, c.detail["destination"].astext == address).correlate_except(events)
+
+
 def published_until(conn: Connection, line: Line) -> int:
     """Return the last txid before the first with unpublished files, which must stay replayable in case of loss."""
-    return min((row.txid - 1 for row in unpublished(conn, line.pipeline)), default=line.head)
+    return min((row.txid - 1 for row in unpublished(conn, line.pipeline, abandoned=False)), default=line.head)
 
 
 def delivered_until(conn: Connection, line: Line) -> int:

@@ -13,6 +13,7 @@ from ratchet.ledger.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.schema import events, pipelines
 from ratchet.ledger.work import counted
+from ratchet.operate.abandoned_commits import retired_with_commits
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.pause import DETACHED
 from ratchet.spec.pipeline import Pipeline
@@ -31,7 +32,7 @@ def pause(conn: Connection, line: Line, who: str) -> None:
 
 def resume(conn: Connection, spec: Pipeline, line: Line) -> bool:
     """End a pause that `pause` began once all direct destinations are attached, and return whether it did."""
-    if _detached(conn, spec) or line.paused_why != DETACHED:
+    if _detached(conn, spec) or retired_with_commits(conn, spec) or line.paused_why != DETACHED:
         return False
     cleared = dict.fromkeys(("paused_behind", "paused_by", "paused_why", "paused_at"))
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(cleared))

@@ -15,6 +15,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import name_of
+from ratchet.operate.abandoned_commits import abandon
 from ratchet.operate.decisions import Decided, advanced, finish, lock
 from ratchet.operate.direct_sinks import check_all_attached
 from ratchet.operate.outcome import Move, Outcome
@@ -83,9 +84,10 @@ def _set(
     if at:
         row = read_transaction(conn, spec.name, at, lock=True)
         history.record(conn, row, who=who, move=str(move), detail={"why": reason, "behind": pause.txid})
+    losses = [] if now.is_paused_before(now.turn) else abandon(conn, spec, reason, who)
     # Those that wait beyond the pause of before may have their turn now.
     notify(conn, spec.name)
     outcome, has_met_leftovers = Outcome(move, spec.name, (), now.head, pause=now.pause), False
     if is_voided(conn, now):
         outcome, has_met_leftovers = advanced(conn, spec, move, [], now, dry_run=dry_run)
-    return replace(outcome, lifted=before.pause), has_met_leftovers
+    return replace(outcome, lifted=before.pause, accepted=" ".join(losses) or None), has_met_leftovers

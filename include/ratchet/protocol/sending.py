@@ -23,7 +23,7 @@ from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.votes import SinkVote, read_votes, rows_of, vote_from_json
-from ratchet.sinks import delta
+from ratchet.sinks import delta, erasures
 from ratchet.sinks.port import Sink
 from ratchet.spec.columns import Column
 
@@ -49,8 +49,10 @@ def next_of(
             raise _gone(of, at.step, line)
         return None
     if step.txid <= line.pruned and not sink.key_columns:
-        raise _pruned(of, step)
+        raise _undeliverable(of, step, "was pruned")
     if sink.is_direct:
+        if erasures.among(conn, of.pipeline, step.txid, step.txid) and steps.is_abandoned(conn, step, of.destination):
+            raise _undeliverable(of, step, "has erased rows, which its staged files would restore")
         row = read_transaction(conn, step.pipeline, step.txid, step.revision)
         staged = to_publish(conn, row, sink)
         # The replay of a voided transaction has nothing to replace.
@@ -191,13 +193,13 @@ def _rebuild(of: DestinationRow) -> str:
     return command_for("attach", of.pipeline, of.destination, "--anew")
 
 
-def _pruned(of: DestinationRow, step: StepRow) -> StageMismatch:
+def _undeliverable(of: DestinationRow, step: StepRow, cause: str) -> StageMismatch:
     remedy = f"`{_rebuild(of)}` to rebuild the destination"
     if of.direct:
         remedy = f"`{command_for('attach', of.pipeline, of.destination, '--from-here')}` to continue without it"
     return StageMismatch(
         f"{of.pipeline}: {of.destination} lacks commit sequence number {step.step}, but its transaction {step.txid} "
-        f"was pruned. Run {remedy}."
+        f"{cause}. Run {remedy}."
     )
 
 
