@@ -197,7 +197,12 @@ def test_a_deletion_is_told_from_a_row():
         ),
         ("raw binary", "?", 'found "?", which is no base64, wanted binary'),
         ("j json", "{", 'found "{", wanted json'),
-        ("day date", 10**12, "found 1000000000000, wanted date"),
+        (
+            "day date",
+            10**12,
+            "found 1000000000000, wanted date; the value is outside the years 1 to 9999, "
+            "and a bigint column keeps it as it was sent",
+        ),
         (
             "d decimal(5,2)",
             {"scale": 10**9, "value": "AQ=="},

@@ -22,7 +22,9 @@ import pyarrow.compute as pc
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
+from ratchet.formats.connect.producers import TRUNCATION
 from ratchet.formats.headers import last
+from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
 from ratchet.formats.measures import Counts, key_and_header_bytes, lengths
 from ratchet.formats.port import Decoded, TooManyRows, Use
@@ -103,6 +105,7 @@ class Envelope:
     """Decodes the records of a topic.
 
     - `key_required` rejects records without a key.
+    - `whole_key` rejects records whose key has undeclared fields.
     - `private` keeps record content out of errors.
     - `endpoints` maps the formats' connection ids to servers.
     - `topics_of` maps partitions to topic names, and is needed only with several topics.
@@ -116,6 +119,7 @@ class Envelope:
         topic: Topic,
         *,
         key_required: bool = False,
+        whole_key: bool = False,
         private: bool = False,
         endpoints: Mapping[str, Endpoint] | None = None,
         topics_of: Callable[[pa.Int32Array], pa.StringArray] | None = None,
@@ -138,7 +142,8 @@ class Envelope:
         self._columns = topic.columns
         self._key_columns = topic.key_columns
         by_format = None if isinstance(topic.key, str) else topic.key
-        self._key_decoder = None if by_format is None else TopicDecoder(by_format, replace(use, part="key"), topics_of)
+        key_use = replace(use, part="key", ignored_fields=frozenset(topic.ignored_key_fields) if whole_key else None)
+        self._key_decoder = None if by_format is None else TopicDecoder(by_format, key_use, topics_of)
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
         self._parts = [c for c in topic.value.fields if isinstance(c.source, RecordPart)]
@@ -189,11 +194,12 @@ class Envelope:
         if decoded.errors.null_count < len(decoded.errors):
             wrong = np.flatnonzero(decoded.errors.is_valid().to_numpy(zero_copy_only=False))
             errors |= dict(zip(present[wrong].tolist(), decoded.errors.drop_null().to_pylist(), strict=True))
-        errors = {**parts.errors, **errors, **key.errors}
+        keyless = self._keyless(batch, present[decoded.parents.to_numpy()], errors) if key.errors else ()
+        errors = {**parts.errors, **errors, **{at: text for at, text in key.errors.items() if at not in keyless}}
         beside: Mapping[str, frozenset[str]] = {**decoded.beside, **(key.beside or {})}
         if self._types is not None:
             # Both decoder errors and field names can contain private data.
-            errors = {at: record_error(text, self._types, (TOMBSTONE, NO_KEY)) for at, text in errors.items()}
+            errors = {at: _private_error(text, self._types) for at, text in errors.items()}
             beside = dict.fromkeys(beside, frozenset[str]())
         rows, parents, deleted = self._rows(decoded, present, values, errors)
         record = _record(batch)
@@ -223,6 +229,17 @@ class Envelope:
             decoded.cut + key.cut + parts.cut,
         )
 
+    def _keyless(self, batch: pa.RecordBatch, parents: Rows, errors: Mapping[int, str]) -> set[int]:
+        """Return the change events that need no valid key: truncations, messages and ignored tombstones."""
+        if not self._by_format:
+            return set()
+        keyless = np.ones(batch.num_rows, bool)
+        if self._tombstones == "delete":
+            keyless &= batch.column("_value").is_valid().to_numpy(zero_copy_only=False)
+        keyless[parents] = False
+        keyless[[at for at, text in errors.items() if not text.startswith(TRUNCATION)]] = False
+        return set(np.flatnonzero(keyless).tolist())
+
     def _rows(
         self, decoded: Decoded, present: Rows, values: pa.Array, errors: dict[int, str]
     ) -> tuple[pa.RecordBatch, Rows, Any]:
@@ -234,7 +251,8 @@ class Envelope:
             deleted = decoded.deleted.to_numpy(zero_copy_only=False)
         if errors:
             kept = ~np.isin(parents, np.array(list(errors), np.int64))
-            columns, parents, deleted = columns.filter(pa.array(kept)), parents[kept], deleted[kept]
+            columns = columns.filter(pa.array(kept)) if columns.num_columns else columns
+            parents, deleted = parents[kept], deleted[kept]
         gone = np.empty(0, np.int64)
         if self._tombstones == "delete" and values.null_count:
             gone = np.flatnonzero(values.is_null().to_numpy(zero_copy_only=False))
@@ -322,6 +340,19 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
     if isinstance(spec.transform, Sql):
         return spec.transform.may_read("_record")
     return code.mentions(spec.transform.partition(":")[0], "_record")
+
+
+def needs_whole_key(spec: Pipeline) -> bool:
+    """Return whether an undeclared field of the Kafka key could merge different source rows in a sink."""
+    return spec.source.has_primary_key and any(sink.mirrors_keys_of(spec.source) for sink in spec.sinks)
+
+
+def _private_error(error: str, types: Mapping[str, object]) -> str:
+    """Remove record content, including field names, from an error."""
+    for constant in (TRUNCATION, f"the key: {UNDECLARED}"):
+        if error.startswith(constant):
+            return constant
+    return record_error(error, types, (TOMBSTONE, NO_KEY))
 
 
 def _texts(column: Column, values: pa.BinaryArray, where: str) -> _PerRecord:

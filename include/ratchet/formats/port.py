@@ -69,6 +69,8 @@ class Use:
     deletions: DeletionColumns = DeletionColumns()
     max_rows: int | None = None
     """A value with more rows raises TooManyRows before it is parsed."""
+    ignored_fields: frozenset[str] | None = None
+    """If set, the only fields of a key that may be undeclared."""
 
     def endpoint(self, connection: str) -> Endpoint:
         """Return the endpoint of a connection. Raises SettingsError if it was not provided."""

@@ -8,6 +8,7 @@ from typing import cast
 
 import pyarrow as pa
 
+from ratchet.formats.key_fields import StructuredDecoder, WholeKeyDecoder
 from ratchet.formats.measures import lengths
 from ratchet.formats.port import Decoded, Decoder, Format, NoRow, TooManyRows, Use
 from ratchet.formats.regrouping import Part, errors_of, merge
@@ -21,7 +22,10 @@ _CHUNK_BYTES = 16 * 2**20
 
 def decoder_of(declared: DeclaredFormat, use: Use) -> Decoder:
     """Return the complete decoder of a declared format."""
-    decoder = _Advising(cast(Format, declared).decoder(use), declared)
+    decoder = cast(Format, declared).decoder(use)
+    if use.ignored_fields is not None and isinstance(decoder, StructuredDecoder):
+        decoder = WholeKeyDecoder(decoder, use.ignored_fields)
+    decoder = _Advising(decoder, declared)
     if use.max_rows and not declared.one_row:
         decoder = _RowCounting(decoder, cast(Format, declared), use.max_rows)
     return _Unwrapping(decoder, declared) if declared.unwrap else decoder

@@ -17,7 +17,7 @@ from ratchet.sinks.keys import distinct_on
 from ratchet.sinks.port import Delta, Rows
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
-from ratchet.spec.declaration import sink_columns
+from ratchet.spec.declaration import optional_sink_columns, sink_columns
 from ratchet.spec.types import is_scalar
 
 if TYPE_CHECKING:
@@ -39,9 +39,10 @@ class First(Keyed, frozen=True):
     key: str
     """The columns that identify an event, as `"event_id string"`. They are `not null`, so a row without an id is a [bad
     row](../guides/bad-rows.md) and not a duplicate."""
-    columns: str
-    """The other columns."""
-    _check = field_validator("key", "columns")(sink_columns)
+    columns: str = ""
+    """The other columns, if any."""
+    _check = field_validator("key")(sink_columns)
+    _check_others = field_validator("columns")(optional_sink_columns)
 
     @model_validator(mode="after")
     def _check_columns(self) -> Self:
@@ -59,7 +60,11 @@ class First(Keyed, frozen=True):
     @property
     def fields(self) -> tuple[Column, ...]:
         """The declared columns besides the key."""
-        return parse_columns(self.columns)
+        return parse_columns(self.columns) if self.columns else ()
+
+    @property
+    def deduplicates_by(self) -> tuple[str, ...]:
+        return tuple(self.key_names)
 
     @property
     def needed(self) -> tuple[Column, ...]:
@@ -75,7 +80,7 @@ class First(Keyed, frozen=True):
 
     @property
     def described(self) -> str:
-        return f"the first row of each `{self.key}`: `{self.columns}`"
+        return f"the first row of each `{self.key}`" + (self.columns and f": `{self.columns}`")
 
     def combine(self, rows: pa.Table) -> pa.Table:
         from ratchet.sinks import combine

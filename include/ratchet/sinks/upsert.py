@@ -20,7 +20,7 @@ from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
 from ratchet.sinks.port import Delta, Rows
 from ratchet.sinks.types import DELETED, POSITION, TXID
 from ratchet.spec.columns import Column, parse_columns
-from ratchet.spec.declaration import sink_columns
+from ratchet.spec.declaration import optional_sink_columns, sink_columns
 from ratchet.spec.source import Topic
 from ratchet.spec.types import is_scalar
 
@@ -38,13 +38,14 @@ class Upsert(Keyed, frozen=True):
     kind: Literal["upsert"] = "upsert"
     key: str
     """The columns that make a key, as `"id bigint"`."""
-    columns: str
-    """The columns beside the key."""
+    columns: str = ""
+    """The columns beside the key. Omit them for a table of keys, such as a link table."""
     order: str | None = None
     """The column whose greatest value tells the last row; of equal ones the later record counts. Without it the key
     must be the Kafka key, whose records Kafka keeps in order in one partition; then, and only then, a tombstone deletes
     the row."""
-    _check = field_validator("key", "columns")(sink_columns)
+    _check = field_validator("key")(sink_columns)
+    _check_others = field_validator("columns")(optional_sink_columns)
 
     @model_validator(mode="after")
     def _names_fit(self) -> Upsert:
@@ -66,11 +67,14 @@ class Upsert(Keyed, frozen=True):
     @property
     def fields(self) -> tuple[Column, ...]:
         """The declared columns beside the key."""
-        return parse_columns(self.columns)
+        return parse_columns(self.columns) if self.columns else ()
 
     @property
     def needs_key(self) -> bool:
         return self.order is None
+
+    def mirrors_keys_of(self, source: Topic) -> bool:
+        return set(self.key_names) == {c.name for c in source.key_columns}
 
     def misfit(self, source: Topic) -> str | None:
         if self.order is not None and source.tombstones == "delete":
@@ -78,7 +82,7 @@ class Upsert(Keyed, frozen=True):
                 f"Upsert {self.name!r} has an order column, and tombstones have no order: "
                 'leave order out, or let tombstones="dead_letter"'
             )
-        if self.order is None and set(self.key_names) != {c.name for c in source.key_columns}:
+        if self.order is None and not self.mirrors_keys_of(source):
             return (
                 f"Upsert {self.name!r} has no order column, so its key must be the Kafka key: "
                 "declare key in Topic with the same name, or give order"
@@ -124,7 +128,7 @@ class Upsert(Keyed, frozen=True):
     @property
     def described(self) -> str:
         order = f"the greatest `{self.order}`" if self.order else "the latest record"
-        return f"the last row of each `{self.key}` ({order}): `{self.columns}`"
+        return f"the last row of each `{self.key}` ({order})" + (self.columns and f": `{self.columns}`")
 
     def combine(self, rows: pa.Table) -> pa.Table:
         """The last row of each key; without an order column of each key and partition."""

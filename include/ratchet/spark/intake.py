@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from ratchet.errors import IncompleteRead, SettingsError
-from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row
+from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
 from ratchet.source.columnar import ColumnarSource
@@ -39,6 +39,7 @@ class Intake:
     deletions: DeletionColumns | None = None
     was_committed: bool = False
     repeat_value: bool = True
+    whole_key: bool = False
 
     @classmethod
     def of(
@@ -61,6 +62,7 @@ class Intake:
             letters,
             spec.deletion_columns,
             repeat_value=needs_value_in_every_row(spec),
+            whole_key=needs_whole_key(spec),
         )
 
     def __repr__(self) -> str:
@@ -113,6 +115,7 @@ class Intake:
         envelope = Envelope(
             self.topic,
             key_required=self.key_required,
+            whole_key=self.whole_key,
             private=self.private,
             endpoints=self.servers.endpoints,
             topics_of=self._names,

@@ -64,6 +64,16 @@ def sink_columns(ddl: str) -> str:
     return ddl
 
 
+def optional_column_list(ddl: str) -> str:
+    """Check a format's columns, of which a table that consists of its key has none."""
+    return ddl and column_list(ddl)
+
+
+def optional_sink_columns(ddl: str) -> str:
+    """Check the columns besides a sink's key, of which there may be none."""
+    return ddl and sink_columns(ddl)
+
+
 def table_name(name: str) -> str:
     """Check the name of a destination's table. It is part of an address, so each table has only one."""
     if sink_name(name).startswith("public."):

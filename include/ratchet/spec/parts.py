@@ -107,6 +107,15 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         return ()
 
     @property
+    def deduplicates_by(self) -> tuple[str, ...]:
+        """The columns by which it drops later rows as duplicates."""
+        return ()
+
+    def mirrors_keys_of(self, source: Topic) -> bool:
+        """Whether it keeps the current row of each Kafka key."""
+        return False
+
+    @property
     @abstractmethod
     def needed(self) -> tuple[Column, ...]:
         """The columns that a transform returns for the sink, without hidden ones."""

@@ -27,7 +27,7 @@ _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
-DECODER_VERSION = 3
+DECODER_VERSION = 4
 """Stored with each epoch. Raise it when a decoder's rows or errors change, and add a ledger revision in the same
 release, so that older processes cannot vote in a newer epoch."""
 
@@ -64,7 +64,7 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
     @property
     def fields(self) -> tuple[Column, ...]:
         """All declared columns, those that come from other parts of the record among them."""
-        return parse_columns(self.columns)
+        return parse_columns(self.columns) if self.columns else ()
 
     @property
     def written(self) -> tuple[Column, ...]:
@@ -142,6 +142,9 @@ class Topic(Declaration, frozen=True):
     """
     limits: Limits = Limits()
     """The largest batches and records that a new transaction reads."""
+    ignored_key_fields: tuple[str, ...] = ()
+    """The fields of the Kafka key that are not needed to identify a row, such as `["shard"]` or `["meta.trace"]`. Where
+    [the whole key must be declared](../guides/formats.md#kafka-keys), other undeclared fields make a dead letter."""
 
     @field_validator("name", mode="before")
     @classmethod
@@ -193,6 +196,8 @@ class Topic(Declaration, frozen=True):
             if columns[0].origin is not None:
                 raise ValueError(f"column {columns[0].name!r} is the whole key, and comes from nothing else")
         elif isinstance(key, DeclaredFormat):
+            if not key.fields:
+                raise ValueError('the key has no columns. Declare them, as in KafkaConnect("id bigint not null")')
             if not key.one_row_per_record:
                 raise ValueError(f"a key gives one row, and this {type(key).__name__}(…) may give none, or several")
             for column in key.fields:
@@ -252,6 +257,14 @@ class Topic(Declaration, frozen=True):
         return self
 
     @model_validator(mode="after")
+    def _check_declared_fields(self) -> Topic:
+        if not self.columns:
+            raise ValueError("value: the topic has no columns. Declare them in value or in key")
+        if self.ignored_key_fields and not isinstance(self.key, DeclaredFormat):
+            raise ValueError("ignored_key_fields: the key has no fields. Set key to a format such as KafkaConnect(…)")
+        return self
+
+    @model_validator(mode="after")
     def _is_read_by_key(self) -> Topic:
         """Of a compacted topic only what does not depend on when Kafka compacts it."""
         if not self.compacted:
@@ -307,6 +320,13 @@ class Topic(Declaration, frozen=True):
         return self.tombstones == "delete" or self.value.deletes
 
     @property
+    def has_primary_key(self) -> bool:
+        """Whether its keys are structured and identify source rows, as with deletions and Kafka Connect records."""
+        if not isinstance(self.key, DeclaredFormat):
+            return False
+        return self.deletes or "kafka_connect" in (self.key.kind, self.value.kind)
+
+    @property
     def connections(self) -> tuple[str, ...]:
         """The ids of the Airflow connections that its formats name, each once."""
         of_key = () if self.key is None or isinstance(self.key, str) else self.key.connections
@@ -315,7 +335,9 @@ class Topic(Declaration, frozen=True):
     @property
     def corrected_in(self) -> int:
         """The last DECODER_VERSION that corrected one of its formats."""
-        return max(each.corrected_in for each in (self.value, self.key) if isinstance(each, DeclaredFormat))
+        formats = (each.corrected_in for each in (self.value, self.key) if isinstance(each, DeclaredFormat))
+        # Version 4 rejects undeclared fields of a primary key, in every format.
+        return max(4 if self.has_primary_key else 1, *formats)
 
     @property
     def rule(self) -> str:

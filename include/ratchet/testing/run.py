@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from ratchet.formats.envelope import Envelope, needs_value_in_every_row
+from ratchet.formats.envelope import Envelope, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits
@@ -101,6 +101,7 @@ def outputs_of(
     envelope = Envelope(
         spec.source,
         key_required=key_required,
+        whole_key=needs_whole_key(spec),
         private=spec.private,
         endpoints=endpoints,
         deletions=spec.deletion_columns,

@@ -75,7 +75,7 @@ class Avro(Format, frozen=True):
 
     @property
     def corrected_in(self) -> int:
-        return 2
+        return 4
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.avro.decoder import AvroDecoder, RegisteredSchemas, SchemaReader

@@ -9,6 +9,7 @@ schema, scalar columns are built directly from the scan, and only uncertain valu
 
 from __future__ import annotations
 
+from functools import cached_property
 from io import BytesIO
 from typing import Any
 
@@ -39,6 +40,7 @@ from ratchet.values.unfit import excerpt
 WANTED = "one Avro record"
 _NONE: Rows = np.empty(0, np.int64)
 _MAX_NAME_LENGTH = 100
+_UNREADABLE = (ValueError, TypeError, LookupError, EOFError, ArithmeticError, RecursionError)
 
 
 class SchemaReader:
@@ -99,9 +101,34 @@ class SchemaReader:
                 f"the value: {self._label} does not resolve to the reader's schema "
                 f"{excerpt(self._reader.name)[:_MAX_NAME_LENGTH]}: {excerpt(str(error))}"
             )
-        except (ValueError, TypeError, LookupError, EOFError, ArithmeticError, RecursionError) as error:
+        except _UNREADABLE as error:
             return NoRow(f"the value: found no {self._label} ({excerpt(str(error))}), wanted {WANTED}")
         return result if self._wrap is None else {self._wrap: result}
+
+    def all_fields(self, data: bytes) -> object:
+        # A reader's schema would hide the fields that it lacks.
+        try:
+            fields: object = schemaless_reader(BytesIO(data), self.schema.root, None)
+        except _UNREADABLE:
+            # Only an undeclared field can be unreadable here, such as a date beyond the year 9999.
+            fields = dict.fromkeys(self.connect_schema.fields, True)
+        if self._wrap is not None:
+            return {self._wrap: fields}
+        return _renamed(fields, self._aliases) if self._aliases else fields
+
+    @cached_property
+    def _aliases(self) -> dict[str, str]:
+        """The reader's name for each field that it has renamed."""
+        pairs = (pair for record in self.schema.named for pair in connect.field_aliases(self._reader, record))
+        return {alias: name for name, alias in pairs}
+
+
+def _renamed(value: object, names: dict[str, str]) -> object:
+    if not isinstance(value, dict):
+        return value
+    return {
+        name if names.get(name, name) in value else names[name]: _renamed(each, names) for name, each in value.items()
+    }
 
 
 class RegisteredSchemas:
@@ -165,5 +192,5 @@ def connect_records(batch: Batch[SchemaReader]) -> list[Record | NoRow]:
 
 
 def _needs_conversion(kind: Type, schema: connect.Schema) -> bool:
-    unchanged = isinstance(kind, Integer | String) and schema.logical != "decimal" and not schema.branches
+    unchanged = isinstance(kind, Integer | String) and schema.logical not in ("decimal", "bits") and not schema.branches
     return not unchanged and schema.has_logical_types()

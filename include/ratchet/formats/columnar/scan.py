@@ -76,6 +76,10 @@ class ValueReader(Protocol):
         """Parse a value that passed the scan, or return NoRow."""
         ...
 
+    def all_fields(self, data: bytes) -> object:
+        """Parse a valid value into nested dicts that include the fields that no column reads."""
+        ...
+
 
 Reader = TypeVar("Reader", bound=ValueReader)
 Reader_co = TypeVar("Reader_co", bound=ValueReader, covariant=True)
@@ -134,7 +138,11 @@ class Batch(Generic[Reader]):
         """Return the parsed value, or NoRow."""
         if i in self.faults:
             return self.faults[i]
-        return self.written(i).value(self.data[self._starts[i] : self._ends[i]].tobytes())
+        return self.written(i).value(self.payload(i))
+
+    def payload(self, i: int) -> bytes:
+        """Return a value without its framing."""
+        return self.data[self._starts[i] : self._ends[i]].tobytes()
 
 
 class ScanningDecoder:
@@ -145,6 +153,10 @@ class ScanningDecoder:
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         return self.decode_batch(Batch(self._schemas, values, headers))
+
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        batch = Batch(self._schemas, values, headers)
+        return [batch.written(i).all_fields(batch.payload(i)) for i in range(len(batch))]
 
     def decode_batch(self, batch: Batch[ValueReader]) -> Decoded:
         parts = [reader.vectors(scan, batch.data) for reader, scan in batch.scans.items()]

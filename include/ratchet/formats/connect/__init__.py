@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.port import Decoder, Format, Use
+from ratchet.spec.declaration import optional_column_list
 
 
 class KafkaConnect(Format, frozen=True):
@@ -17,6 +18,8 @@ class KafkaConnect(Format, frozen=True):
     """
 
     kind: Literal["kafka_connect"] = "kafka_connect"
+    columns: str = Field(default="", kw_only=False)
+    """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""
     registry: str | None = None
     """The connection id of the schema registry, if the records are Avro."""
     deleted: str | None = Field(default=None, min_length=1)
@@ -34,6 +37,7 @@ class KafkaConnect(Format, frozen=True):
     """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
     placeholder: str = PLACEHOLDER
     """The connector's `unavailable.value.placeholder`."""
+    _check_columns = field_validator("columns")(optional_column_list)
 
     @model_validator(mode="after")
     def _check_settings(self) -> KafkaConnect:
@@ -55,6 +59,10 @@ class KafkaConnect(Format, frozen=True):
     @property
     def describes_one_key(self) -> bool:
         return "lines" not in self.unwrap
+
+    @property
+    def corrected_in(self) -> int:
+        return 4
 
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.connect.decoder import ConnectDecoder

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from base64 import b64encode, urlsafe_b64encode
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
-from hashlib import md5
 from typing import Any
-from uuid import UUID
 
 import pyarrow as pa
 
 from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.logical_types import Converter
-from ratchet.formats.connect.schema import Schema
+from ratchet.formats.connect.placeholders import Placeholder
+from ratchet.formats.connect.schema import UNKNOWN, Schema, other_spelling
 from ratchet.formats.json.paths import path_of
 from ratchet.formats.object_columns import ABSENT, ObjectColumns, field_at
-from ratchet.formats.objects import Objects
+from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.regrouping import merge
 from ratchet.spec.columns import Column
@@ -56,7 +54,8 @@ class ConnectColumns:
             (column, path_of(column), None if column.name in verbatim else Converter(settings, scales.get(column.name)))
             for column in columns
         ]
-        self._placeholders: Sequence[object] = _placeholder_forms(settings) if settings else ()
+        self._placeholder = Placeholder(settings) if settings else None
+        self._declared = {path[: depth + 1] for _, path, _ in self._fields for depth in range(len(path))}
         self._deletes, self._deletions = deletions is not None, deletions or DeletionColumns()
         self._original = ObjectColumns(columns, wanted)
         flat = tuple(replace(column, origin=None) for column in columns)
@@ -88,21 +87,42 @@ class ConnectColumns:
                 value = field_at(record.payload, path)
                 if value is not ABSENT:
                     row[column.name] = self._cell(column, converter, value, record.schema.at(path), record.deleted)
+                elif self._placeholder and not (record.deleted and column.name in self._deletions.unused):
+                    self._check_absent(column, path, record)
             except Unfit as unfit:
                 return NoRow(unfit.said(f"column {column.name}"))
             except RecursionError:
                 return NoRow(f"column {column.name}: found a value that is nested too deeply, wanted {column.type}")
         return row
 
+    def _check_absent(self, column: Column, path: tuple[str, ...], record: Record) -> None:
+        """Raise Unfit if a field is missing because its parent is unavailable, or spells it in another case."""
+        fields, depth = record.payload, 0
+        while fields is not None and path[depth] in fields:
+            fields, depth = fields[path[depth]], depth + 1
+        if fields is None:
+            return
+        parent, name = path[:depth], path[depth]
+        schema = record.schema.at(parent)
+        self._check_available(column, fields, schema)
+        # Without a schema, an object inside the row may be a map, whose keys are data.
+        is_row = schema is UNKNOWN and (not parent or record.schema.at(parent[:-1]) is not UNKNOWN)
+        other = other_spelling(name, fields if is_row else schema.fields)
+        if other is not None and (*parent, other) not in self._declared:
+            raise Unfit(f"the field {shown(other)}", f"{shown(name)}; names are case-sensitive, so select it with from")
+
+    def _check_available(self, column: Column, value: object, schema: Schema) -> None:
+        if self._placeholder and self._placeholder.matches(value, schema):
+            raise Unfit(
+                excerpt(self._placeholder.text),
+                f"{column.type}; the source's log does not have values that are stored apart and were not "
+                "changed: set the table's REPLICA IDENTITY to FULL",
+            )
+
     def _cell(self, column: Column, converter: Converter | None, value: Any, schema: Schema, deleted: bool) -> object:
-        unavailable = converter is not None and value in self._placeholders
         try:
-            if unavailable:
-                raise Unfit(
-                    excerpt(str(self._placeholders[0])),
-                    f"{column.type}; the source's log does not have values that are stored apart and were not "
-                    "changed: set the table's REPLICA IDENTITY to FULL",
-                )
+            if converter is not None:
+                self._check_available(column, value, schema)
             cell = value if converter is None else converter.convert(column.type, value, schema)
             if deleted:
                 Objects().cell(column.type, cell)
@@ -113,14 +133,3 @@ class ConnectColumns:
             if deleted and (filler or column.name in self._deletions.unused):
                 return None
             raise
-
-
-def _placeholder_forms(settings: Settings) -> tuple[object, ...]:
-    """Return the forms of the placeholder for an unchanged TOAST value, which depend on the column's type."""
-    raw = settings.placeholder_bytes
-    text = raw.decode(errors="replace")
-    encoded = {"hex": raw.hex(), "base64-url-safe": urlsafe_b64encode(raw).decode()}.get(settings.binaries, text)
-    scalars = tuple(dict.fromkeys((text, raw, b64encode(raw).decode(), encoded)))
-    uuid = str(UUID(bytes=md5(raw, usedforsecurity=False).digest(), version=3))
-    numbers = [byte - 256 * (byte > 127) for byte in raw]
-    return (*scalars, *([form] for form in scalars), numbers, [uuid], {text: text}, f'{{"{text}":"{text}"}}')

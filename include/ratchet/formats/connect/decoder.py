@@ -38,6 +38,9 @@ class ConnectDecoder:
         records = self._parse(values, headers)
         return self._rows.decoded([each if isinstance(each, NoRow) else self._checked(each) for each in records])
 
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        return [each if isinstance(each, NoRow) else each.payload for each in self._parse(values, headers)]
+
     def _checked(self, record: Record) -> Record | NoRow:
         payload = record.payload
         if not isinstance(payload, dict):

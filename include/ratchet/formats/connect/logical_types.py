@@ -5,6 +5,7 @@ A record's schema decides what a value means. The declared type and the connecto
 
 from __future__ import annotations
 
+import math
 import re
 from base64 import b64decode
 from dataclasses import dataclass
@@ -13,8 +14,9 @@ from typing import Any
 
 import msgspec
 
-from ratchet.formats.connect.config import Settings
-from ratchet.formats.connect.schema import UNKNOWN, Schema
+from ratchet.formats.connect.config import Infinity, Settings
+from ratchet.formats.connect.schema import UNKNOWN, Schema, other_spelling
+from ratchet.formats.connect.structured import iso_text, logical_type_of
 from ratchet.formats.connect.temporal import TEMPORAL, read_temporal
 from ratchet.formats.objects import shown
 from ratchet.spec import types
@@ -23,6 +25,7 @@ from ratchet.values.unfit import Unfit
 
 _SCALE = re.compile(r"-?[0-9]{1,9}")
 _NUMBER = re.compile(r"-?[0-9]{1,300}(\.[0-9]{1,1000})?")
+_LENGTH = re.compile(r"[0-9]{1,4}")
 _HEX = re.compile(r"(?:[0-9a-f]{2})+")
 _MAX_SCALE = _MAX_BITS = 1_000
 _NON_FINITE = {
@@ -54,6 +57,10 @@ class Converter:
             if branch is None and type(kind) in TEMPORAL:
                 raise Unfit(f"{shown(value)} in a union that gives it several meanings", kind)
             schema = branch or UNKNOWN
+        if isinstance(value, dict) and type(kind) in TEMPORAL:
+            logical = schema.logical or (logical_type_of(value) if self.settings else None)
+            if logical is not None and logical in TEMPORAL.values():
+                return read_temporal(kind, logical, None, iso_text(kind, logical, value), self._infinity)
         if schema.logical is not None:
             return self._logical(kind, value, schema)
         if schema.type == "bytes" and isinstance(value, Exact) and self.settings is not None:
@@ -62,6 +69,10 @@ class Converter:
             return self._container(kind, value, schema)
         return value if self.settings is None else self._plain(kind, value, schema, self.settings)
 
+    @property
+    def _infinity(self) -> Infinity:
+        return self.settings.infinity if self.settings else "dead_letter"
+
     def _logical(self, kind: Type, value: Any, schema: Schema) -> Any:
         match schema.logical, kind:
             case "decimal", types.Binary() if isinstance(value, str):
@@ -69,14 +80,15 @@ class Converter:
             case "decimal", types.Struct():
                 return self._container(kind, value, schema)
             case "decimal", _:
-                return _fit_number(kind, _decimal(kind, value, schema.scale))
+                return _fit_number(kind, read_decimal(kind, value, schema.scale))
+            case "bits", _:
+                return _bits(kind, value, schema.length)
             case "json", _:
                 return _document(value) if isinstance(value, str) and not types.is_scalar(kind) else value
             case (("duration" | "year"), types.Json()):
                 return value
             case str(logical), types.Date() | types.Time() | types.Timestamp() | types.Json() if _is_encoded(value):
-                infinity = self.settings.infinity if self.settings else "dead_letter"
-                return read_temporal(kind, logical, schema.unit, value, infinity)
+                return read_temporal(kind, logical, schema.unit, value, self._infinity)
             case _:
                 # A numeric or string column keeps a temporal value as it was sent.
                 return value
@@ -91,6 +103,8 @@ class Converter:
             case ((types.Map(item) | (types.Json() as item)), dict()):
                 return {key: inner._part(item, each, schema.at([key]), f"[{key!r}]") for key, each in value.items()}
             case types.Struct(members), dict():
+                if self.settings is not None:
+                    _check_spelling({member.name for member in members}, schema)
                 present = [member for member in members if member.name in value]
                 return {m.name: self._part(m.type, value[m.name], schema.at([m.name]), f".{m.name}") for m in present}
             case _:
@@ -116,6 +130,8 @@ class Converter:
                 return bool(value)
             case types.Floating(), str() if value in _NON_FINITE:
                 return float(_NON_FINITE[value])
+            case ((types.Decimal() | types.Integer()), _) if _is_non_finite(value, schema, settings):
+                raise Unfit(shown(value), f"{kind}, which is always finite; a double column can hold this value")
             case ((types.Decimal() | types.Integer() | types.Floating()), _):
                 return self._number(kind, value, schema, settings)
             case ((types.Date() | types.Time()), int()) if schema.name:
@@ -134,7 +150,7 @@ class Converter:
 
     def _number(self, kind: Type, value: Any, schema: Schema, settings: Settings) -> Any:
         if isinstance(value, dict):
-            return _fit_number(kind, _decimal(kind, value, None))
+            return _fit_number(kind, read_decimal(kind, value, None))
         if isinstance(value, float) and isinstance(kind, types.Decimal):
             return Exact(repr(value))
         if isinstance(value, float | Exact) and isinstance(kind, types.Integer) and settings.decimals == "double":
@@ -147,7 +163,7 @@ class Converter:
         if scale is None or schema.name:
             raise Unfit(shown(value), kind)
         try:
-            return _fit_number(kind, _decimal(kind, value, scale))
+            return _fit_number(kind, read_decimal(kind, value, scale))
         except Unfit:
             if isinstance(value, str) and _NUMBER.fullmatch(value):
                 raise Unfit(
@@ -160,7 +176,33 @@ def _is_encoded(value: object) -> bool:
     return type(value) in (int, str)
 
 
-def _decimal(kind: Type, value: Any, scale: object) -> Any:
+def _is_non_finite(value: object, schema: Schema, settings: Settings) -> bool:
+    if isinstance(value, float):
+        return not math.isfinite(value)
+    # "Infinity" is also valid base64.
+    is_base64 = schema.type == "bytes" or (not schema.type and settings.decimals == "precise")
+    return isinstance(value, str) and value in _NON_FINITE and not is_base64
+
+
+def _check_spelling(members: set[str], schema: Schema) -> None:
+    for name in sorted(members - schema.fields.keys()):
+        if other := other_spelling(name, schema.fields.keys() - members):
+            raise Unfit(f"the field {shown(other)}", f"{shown(name)}; names are case-sensitive, so rename the member")
+
+
+def _bits(kind: Type, value: Any, length: object) -> Any:
+    """Decode a bit string, which is sent with its least significant byte first."""
+    if not isinstance(value, str | bytes) or isinstance(kind, types.Json):
+        return value
+    raw = value if isinstance(value, bytes) else _base64(kind, value)
+    number = int.from_bytes(raw, "little")
+    if isinstance(kind, types.String):
+        # An unbounded varbit has the length 2**31 - 1.
+        return f"{number:b}".zfill(int(str(length)) if _LENGTH.fullmatch(str(length)) else 0)
+    return number if isinstance(kind, types.Integer | types.Decimal) else raw
+
+
+def read_decimal(kind: Type, value: Any, scale: object) -> Any:
     """Decode a big-endian unscaled integer, or a variable-scale struct. Other values are returned unchanged."""
     digits = value
     if isinstance(value, dict):

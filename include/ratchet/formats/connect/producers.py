@@ -5,6 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+TRUNCATION = (
+    "the value: found a truncation of the source's table, which names no rows, so the sink still has the old ones; "
+    "load a new sink whose Topic(begin=…) is after the truncation"
+)
+
 
 def is_change_event(payload: Mapping[str, Any]) -> bool:
     """Return whether an object has Debezium's envelope."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -32,6 +32,12 @@ _LOGICAL: dict[str, tuple[str, Unit | None]] = {
     f"{_TIME}MicroDuration": ("duration", "micros"),
     f"{_TIME}NanoDuration": ("duration", "nanos"),
     f"{_TIME}Year": ("year", None),
+    f"{_TIME}StructuredDate": ("date", None),
+    f"{_TIME}StructuredTime": ("time", None),
+    f"{_TIME}StructuredZonedTime": ("time", None),
+    f"{_TIME}StructuredTimestamp": ("timestamp", None),
+    f"{_TIME}StructuredZonedTimestamp": ("timestamp", None),
+    f"{_DATA}Bits": ("bits", None),
     f"{_DATA}Json": ("json", None),
 }
 _COMPLEX = ("record", "error", "array", "map", "enum", "fixed")
@@ -51,6 +57,8 @@ class Schema:
     """The schema of an array's items or a map's values."""
     branches: list[Schema] = field(default_factory=list["Schema"])
     """The alternatives of an Avro union."""
+    length: object = None
+    """The maximum length of a bit string."""
     logical: str | None = field(init=False)
     unit: Unit | None = field(init=False)
 
@@ -95,6 +103,12 @@ UNKNOWN = Schema("")
 """Stands for a missing schema."""
 
 
+def other_spelling(name: str, names: Collection[str]) -> str | None:
+    """Return the one of `names` that differs from a missing name only in case."""
+    folded = name.casefold()
+    return None if name in names else next((other for other in sorted(names) if other.casefold() == folded), None)
+
+
 def from_json(node: Mapping[str, Any]) -> Schema:
     """Read the JSON converter's schema. Raises AttributeError, KeyError or TypeError if it is malformed."""
     element = node.get("items") or node.get("values")
@@ -104,6 +118,7 @@ def from_json(node: Mapping[str, Any]) -> Schema:
         (node.get("parameters") or {}).get("scale"),
         {each["field"]: from_json(each) for each in node.get("fields") or ()},
         from_json(element) if element else None,
+        length=(node.get("parameters") or {}).get("length"),
     )
 
 
@@ -121,14 +136,14 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
         if not isinstance(kind, str) or (kind in schema.named and kind not in _COMPLEX):
             return read(kind)
         parameters = node.get("connect.parameters")
-        scale = parameters.get("scale") if isinstance(parameters, dict) else None
-        result = Schema(_AVRO_TYPES.get(kind, kind), _avro_name(node), scale)
+        scale, length = map(parameters.get, ("scale", "length")) if isinstance(parameters, dict) else (None, None)
+        result = Schema(_AVRO_TYPES.get(kind, kind), _avro_name(node), scale, length=length)
         if result.type == "struct":
             if node["name"] in records:
                 return records[node["name"]]
             records[node["name"]] = result
             result.fields = {each["name"]: read(each["type"]) for each in node["fields"]}
-            for name, alias in _aliases(reader, node["name"]):
+            for name, alias in field_aliases(reader, node["name"]):
                 if alias in result.fields:
                     result.fields.setdefault(name, result.fields[alias])
         elif kind in ("array", "map"):
@@ -141,7 +156,7 @@ def from_avro(schema: avro_schema.Schema, reader: avro_schema.Schema | None = No
         raise InvalidSchema("its types are nested too deeply") from None
 
 
-def _aliases(reader: avro_schema.Schema | None, record: str) -> Iterator[tuple[str, str]]:
+def field_aliases(reader: avro_schema.Schema | None, record: str) -> Iterator[tuple[str, str]]:
     """Yield (field name, alias) for the reader's records that a writer's record can resolve to."""
     for node in reader.named.values() if reader else ():
         if isinstance(node, dict):

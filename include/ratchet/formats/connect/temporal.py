@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, date, datetime, time, timedelta
 
 from ratchet.formats.connect.config import Infinity
 from ratchet.formats.nanoseconds import NanoDatetime
 from ratchet.formats.objects import shown
 from ratchet.spec.types import MICROS, Date, Json, Time, Timestamp, Type, Unit
-from ratchet.values.moments import moment
+from ratchet.values.moments import AFTER_LATEST, EARLIEST, moment
 from ratchet.values.unfit import Unfit
 
 TEMPORAL: dict[type, str] = {Date: "date", Time: "time", Timestamp: "timestamp"}
@@ -25,6 +26,7 @@ _INFINITE: dict[str, dict[object, int]] = {
         ],
         # Dates overflow inside the connector, in one way in snapshots and in another in the change stream.
         "date": [
+            ("infinity", "-infinity"),
             ("+292278994-08-16Z", "+292269055-12-02Z"),
             ("-5877611-06-21Z", "-5877611-06-22Z"),
             (-622191234, -625821272),
@@ -35,6 +37,19 @@ _INFINITE: dict[str, dict[object, int]] = {
 """The values that Debezium sends for PostgreSQL's infinity and -infinity, with their signs."""
 _INFINITE_MILLIS: dict[object, int] = {9223372036825200: 1, -9223372036832400: -1}
 """In a finer unit these are ordinary timestamps."""
+_END = AFTER_LATEST * 1000
+_WRAPPED_NANOS: dict[object, int] = {
+    (nanos + 2**63) % 2**64 - 2**63: 1 if nanos > 0 else -1
+    for nanos in (
+        EARLIEST * 1000,
+        _END - 86_400 * _SECOND,
+        _END - 60 * _SECOND,
+        _END - 3_000_000,  # The maximum of SQL Server's datetime.
+        *(_END - 10**digits for digits in range(10)),
+    )
+}
+"""The customary first and last timestamps, in the years 1 and 9999, after their nanoseconds have overflowed 64 bits."""
+_OTHER_YEAR = re.compile(r"(-[0-9]+|\+?[0-9]{5,}|0000)-")
 
 
 def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str, infinity: Infinity) -> object:
@@ -44,9 +59,14 @@ def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str,
         raise Unfit(f"{shown(value)}, a {logical} according to the record's schema", kind)
     if sign := _INFINITE.get(logical, {}).get(value) or (unit == "millis" and _INFINITE_MILLIS.get(value)):
         return _infinite(kind, sign, infinity)
+    if unit == "nanos" and logical == "timestamp" and (sign := _WRAPPED_NANOS.get(value)):
+        cause = f" ({'9999-12-31' if sign > 0 else '0001-01-01'}, which overflowed to {value} nanoseconds)"
+        return _infinite(kind, sign, infinity, cause)
     if isinstance(value, str):
         if isinstance(kind, Json):
             return value
+        if _OTHER_YEAR.match(value) or value.startswith("24:"):
+            raise Unfit(shown(value), _with_range(kind, logical, "json"))
         text = value if logical == "timestamp" else value.removesuffix("Z")
         text = f"{text}T00:00Z" if widens else text
         return _parsed(kind, text) if isinstance(kind, Timestamp) and kind.unit else text
@@ -63,7 +83,12 @@ def read_temporal(kind: Type, logical: str, unit: Unit | None, value: int | str,
             return NanoDatetime.of(seconds, nanos)
         return f"{time(seconds // 3600, seconds // 60 % 60, seconds % 60)}.{nanos:09}"
     except (OverflowError, ValueError):
-        raise Unfit(shown(value), kind) from None
+        raise Unfit(shown(value), _with_range(kind, logical, "bigint")) from None
+
+
+def _with_range(kind: Type, logical: str, alternative: str) -> str:
+    limits = "a day" if logical == "time" else "the years 1 to 9999"
+    return f"{kind}; the value is outside {limits}, and a {alternative} column keeps it as it was sent"
 
 
 def _parsed(kind: Timestamp, text: str) -> datetime:
@@ -76,12 +101,12 @@ def _parsed(kind: Timestamp, text: str) -> datetime:
     return NanoDatetime.of(*divmod(micros * 1000 + truncated, _SECOND))
 
 
-def _infinite(kind: Type, sign: int, infinity: Infinity) -> object:
+def _infinite(kind: Type, sign: int, infinity: Infinity, cause: str = "") -> object:
     name = "infinity" if sign > 0 else "-infinity"
     if isinstance(kind, Json):
         return name
     if infinity == "dead_letter":
-        raise Unfit(name, f'{kind}; set infinity="null" or infinity="clamp" in Debezium(…) or KafkaConnect(…)')
+        raise Unfit(name + cause, f'{kind}; set infinity="null" or infinity="clamp" in Debezium(…) or KafkaConnect(…)')
     if infinity == "null":
         return None
     limit = datetime.max if sign > 0 else datetime.min

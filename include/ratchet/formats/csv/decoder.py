@@ -100,6 +100,12 @@ class CsvDecoder:
         found, beside = self._field_presence(decoded, named)
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        if len(set(self._positions)) == self._count:
+            return [dict.fromkeys(self._fields, True)] * len(values)
+        lines = (zip(self._fields, self._lines_of(value)[0], strict=True) for value in values.to_pylist())
+        return [{name: text for name, (text, quoted) in line if quoted or text != self._null} for line in lines]
+
     def read(self, value: bytes) -> tuple[ValueRows, tuple[str, ...]]:
         """Return the rows of one value and its header names, if any. Raises NoRow."""
         lines = self._lines_of(value)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Literal
 
-from pydantic import field_validator, model_validator
+from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
-from ratchet.spec.declaration import column_list
+from ratchet.spec.declaration import optional_column_list
 
 
 class Debezium(Format, frozen=True):
@@ -20,6 +20,8 @@ class Debezium(Format, frozen=True):
     """
 
     kind: Literal["debezium"] = "debezium"
+    columns: str = Field(default="", kw_only=False)
+    """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""
     envelope: str = ""
     """Additional columns read from the event envelope, such as `"lsn bigint from source.lsn not null"`. `_binlog` is
     the MySQL or MariaDB binary log position as one number: `"place decimal(38,0) from _binlog not null"`.
@@ -39,15 +41,11 @@ class Debezium(Format, frozen=True):
     """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
     placeholder: str = PLACEHOLDER
     """The connector's `unavailable.value.placeholder`."""
-
-    @field_validator("envelope")
-    @classmethod
-    def _check_envelope(cls, envelope: str) -> str:
-        return column_list(envelope) if envelope else envelope
+    _check_columns = field_validator("columns", "envelope")(optional_column_list)
 
     @model_validator(mode="after")
     def _fits(self) -> Debezium:
-        own = {column.name.lower() for column in parse_columns(self.columns)}
+        own = {column.name.lower() for column in super().fields}
         for column in self.enveloping:
             if column.name.lower() in own:
                 raise ValueError(f"envelope: column {column.name!r} is also declared in columns")
@@ -72,7 +70,7 @@ class Debezium(Format, frozen=True):
     @property
     def changing(self) -> tuple[Column, ...]:
         """The columns read from the source table's row."""
-        return tuple(c for c in parse_columns(self.columns) if isinstance(c.source, FieldPath))
+        return tuple(c for c in super().fields if isinstance(c.source, FieldPath))
 
     @property
     def enveloping(self) -> tuple[Column, ...]:
@@ -81,7 +79,7 @@ class Debezium(Format, frozen=True):
 
     @property
     def fields(self) -> tuple[Column, ...]:
-        return (*parse_columns(self.columns), *self.enveloping)
+        return (*super().fields, *self.enveloping)
 
     @property
     def connections(self) -> tuple[str, ...]:
@@ -97,7 +95,7 @@ class Debezium(Format, frozen=True):
 
     @property
     def corrected_in(self) -> int:
-        return 2
+        return 4
 
     @property
     def describes_one_key(self) -> bool:

@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from ratchet.formats.connect.columns import ConnectColumns, Record
 from ratchet.formats.connect.config import Settings
-from ratchet.formats.connect.producers import other_producer
+from ratchet.formats.connect.producers import TRUNCATION, other_producer
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
 from ratchet.formats.json.paths import path_of
@@ -56,6 +56,8 @@ def _change(event: Record) -> Record | NoRow | None:
     if op in ("c", "u", "r", "d") and isinstance(row, dict):
         schema = Schema("struct", fields={_ROW: event.schema.at([side]), _EVENT: event.schema})
         return Record({_ROW: row, _EVENT: _with_binlog(payload)}, schema, op == "d")
+    if op == "t":
+        return NoRow(TRUNCATION)
     return None if op == "m" else NoRow(f"the value: found {_problem(payload, side)}")
 
 
@@ -66,11 +68,6 @@ def _problem(payload: dict[str, Any], side: str) -> str:
     if "op" not in payload:
         option = ', deleted="__deleted"' if "__deleted" in payload else ""
         return f"no op, as in an event that a transform has flattened, wanted {WANTED}; use KafkaConnect(…{option})"
-    if op == "t":
-        return (
-            "a truncation of the source's table, which names no rows, wanted the change of a row; "
-            "void or replay what it concerns, or let the connector skip truncations (skipped.operations=t)"
-        )
     if op not in ("c", "u", "r", "d"):
         return f"op {shown(op)}, wanted {WANTED}"
     remedy = "; set the table's REPLICA IDENTITY to DEFAULT or FULL" if op == "d" else ""

@@ -7,7 +7,8 @@ from dataclasses import replace
 import numpy as np
 import pyarrow as pa
 
-from ratchet.formats.port import Decoded, Decoder, NoRow
+from ratchet.formats.json.guard import GuardedJson
+from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry.client import Registry, SchemaId
 from ratchet.formats.registry.framing import Framing
 from ratchet.spec.columns import Column
@@ -17,7 +18,7 @@ from ratchet.values.unfit import excerpt
 class RegisteredJson:
     """Strips the framing and passes the payload to a JSON decoder."""
 
-    def __init__(self, decoder: Decoder, registry: Registry, framing: Framing):
+    def __init__(self, decoder: GuardedJson, registry: Registry, framing: Framing):
         self._decoder, self._registry, self._framing = decoder, registry, framing
 
     @property
@@ -44,6 +45,11 @@ class RegisteredJson:
             errors[i] = error
         parents = pa.array(at[decoded.parents.to_numpy()], pa.int32())
         return replace(decoded, parents=parents, errors=pa.array(errors, pa.string()))
+
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        framed = zip(values.to_pylist(), self._framing.framed(values, headers), strict=True)
+        payloads = [value[framing.start :] for value, framing in framed if not isinstance(framing, NoRow)]
+        return self._decoder.all_fields(pa.array(payloads, pa.binary()), None)
 
     def _schema_error(self, schema_id: SchemaId, schema_errors: dict[SchemaId, str | None]) -> str | None:
         """Return the error for a schema id, if any, querying the registry at most once per batch."""

@@ -5,9 +5,11 @@
 
 from __future__ import annotations
 
+import json
 from codecs import BOM_UTF8
 from functools import reduce
 
+import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -42,6 +44,13 @@ class GuardedJson:
         others = [number for number in range(len(values)) if number not in rejected]
         return merge([decode_part(self._decoder, values, headers, others)], len(values), rejected)
 
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        texts = [value.removeprefix(BOM_UTF8) for value in values.to_pylist()]
+        if self._payload:
+            # An embedded Kafka Connect schema is not data.
+            texts = [b'{"payload":%b}' % parts[1] if (parts := split_embedded(text)) else text for text in texts]
+        return [_fields(text) for text in texts]
+
     def _suspects(self, values: pa.BinaryArray, decoded: Decoded) -> list[int]:
         if self._reads_envelope:
             logical = pc.match_substring_regex(values, r"connect\.data\.|io\.debezium\.time\.")
@@ -69,6 +78,14 @@ class GuardedJson:
             if name := _misread_type(column.type, field, record.schema.at(path)):
                 return f"column {column.name}: found a value of type {name}, wanted {column.type}; {_REMEDY}"
         return None
+
+
+def _fields(text: bytes) -> object:
+    try:
+        return msgspec.json.decode(text)
+    except msgspec.ValidationError:
+        # msgspec refuses numbers that are out of range, which are valid in a string column or an undeclared field.
+        return json.loads(text, parse_int=str, parse_float=str)
 
 
 def _misread_type(kind: Type, value: object, schema: Schema) -> str | None:

@@ -55,7 +55,10 @@ class MessagePackDecoder:
         self._objects = ObjectColumns(columns, WANTED)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
-        return self._objects.decoded([self._value(value) for value in values.to_pylist()])
+        return self._objects.decoded(self.all_fields(values, headers))
+
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
+        return [self._value(value) for value in values.to_pylist()]
 
     def _value(self, value: bytes) -> object:
         refused = (MsgspecError, ValueError, RecursionError, OverflowError)

@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 from google.protobuf.message import DecodeError
 from google.protobuf.message_factory import GetMessageClass
+from google.protobuf.unknown_fields import UnknownFieldSet
 from numpy.typing import NDArray
 
 from ratchet.formats.binary import InvalidSchema
@@ -26,7 +27,7 @@ from ratchet.formats.protobuf.columns import column_builder, null_column
 from ratchet.formats.protobuf.framing import MessageFraming
 from ratchet.formats.protobuf.objects import Readers, message_base
 from ratchet.formats.protobuf.program import Program
-from ratchet.formats.protobuf.routes import Route, UnresolvedPath, route_of
+from ratchet.formats.protobuf.routes import DOCUMENTS, Route, UnresolvedPath, entry_of, route_of
 from ratchet.formats.protobuf.schema import Schema, from_registry
 from ratchet.formats.protobuf.well_known import InvalidValue
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId
@@ -47,6 +48,7 @@ class MessageReader:
     def __init__(self, message: Descriptor, columns: tuple[Column, ...], label: str | None = None):
         self._label = label or excerpt(message.full_name)[:_MAX_NAME_LENGTH]
         self._class: Any = GetMessageClass(message)
+        self._descriptor = message
         self._base = message_base()
         self._has_required = _has_required(message)
         self._program = Program(message)
@@ -99,6 +101,23 @@ class MessageReader:
             return self._error(len(data), f"it lacks {excerpt(', '.join(lacking))}")
         fields = {each.name: each.read(message) for each in self._columns if each.read is not None}
         return Fields(self, fields | self._closed_enums(data, fields))
+
+    def all_fields(self, data: bytes) -> object:
+        return self._set_fields(self._read(data), self._descriptor)
+
+    def _set_fields(self, message: Any, descriptor: Descriptor) -> dict[str, object]:
+        """Return the fields that are set. Those that the schema lacks are named by their number."""
+        numbers = (each.field_number for each in UnknownFieldSet(message))
+        fields: dict[str, object] = {str(n): True for n in numbers if n not in descriptor.fields_by_number}
+        for field, value in self._base.ListFields(message):
+            inner = None if field.is_repeated else field.message_type
+            if entry_of(field) is not None or (inner is not None and inner.full_name == "google.protobuf.Struct"):
+                fields[field.name] = dict.fromkeys(value, True)
+            elif inner is not None and inner.full_name not in DOCUMENTS:
+                fields[field.name] = self._set_fields(value, inner)
+            else:
+                fields[field.name] = True
+        return fields
 
     def _closed_enums(self, data: bytes, fields: Mapping[str, Any]) -> dict[str, Any]:
         """Take from the scan the enums for which the library has set an unnamed number aside as an unknown field."""

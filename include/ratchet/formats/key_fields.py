@@ -1,0 +1,67 @@
+"""Rejection of Kafka keys that have more fields than the spec declares, because different keys would share a row."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Collection, Iterable, Iterator
+from typing import Protocol, runtime_checkable
+
+import pyarrow as pa
+
+from ratchet.formats.json.paths import path_of
+from ratchet.formats.port import Decoded, Decoder
+from ratchet.formats.regrouping import decode_part, errors_of, merge
+from ratchet.values.unfit import excerpt
+
+UNDECLARED = "found undeclared fields, which could merge different rows"
+
+
+@runtime_checkable
+class StructuredDecoder(Decoder, Protocol):
+    """A decoder whose values can have fields that no column reads."""
+
+    def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterable[object]:
+        """Return nested dicts with all fields of each value. It is called only with values that `decode` accepts."""
+        ...
+
+
+class WholeKeyDecoder:
+    """Rejects a key with a field that is neither declared nor in `ignored`. A null field counts as missing."""
+
+    def __init__(self, decoder: StructuredDecoder, ignored: Collection[str]):
+        self.columns, self._decoder, self._ignored = decoder.columns, decoder, ignored
+        self._paths = {path_of(column) for column in self.columns}
+        self._parents = {path[:length] for path in self._paths for length in range(1, len(path))}
+        self._top_level = {path[0] for path in self._paths if len(path) == 1}.union(ignored)
+
+    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
+        decoded = self._decoder.decode(values, headers)
+        valid = decoded.parents
+        keys = self._decoder.all_fields(values.take(valid), None if headers is None else headers.take(valid))
+        rejected = {
+            number: _error(names)
+            for number, key in zip(valid.to_numpy().tolist(), keys, strict=True)
+            if isinstance(key, dict) and not key.keys() <= self._top_level and (names := [*self._undeclared(key, ())])
+        }
+        if not rejected:
+            return decoded
+        others = [number for number in valid.to_pylist() if number not in rejected]
+        return merge([decode_part(self._decoder, values, headers, others)], len(values), errors_of(decoded) | rejected)
+
+    def _undeclared(self, fields: dict[object, object], parent: tuple[str, ...]) -> Iterator[str]:
+        for name, value in fields.items():
+            path = (*parent, str(name))
+            if value is None or path in self._paths or ".".join(path) in self._ignored:
+                continue
+            if path not in self._parents:
+                yield ".".join(path)
+            elif isinstance(value, dict):
+                yield from self._undeclared(value, path)
+
+
+def _error(names: list[str]) -> str:
+    listed = excerpt(json.dumps(sorted(names), ensure_ascii=False))
+    return (
+        f"the value: {UNDECLARED}: {listed}. Add them to the topic's key and load a new sink with that key. If the "
+        "declared columns are unique without them, list them in Topic(ignored_key_fields=…)"
+    )
