@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import ColumnElement, Connection, func, select, text
@@ -17,6 +17,7 @@ from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows,
 from ratchet.ledger.work import counted
 from ratchet.operate.naming import TOPIC, key_in_line
 from ratchet.operate.remaining_copies import RemainingCopy, remaining_copies
+from ratchet.operate.replay import spans
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures, layout
@@ -123,6 +124,7 @@ def erase(
         # A moment without a zone is the same one everywhere.
         conn.execute(text("set local timezone to 'UTC'"))
         gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
+        _check_published(conn, spec.name, gone.keys())
         steps.clear_refusals(conn, spec.name)
         # Last, since a begin that revises one of these waits for its row.
         for txid in sorted(txid for txid in gone if txid > line.pruned):
@@ -148,6 +150,18 @@ def _gone(
         return of.erase(conn, stretch, voted(conn, spec.name, of, found[0], found[-1]), key)
     except (DataError, ProgrammingError, IntegrityError) as error:
         raise SettingsError(f"{spec.name}: {of.name}: {_without_values(error)}; nothing was erased") from None
+
+
+def _check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> None:
+    """Raise IllegalMove if a transaction has unpublished files, whose loss only a replay could repair."""
+    for each in steps.destinations_of(conn, pipeline):
+        pending = steps.unpublished(conn, pipeline, each.destination, abandoned=False)
+        if blocked := {commit.txid for commit in pending if commit.txid in txids}:
+            raise IllegalMove(
+                f"{pipeline}: {each.destination} has not published {spans(blocked)}, and an erasure would rule out "
+                f"the replay that restores lost files; nothing was erased. Try again when `ratchet status {pipeline}` "
+                "shows that it is attached and up to date, or after resuming the pipeline without its sink."
+            )
 
 
 def _under_way(pipeline: str) -> tuple[ColumnElement[bool], ...]:
