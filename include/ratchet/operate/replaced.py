@@ -14,6 +14,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.operate.replay import spans
+from ratchet.protocol.repair import is_repair
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -40,6 +41,8 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
         found = conn.execute(newest_first.order_by(c.txid, c.revision.desc()))
         for txid, revisions in groupby((row for row in found if row.txid in wanted), key=lambda row: row.txid):
             for row in revisions:
+                if is_repair(row.applied):
+                    continue
                 made = codes.get(row.code_hash, ())
                 codes[row.code_hash] = made if txid in made else (*made, txid)
                 of: Mapping[str, Mapping[str, Any]] = row.applied or {}

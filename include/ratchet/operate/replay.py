@@ -15,6 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, newest_revision
 from ratchet.ledger.work import counted
 from ratchet.protocol import replays
+from ratchet.protocol.repair import detached_sinks
 from ratchet.protocol.revise import check_cut, check_place, check_sent, erased_of
 from ratchet.spec.pipeline import Pipeline
 
@@ -38,6 +39,8 @@ class Asked:
     code: str | None = None
     """That of the process which has asked; None where something was taken back."""
     dry_run: bool = False
+    repairs: tuple[str, ...] = ()
+    """The detached direct sinks that the revisions are limited to, if a full replay is impossible."""
 
 
 def lines_of(done: Asked) -> list[str]:
@@ -55,8 +58,15 @@ def _lines_of(done: Asked) -> list[str]:
         said.append(f"{done.pipeline}: {spans(done.before)}: a revision is already queued")
     if done.txids:
         said.append(f"{named}: queued a revision, with code version {done.code}")
+    if done.repairs:
+        said.append(f"{done.pipeline}: {describe_repair(done.repairs)}")
     how = "runs process them one at a time, after live transactions; the previous results remain until then"
     return [*said, f"{done.pipeline}: {counted(done.waiting, 'revision is', 'revisions are')} queued; {how}"]
+
+
+def describe_repair(sinks: Iterable[str]) -> str:
+    """Explain why a replay leaves the other sinks unchanged."""
+    return f"a committer or destination is not revisable, so the replay only rewrites the files of {', '.join(sinks)}"
 
 
 def spans(txids: Iterable[int]) -> str:
@@ -90,6 +100,7 @@ def ask(
     txids: list[int] = []
     before: list[int] = []
     left_out: list[tuple[int, str]] = []
+    repairs: set[str] = set()
     waiting = 0
     for part in _parts(first, last):
         with ledger.begin(dry_run=dry_run) as conn:
@@ -97,6 +108,8 @@ def ask(
             check_place(conn, spec, line, first)
             check_place(conn, spec, line, last)
             wanted, refused = _revisable(conn, spec, part, voided=voided)
+            if detached_sinks(conn, spec):
+                repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
             asked = replays.ask(conn, spec, wanted, who, reason)
             waiting = replays.waiting(conn, spec.name)
         txids += asked
@@ -105,7 +118,16 @@ def ask(
     if not txids and not before:
         why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in left_out[:3])
         raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
-    return Asked(spec.name, tuple(txids), tuple(before), tuple(left_out), waiting, code=spec.code_hash, dry_run=dry_run)
+    return Asked(
+        spec.name,
+        tuple(txids),
+        tuple(before),
+        tuple(left_out),
+        waiting,
+        code=spec.code_hash,
+        dry_run=dry_run,
+        repairs=tuple(sorted(repairs)),
+    )
 
 
 def take_back(

@@ -72,7 +72,8 @@ def _sum(txid: int, newest_first: Sequence[Row[Any, Any, Any, Any]], renamed: Se
     whole = next((at for at, row in enumerate(mine) if row.releases is None), len(mine) - 1)
     rows, checksum = 0, 0
     for row in mine[: whole + 1]:
-        for vote in (vote_from_json(vote) for vote in row.votes or () if vote):
+        # A repair votes for every sink, but is applied only to some.
+        for vote in (vote_from_json(vote) for vote in row.votes or () if vote and row.applied):
             rows, checksum = rows + vote.rows, checksum + vote.checksum
         taken: Mapping[str, Any] | None = row.applied["taken"] if "taken" in (row.applied or ()) else None
         if taken:

@@ -28,7 +28,7 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause, turn_of
-from ratchet.protocol import decoders, direct, leftovers, revise
+from ratchet.protocol import decoders, direct, leftovers, repair, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.direct import Logs
@@ -355,7 +355,7 @@ class _IsBehind(Exception):
 
 
 class _IsAwaited(Exception):
-    """A sink has been given its first destination meanwhile, which has to hear what a revision takes away."""
+    """The destinations have changed meanwhile: a sink has its first one, or the revision is to repair other sinks."""
 
 
 def _commit_revision(
@@ -415,13 +415,18 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     _check_epoch(row, claim, epoch)
     before = read_line(conn, spec.name)
     assert before is not None, "a foreign key holds each transaction to its pipeline"
-    _check_replaceable(conn, spec, before, row)
+    repaired = _check_replaceable(conn, spec, before, row)
     if steps.behind(conn, before):
         raise _IsBehind
     awaited = exchanged.are_awaited(conn, spec.name)
     replaced: list[tuple[Sink, Delta, Touched | Taken | None]] = []
     committers = Committers(conn, spec, row)
+    applied: dict[str, Applied] = {}
     for sink, of in deltas(conn, spec, before, row):
+        if repaired:
+            if sink.name in repaired:
+                applied[sink.name] = repair.apply(conn, row, sink, of)
+            continue
         with failing(spec, sink.name):
             committers.watch(sink, of)
             replaced.append((sink, of, sink.replace(conn, of, before.head)))
@@ -434,18 +439,18 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if not direct.may_commit(spec, now, checked):
         raise Fenced(f"{spec.name}: {claim}: it changed while its files were checked; nothing was changed")
     _check_meaning(now, meaning.other(conn, spec))
-    _check_replaceable(conn, spec, line, now)
+    if _check_replaceable(conn, spec, line, now) != repaired:
+        raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"
     if exchanged.are_awaited(conn, spec.name) != awaited:
         raise _IsAwaited
     if steps.behind(conn, line):
         raise _IsBehind
-    applied: dict[str, Applied] = {}
     for sink, of, left in replaced:
         with failing(spec, sink.name):
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head)
-    calls = committers.run()
+    calls = {} if repaired else committers.run()
     check_constraints(conn, spec)
     decide(conn, now, applied, started, "a revision waits for no turn", calls)
     original = read_transaction(conn, spec.name, row.txid, lock=True)
@@ -453,14 +458,18 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         why = f"revision {row.revision} is committed"
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
     how = "in place of the older result" if row.releases is None else f"with {row.records:,} released dead letters"
+    how = f"as a repair of {', '.join(repaired)} only" if repaired else how
     return Committed((row.txid,), f"{row}: committed, {how}")
 
 
-def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row: Transaction) -> None:
+def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row: Transaction) -> tuple[str, ...]:
     """Failed where the older deltas are merged into a base or have expired, or are those of a newer revision, and where
     a release, which may have been begun with another spec, cannot be added to them.
+
+    Returns the sinks that the revision is limited to if it is a repair.
     """
     assert line is not None, "a foreign key holds each transaction to its pipeline"
+    repaired: tuple[str, ...] = ()
     try:
         revise.check(conn, spec, line, row.txid)
         if row.releases is not None:
@@ -468,7 +477,7 @@ def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row:
             assert whole is not None, "a release adds to what is committed"
             revise.check_adding(conn, spec, whole)
         else:
-            revise.check_sent(conn, spec, row.txid)
+            repaired = revise.check_sent(conn, spec, row.txid)
     except NotRevisable as error:
         raise Failed from error
     newer = newest_applied(conn, spec.name, row.txid)
@@ -476,3 +485,4 @@ def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row:
         raise Failed from NotRevisable(
             f"{row.pipeline}: {row}: revision {newer} is applied already; the newer result stays"
         )
+    return repaired

@@ -14,7 +14,7 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted
-from ratchet.protocol import claims, tombstones
+from ratchet.protocol import claims, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_applied, newest_whole, voted_of
 from ratchet.protocol.plan import copy_cut, cut_letters, cut_of, read_ranges
 from ratchet.sinks import erasures, retention
@@ -135,6 +135,9 @@ def check_adding(conn: Connection, spec: Pipeline, applied: Transaction) -> None
     `applied` is the newest revision of the whole. A spec without a sink has left there what an older one had, in which
     records may be rows that are dead letters since.
     """
+    _check_committers(spec, applied.txid)
+    if repair.is_repair(applied.applied):
+        applied = next(row for row in repair.without_repairs(conn, spec.name, applied.txid) if row.releases is None)
     older = select(transactions.c.applied).where(*are_applied(spec.name, applied.txid, applied.txid))
     older = conn.execute(older.where(transactions.c.revision < applied.revision)).scalars().all()
     for sink in sinks_of(spec):
@@ -151,12 +154,8 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
     where = f"{line.pipeline}: transaction {txid}"
     if txid > line.head:
         raise NotRevisable(f"{where} is not committed yet: the head is {line.head}; there is nothing to revise")
-    for committer in spec.committers:
-        if not committer.revisable:
-            raise NotRevisable(
-                f"{where} cannot be replayed or released, because committer {committer.function} is not revisable; the "
-                "old result stays"
-            )
+    if spec.committers and not repair.detached_sinks(conn, spec):
+        _check_committers(spec, txid, repair.advice(spec))
     if txid <= line.pruned:
         raise NotRevisable(f"{where} is pruned from the ledger, so it cannot be revised; the old result stays")
     if txid <= line.compacted:
@@ -178,7 +177,32 @@ def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[i
     return dict.fromkeys(sorted(found), "rows of it were erased by a person, and would come back; the old result stays")
 
 
-def check_sent(conn: Connection, spec: Pipeline, txid: int) -> None:
+def check_sent(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
+    """Return the sinks that a replay is limited to because it can only be a repair, or none for a full replay.
+
+    Raises NotRevisable if a committer or destination cannot take its result back, and no sink can be repaired.
+    """
+    try:
+        _check_committers(spec, txid)
+        _check_destinations(conn, spec, txid)
+    except NotRevisable as error:
+        if sinks := repair.repairable(conn, spec, txid):
+            return sinks
+        raise NotRevisable(f"{error}{'' if repair.detached_sinks(conn, spec) else repair.advice(spec)}") from None
+    return ()
+
+
+def _check_committers(spec: Pipeline, txid: int, advice: str = "") -> None:
+    where = f"{spec.name}: transaction {txid}"
+    for committer in spec.committers:
+        if not committer.revisable:
+            raise NotRevisable(
+                f"{where} cannot be replayed or released, because committer {committer.function} is not revisable; the "
+                f"old result stays{advice}"
+            )
+
+
+def _check_destinations(conn: Connection, spec: Pipeline, txid: int) -> None:
     """NotRevisable where a destination has got what was applied of the transaction, and cannot take it back."""
     # By the ledger: the process that revises may have another spec.
     irrevocable = [of for of in steps.destinations_of(conn, spec.name) if not of.can_revise]

@@ -22,7 +22,7 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt import command_for
-from ratchet.protocol.votes import SinkVote, read_votes, rows_of, vote_from_json
+from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import delta, erasures
 from ratchet.sinks.port import Sink
 from ratchet.spec.columns import Column
@@ -68,7 +68,7 @@ def next_of(
 
 def staged_by(conn: Connection, row: Transaction, sink: Sink) -> Staged:
     """Return the files that the votes of a prepared or committed row name for a direct sink."""
-    votes = [vote[sink.name] for _, _, vote in read_votes(conn, row.pipeline, row.txid, row.epoch) if sink.name in vote]
+    votes = [vote[sink.name] for _, _, vote in _votes_for(conn, row, sink)]
     manifests = tuple(manifest for vote in votes for manifest in vote.manifests)
     # A replay by a spec without the sink leaves its rows alone.
     replaces = row.revision > 0 and row.releases is None and bool(votes)
@@ -82,6 +82,13 @@ def to_publish(conn: Connection, row: Transaction, sink: Sink) -> Staged:
     )
 
 
+def _votes_for(conn: Connection, row: Transaction, sink: Sink) -> list[Voted]:
+    """Return the row's votes, or none if its spec lacked the sink or it has repaired only other sinks."""
+    if row.applied is not None and sink.name not in row.applied:
+        return []
+    return [vote for vote in read_votes(conn, row.pipeline, row.txid, row.epoch) if sink.name in vote[2]]
+
+
 def _without(change: Change, skips: Sequence[Skip]) -> Change:
     ids = tuple(skip.row for skip in skips if row_ids.txid_of(skip.row) == change.txid)
     return replace(change, skipped=ids, rows=change.rows - change.count(ids)) if ids else change
@@ -89,10 +96,7 @@ def _without(change: Change, skips: Sequence[Skip]) -> Change:
 
 def _change(conn: Connection, step: StepRow, sink: Sink, destination: Destination) -> Change:
     row = read_transaction(conn, step.pipeline, step.txid, step.revision)
-    votes = read_votes(conn, step.pipeline, row.txid, row.epoch)
-    # One of a spec that did not have the sink has no rows for it, and takes none away.
-    of_sink = [vote for vote in votes if sink.name in vote[2]]
-    rows = rows_of(of_sink, sink.name, sink.home, row.txid)
+    rows = rows_of(_votes_for(conn, row, sink), sink.name, sink.home, row.txid)
     if _is_superseded(conn, row, sink):
         # While it was detached a later revision has taken their place, whose step brings what came of them.
         rows = replace(rows, writers=(), count=0)

@@ -8,6 +8,7 @@ from typing import Any
 
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
+from ratchet.protocol.repair import is_repair
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 
@@ -48,7 +49,7 @@ def _shown(rows: Iterable[Transaction]) -> list[Transaction]:
     """The newest committed revision that is no release, and the releases that were committed after it."""
     # A void that was replayed is COMMITTED, too, and has applied nothing.
     done = [row for row in rows if row.state == State.COMMITTED and row.applied is not None]
-    done.sort(key=lambda row: row.revision)
+    done = sorted((row for row in done if not is_repair(row.applied)), key=lambda row: row.revision)
     whole = max((n for n, row in enumerate(done) if row.releases is None), default=0)
     return done[whole:]
 
