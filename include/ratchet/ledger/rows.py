@@ -239,6 +239,8 @@ class DestinationRow(_Row):
     refusal: Refusal | None = None
     skips: tuple[Skip, ...] = ()
     direct: bool = False
+    publishing: int | None = None
+    cleanup_error: str | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:

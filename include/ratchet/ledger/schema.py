@@ -441,6 +441,8 @@ destinations = Table(
         server_default="false",
         comment="whether it has the only copy of the sink's rows",
     ),
+    Column("publishing", BigInteger, comment="the last step whose publication may have begun"),
+    Column("cleanup_error", Text, comment="why obsolete staged data could not be removed"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

@@ -36,6 +36,7 @@ FROZEN = {
     "0004_refusals.py": "f93dfcf441781c16d50f6d27d96a33e7be230fdcf0dd9c6d1215898654cc56a0",
     "0005_spark_cores.py": "694d494b86840f9e56ce488cfdca68ed9f95afb57ff8b14e3dc2bb2eceac6c6b",
     "0006_direct_writes.py": "0594be3a14a9280b18384e6f94d79a9a540300ac12abc2dbe4841cbdd8be30b3",
+    "0007_destination_checks.py": "aa602358bb10c3d73ef154a27b0e432dc3ade8eff8cc21593a259d4d3bd45ad9",
 }
 EXTRA_REVISION = f"""
 from alembic import op
