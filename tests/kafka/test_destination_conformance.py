@@ -34,7 +34,12 @@ class TestKafkaTopic(Conformance):
     @pytest.fixture
     def case(self, kafka_properties, make_topic) -> Case:
         topic = make_topic(3)
-        return Case(KafkaTopic(topic), json.dumps(kafka_properties), rows_of(kafka_properties, topic, json.loads))
+        return Case(
+            KafkaTopic(topic),
+            json.dumps(kafka_properties),
+            rows_of(kafka_properties, topic, json.loads),
+            is_shared=True,
+        )
 
 
 @pytest.mark.all
@@ -49,4 +54,4 @@ class TestAvroTopic(Conformance):
                 return schemaless_reader(BytesIO(value[5:]), json.loads(server.sent[-1]["schema"]), None)
 
             of = rows_of(kafka_properties, topic, value_of)
-            yield Case(to, json.dumps(kafka_properties), of, registries={"r": server.endpoint})
+            yield Case(to, json.dumps(kafka_properties), of, registries={"r": server.endpoint}, is_shared=True)

@@ -17,7 +17,7 @@ from ratchet.operate.snapshot.status import status
 from ratchet.operate.tally import tally
 from ratchet.spark.servers import Servers
 from ratchet.testing import Record
-from tests.ledger.destinations.conformance import Case, Conformance
+from tests.ledger.destinations.conformance import Case, Conformance, sql_actions
 from tests.mariadb import MariaDB
 
 from .readers import in_mariadb, tuples
@@ -40,7 +40,8 @@ class TestSqlTable(Conformance):
     @pytest.fixture
     def case(self, shop):
         by = Servers({}, {"shop": shop}).resolve(TO)
-        return Case(TO, by, lambda names: in_mariadb(shop, f"select {', '.join(names)} from sent"))  # noqa: S608
+        actions = sql_actions(lambda statement: in_mariadb(shop, statement), "sent")
+        return Case(TO, by, lambda names: in_mariadb(shop, f"select {', '.join(names)} from sent"), **actions)  # noqa: S608
 
 
 @pytest.mark.all

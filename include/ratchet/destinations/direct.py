@@ -38,6 +38,11 @@ class Publisher(Outside, ABC):
     """Older uncommitted files are written again, because the table owner's cleanup may be about to delete them."""
     IS_READABLE: ClassVar[bool] = True
     """Whether `scan` returns the published rows."""
+    CHECKS_ON_PUBLISH: ClassVar[bool] = True
+    """Whether `publish` repeats `check`. It cannot if an interrupted call makes published data look lost."""
+
+    def check_columns(self) -> None:
+        """Raise DestinationRefused if the existing table cannot take the sink's columns. Nothing is changed."""
 
     @abstractmethod
     def staging(self) -> Staging:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import json
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Generator, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, field
+from enum import Enum, auto
 from typing import TYPE_CHECKING, ClassVar
 
 from ratchet.destinations.connections import Connections
 from ratchet.destinations.dataset import Dataset
+from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.s3 import resolve_store
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.sinks.types import SENT
@@ -76,6 +78,19 @@ class Undecided(Exception):
     """The marker is unknown, because a write is in progress or was left unfinished."""
 
 
+class Presence(Enum):
+    """What a store holds, apart from its commit marker."""
+
+    UNKNOWN = auto()
+    MISSING = auto()
+    EMPTY = auto()
+    """It has no rows, or only users' rows that the client never changes."""
+    ROWS = auto()
+    """It has rows. A store that has a marker may also report this without looking."""
+    FOREIGN = auto()
+    """It has rows, but lacks the columns or properties that ratchet writes."""
+
+
 class Outside(ABC):
     """A destination's client, open for one pipeline and sink.
 
@@ -91,6 +106,8 @@ class Outside(ABC):
     """Whether a delivery changes nothing if reading its rows fails, which the search for a refused row relies on."""
     EXACT_TRIALS: ClassVar[bool] = False
     """Whether a trial delivery reports every refusal that a real delivery of the same rows would."""
+    RECORDS_OWNER: ClassVar[bool] = False
+    """Whether the marker is stored with its pipeline and sink, so that `mark` never returns another sink's."""
 
     def cause_of(self, error: DestinationRefused) -> object:
         """Return a value that is equal for refusals with the same cause.
@@ -122,12 +139,24 @@ class Outside(ABC):
         deletes the row of each key.
         """
 
+    def presence(self) -> Presence:
+        """Report whether the table exists and has rows, without changing it."""
+        return Presence.UNKNOWN
+
+    def check_restart(self, at: Mark | None, to: Mark, content: Content | None) -> None:  # noqa: B027
+        """Raise DestinationRefused if `restart` is known to refuse these arguments. A dry run calls this instead."""
+
     def counted(self) -> Iterable[tuple[int, int]] | None:
         """Count the stored rows that have a txid, as (txid, count) pairs in which a txid may repeat.
 
         Return None if the destination cannot count its rows.
         """
         return None
+
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        """Pin the current version, and yield its marker and a reader. Yield None if rows cannot be read back."""
+        yield None
 
     @abstractmethod
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
@@ -151,6 +180,22 @@ def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRe
     return DestinationRefused(
         f"{where}: {said.rstrip('.')}. Delivery will resume from the commit marker. Correct the cause in the "
         f"destination, or run `ratchet detach {owner.pipeline} {address} --reason …`."
+    )
+
+
+def foreign_rows(where: str) -> DestinationRefused:
+    """Build the error for a store that another writer has filled."""
+    return DestinationRefused(
+        f"{where} already contains rows that this pipeline did not write; nothing was changed. Use another table or "
+        "location, or empty this one."
+    )
+
+
+def missing_table(where: str) -> DestinationRefused:
+    """Build the error for a marker that has outlived its table."""
+    return DestinationRefused(
+        f"{where} has a commit marker but does not exist; the table was dropped. Run `ratchet attach` with --anew to "
+        "rebuild it, or with --from-here to create an empty one."
     )
 
 

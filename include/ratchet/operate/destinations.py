@@ -8,7 +8,7 @@ from enum import StrEnum
 
 from sqlalchemy import Connection, func, update
 
-from ratchet.destinations.port import Mark
+from ratchet.destinations.port import Mark, Presence, missing_table
 from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, StageMismatch
 from ratchet.ledger import history, steps
 from ratchet.ledger.channel import notify
@@ -18,6 +18,8 @@ from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, utc
 from ratchet.operate import direct_sinks
+from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
+from ratchet.protocol import ownership
 from ratchet.protocol.follow import Open, follow, opened, undisturbed
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.sending import whole
@@ -39,7 +41,10 @@ class How(StrEnum):
 
 @dataclass(frozen=True)
 class Moved:
-    """The result of attach or detach: the destination's and pipeline's commit sequence numbers, and the backlog."""
+    """The result of attach or detach: the destination's and pipeline's commit sequence numbers, and the backlog.
+
+    `deleted_rows` counts the rows that a rebuild deletes in the destination. It is None if they cannot be counted.
+    """
 
     pipeline: str
     destination: str
@@ -48,6 +53,7 @@ class Moved:
     last: int
     said: str
     dry_run: bool = False
+    deleted_rows: int | None = 0
 
 
 def lines_of(done: Moved) -> list[str]:
@@ -119,6 +125,7 @@ def attach(
     while True:
         omitted: list[str] = []
         lost: dict[str, object] = {}
+        deleted: int | None = 0
         with ledger.begin() as conn:
             of = known_destination(conn, spec.name, address)
         # The mark before what the ledger shows, and that in one snapshot with its last step: else rows of a later step
@@ -126,7 +133,16 @@ def attach(
         with opened(spec, opens, of) as (sink, _, outside):
             with undisturbed(ledger, outside, of):
                 at = outside.mark()
+            store = Store(of, outside, at, ownership.check_rows(of, outside, at))
+            if how is How.ON and at is not None and store.presence is Presence.MISSING:
+                raise missing_table(ownership.label_of(of))
+            # Counting can take longer than a ledger transaction may stay idle.
+            kept = store.rows_by_txid() if how is How.FROM_HERE else None
+            if how is How.ANEW:
+                deleted, effect = rebuild_effect(store)
+                omitted.append(effect)
             with ledger.snapshot() as conn:
+                ownership.check_marker(conn, of, outside, at)
                 line = read_line(conn, spec.name)
                 last = line.step if line else 0
                 step = steps.step_of(conn, spec.name, last)
@@ -144,18 +160,22 @@ def attach(
                     content = None
                     if how is How.ANEW:
                         content = whole(conn, sink, since, () if with_skipped else of.skips)
-                        omitted = _omitted(conn, spec.name, sink, since, content.skipped)
+                        omitted += _omitted(conn, spec.name, sink, since, content.skipped)
+                    else:
+                        omitted += check_kept_rows(conn, store, kept, sink, since)
+                        omitted += _never_delivered(conn, of, at, last)
                     if of.direct:
-                        direct_sinks.check_no_later_rows(outside, of, since)
                         if skipped := steps.unpublished(conn, spec.name, address):
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, of.sink)}
                             named = direct_sinks.transactions_named({row.txid for row in skipped})
-                            omitted = [
+                            omitted += [
                                 f"WARNING: the unpublished rows of {named} are recorded as lost; `ratchet replay` "
                                 "writes them again if Kafka still has their records"
                                 + ("" if of.can_revise else " and the sink is made revisable")
                             ]
-                    if not dry_run and not outside.restart(at, to, content):
+                    if dry_run:
+                        outside.check_restart(at, to, content)
+                    elif not outside.restart(at, to, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
         with ledger.begin(dry_run=dry_run) as conn:
@@ -201,7 +221,13 @@ def attach(
         mode = {How.ON: "resumed", How.ANEW: "rebuilt", How.FROM_HERE: "future commits only"}[how]
         backlog = [f"{counted(lacks, 'commit')} to deliver"] if lacks else []
         said = [f"attached at sequence number {to.step} ({mode})", *backlog, *sent]
-        return Moved(spec.name, address, True, to.step, last, "; ".join([*said, *omitted]), dry_run)
+        return Moved(spec.name, address, True, to.step, last, "; ".join([*said, *omitted]), dry_run, deleted)
+
+
+def _never_delivered(conn: Connection, of: DestinationRow, at: Mark | None, last: int) -> list[str]:
+    """Describe the commits that --from-here skips."""
+    skipped = last - (at.step if at and ownership.is_known(conn, of, at) else of.step)
+    return [f"WARNING: it skips {counted(skipped, 'undelivered commit')}"] if skipped and not of.direct else []
 
 
 def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tuple[str, ...]) -> list[str]:
@@ -228,10 +254,8 @@ def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
     """Where a destination goes on by its mark; MarkMoved where that is none of this ledger's."""
     if at is None and not of.started:
         return Mark(of.step, of.token)
-    if at is not None:
-        step = steps.step_of(conn, of.pipeline, at.step)
-        if at == Mark(of.step, of.token) or (step is not None and step.token == at.token):
-            return at
+    if at is not None and ownership.is_known(conn, of, at):
+        return at
     raise MarkMoved(
         f"{of.pipeline}: {of.destination}: the commit marker ({at or 'missing'}) matches no commit in this ledger, so "
         f"the destination's contents are unknown. {_restarts(of)}"

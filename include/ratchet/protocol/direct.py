@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, func, select, update
 
 from ratchet.destinations.direct import Epochs, Publisher
 from ratchet.destinations.port import Undecided
@@ -15,14 +15,14 @@ from ratchet.errors import DestinationRefused, MarkMoved, NotMigrated, RatchetEr
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Transaction
-from ratchet.ledger.schema import slices, transactions
+from ratchet.ledger.schema import destinations, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
 from ratchet.protocol import sending, sources
 from ratchet.protocol.failures import record_commit_failure
-from ratchet.protocol.follow import Open, current_mark, look, opened
+from ratchet.protocol.follow import Open, current_mark, look, opened, printable
 from ratchet.protocol.plan import voted_and_gone
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.lookup import sinks_of
@@ -94,13 +94,16 @@ def check_files(ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open, logs:
 
 
 def sweep(ledger: Ledger, spec: Pipeline, opens: Open) -> int:
-    """Delete ratchet's own staged files of finished epochs, and return the number of attempts. Failures are logged."""
+    """Delete ratchet's own staged files of finished epochs, and return the number of attempts.
+
+    A failure is logged, and `status` shows it until a sweep succeeds.
+    """
     if not any(sink.destinations[0].has_own_staging for sink in _direct_sinks(spec)):
         return 0
     removed, finished = 0, partial(_finished, ledger, spec, opens)
     with _sweep_failure_logged(), _targets(ledger, spec, opens) as targets:
         for each in targets:
-            with _sweep_failure_logged():
+            with _sweep_failure_logged(), _sweep_failure_stored(ledger, each.destination):
                 removed += each.publisher.sweep(partial(finished, each.destination))
     return removed
 
@@ -111,6 +114,23 @@ def _sweep_failure_logged() -> Generator[None]:
         yield
     except RatchetError as error:
         get_logger().warning(f"Staged files were not removed, and will be after a later commit: {error}")
+
+
+@contextmanager
+def _sweep_failure_stored(ledger: Ledger, destination: DestinationRow) -> Generator[None]:
+    def store(message: str | None) -> None:
+        if message != destination.cleanup_error:
+            c = destinations.c
+            mine = c.pipeline == destination.pipeline, c.destination == destination.destination
+            with ledger.begin() as conn:
+                conn.execute(update(destinations).where(*mine).values(cleanup_error=message))
+
+    try:
+        yield
+    except RatchetError as error:
+        store(f"{error.code}: {printable(error)}")
+        raise
+    store(None)
 
 
 def _direct_sinks(spec: Pipeline) -> list[Sink]:

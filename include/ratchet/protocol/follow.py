@@ -10,11 +10,11 @@ from math import inf
 from time import monotonic
 from typing import Literal, cast
 
-from sqlalchemy import func, select
+from sqlalchemy import func, select, update
 
 from ratchet.destinations import send_lock
 from ratchet.destinations.direct import Publisher, Staged
-from ratchet.destinations.port import Destination, Mark, Outside, Owner, Reach
+from ratchet.destinations.port import Destination, Mark, Outside, Owner, Presence, Reach, Undecided, missing_table
 from ratchet.errors import (
     DestinationRefused,
     MarkMoved,
@@ -27,10 +27,11 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.rows import DestinationRow
+from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
-from ratchet.protocol import sending
+from ratchet.protocol import ownership, sending
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.refused_row import identify
 from ratchet.sinks.lookup import sink_of
@@ -93,7 +94,12 @@ def look(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> Mar
     """
     with opened(spec, opens, of) as (_, _, outside):
         mark = outside.look()
-    return None if mark is None and not of.started else _checked(ledger, of, outside, mark)
+        if mark is None and not of.started:
+            ownership.check_rows(of, outside, mark)
+            return None
+        if mark is not None and ownership.check_rows(of, outside, mark) is Presence.MISSING:
+            raise missing_table(ownership.label_of(of))
+    return _checked(ledger, of, outside, mark)
 
 
 @contextmanager
@@ -137,12 +143,16 @@ def find_refused(
         return identify(ledger, spec, outside, at, pending[1], seconds, original=original, known=known)
 
 
+def printable(error: RatchetError) -> str:
+    """Return the message without control characters, which PostgreSQL rejects or a terminal would obey."""
+    return "".join(character if character.isprintable() else " " for character in str(error))
+
+
 def _record_refusal(
     ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow, error: RatchetError, seconds: float
 ) -> None:
     """Store the error and the row that causes it. `of` is the destination as the failed delivery saw it."""
-    # It may quote control characters, which jsonb rejects or a terminal would obey.
-    message = "".join(character if character.isprintable() else " " for character in str(error))
+    message = printable(error)
     if of.refusal is not None and of.refusal.error == message:
         return
     known = of.refusal.row if of.refusal and of.refusal.code == error.code else None
@@ -216,6 +226,9 @@ def current_mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
     """Where the destination is, which is given its first mark where it has none yet."""
     with undisturbed(ledger, outside, of):
         if not of.started:
+            with suppress(Undecided):
+                # A write in progress implies a marker, which is checked below.
+                ownership.check_rows(of, outside, outside.look())
             outside.start(Mark(of.step, of.token))
         stored = outside.mark()
     mark = _checked(ledger, of, outside, stored)
@@ -228,6 +241,9 @@ def current_mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
 def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | None) -> Mark:
     """A mark; MarkMoved unless it is a step of this ledger that the destination may be at."""
     start = Mark(of.step, of.token)
+    if not of.started and mark != start:
+        with ledger.begin() as conn:
+            ownership.check_marker(conn, of, outside, mark)
     if mark is not None and (mark == start or (mark.step > of.step and _is_known(ledger, of, mark))):
         return mark
     where = f"{of.pipeline}: {of.destination}"
@@ -237,7 +253,10 @@ def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | 
         found = f"its commit marker went back from {start} to {mark}, so it was replaced by an older copy"
     else:
         found = f"its commit marker is at {mark}, which is unknown to this ledger; the ledger expects {start}"
-    remedy = f"Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it."
+    remedy = (
+        f"Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it, or "
+        f"`{command_for('attach', of.pipeline, of.destination, '--anew')}` to rebuild it."
+    )
     if of.direct:
         from_here = command_for("attach", of.pipeline, of.destination, "--from-here")
         remedy = f"Restore it, or run `{from_here}` and replay the transactions that `ratchet verify` then reports."
@@ -249,8 +268,7 @@ def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | 
 
 def _is_known(ledger: Ledger, of: DestinationRow, mark: Mark) -> bool:
     with ledger.begin() as conn:
-        step = steps.step_of(conn, of.pipeline, mark.step)
-    return step is not None and step.token == mark.token
+        return ownership.is_known(conn, of, mark)
 
 
 def _take(
@@ -271,11 +289,29 @@ def _take(
         to, change = following
         if not isinstance(change, Staged):
             return outside.apply(at, to, change) and to
-    return _publish(cast(Publisher, outside), of, at, to, change) and to
+    return _publish(ledger, cast(Publisher, outside), of, at, to, change) and to
 
 
-def _publish(publisher: Publisher, of: DestinationRow, at: Mark, to: Mark, staged: Staged) -> bool:
+def _check_before_first_attempt(
+    ledger: Ledger, publisher: Publisher, of: DestinationRow, to: Mark, staged: Staged
+) -> None:
+    """Check the staged data, unless an earlier attempt may have published part of it."""
+    c = destinations.c
+    waiting = c.pipeline == of.pipeline, c.destination == of.destination, c.step < to.step
     try:
+        publisher.check(staged)
+    except StagedFilesUnusable:
+        with ledger.begin() as conn:
+            if conn.execute(select(c.publishing).where(*waiting)).scalar() != to.step:
+                raise
+    with ledger.begin() as conn:
+        conn.execute(update(destinations).where(*waiting).values(publishing=to.step))
+
+
+def _publish(ledger: Ledger, publisher: Publisher, of: DestinationRow, at: Mark, to: Mark, staged: Staged) -> bool:
+    try:
+        if staged.manifests and not publisher.CHECKS_ON_PUBLISH:
+            _check_before_first_attempt(ledger, publisher, of, to, staged)
         return publisher.publish(at, to, staged)
     except DestinationRefused as error:
         if publisher.mark() != at:

@@ -21,6 +21,8 @@ from ratchet.operate.migrate import migrate
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import parse_columns
 
+from .rules import DeliveryRules
+
 FIELDS = parse_columns("a bigint, b string")
 KEY = parse_columns("k string not null")
 KEYED_FIELDS = (*KEY, *FIELDS)
@@ -44,12 +46,30 @@ class Case:
     rows: Callable[[Sequence[str]], list[tuple]]
     takes_keys: bool = True
     registries: Registries = field(default_factory=dict)
+    fill: Callable[[dict[str, int]], object] | None = None
+    """Creates the table with one row, as another writer. None if ratchet cannot inspect the store."""
+    remove: Callable[[], object] | None = None
+    """Drops the table."""
+    keeps_own_rows: bool = False
+    """Whether a new table may already have rows without a txid."""
+    is_shared: bool = False
+    """Whether several pipelines may write to it, because ratchet never deletes anything there."""
 
     def open(self, pipeline: str = "line", *, keyed: bool = False) -> Reach:
         owner = Owner(pipeline, "rows", FIELDS)
         if keyed:
             owner = Owner(pipeline, "latest", KEYED_FIELDS, added=(TXID,), key=KEY)
         return self.to.open(owner, self.by, self.registries)
+
+
+def sql_actions(execute: Callable[[str], object], table: str) -> dict[str, Callable]:
+    """Return `fill` and `remove` for a table in a SQL database."""
+
+    def fill(row):
+        execute(f"create table {table} ({', '.join(f'{name} bigint' for name in row)}, unique (a))")
+        execute(f"insert into {table} values ({', '.join(map(str, row.values()))})")  # noqa: S608
+
+    return {"fill": fill, "remove": lambda: execute(f"drop table {table}")}
 
 
 class Source:
@@ -99,7 +119,7 @@ class Source:
             yield conn
 
 
-class Conformance:
+class Conformance(DeliveryRules):
     """The suite; a subclass has a fixture `case`."""
 
     @pytest.fixture

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import json
+import shutil
 import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import pyarrow as pa
 import pyarrow.dataset as ds
 import pytest
+from deltalake import write_deltalake
+from pyiceberg.catalog import load_catalog
 
 from ratchet import Files
 
-from .conformance import Case, Conformance
+from .conformance import Case, Conformance, sql_actions
 from .direct import FilesHome
 from .keyed_places import Place
 from .lakes import Where
@@ -23,7 +28,13 @@ class TestTable(Conformance):
     @pytest.fixture
     def case(self, elsewhere, tmp_path: Path) -> Case:
         place = Place.of("table", elsewhere, tmp_path)
-        return Case(place.to, place.by, lambda names: place.rows(list(names)))
+        return Case(
+            place.to,
+            place.by,
+            lambda names: place.rows(list(names)),
+            keeps_own_rows=True,
+            **sql_actions(elsewhere.ask, place.to.name),
+        )
 
 
 @pytest.mark.all
@@ -31,7 +42,13 @@ class TestDeltaLake(Conformance):
     @pytest.fixture
     def case(self, elsewhere, tmp_path: Path) -> Case:
         place = Place.of("delta", elsewhere, tmp_path)
-        return Case(place.to, place.by, lambda names: place.rows(list(names)))
+        return Case(
+            place.to,
+            place.by,
+            lambda names: place.rows(list(names)),
+            fill=lambda row: write_deltalake(place.to.name, pa.Table.from_pylist([row])),
+            remove=lambda: shutil.rmtree(place.to.name),
+        )
 
 
 @pytest.mark.all
@@ -39,7 +56,18 @@ class TestIceberg(Conformance):
     @pytest.fixture
     def case(self, elsewhere, tmp_path: Path) -> Case:
         place = Place.of("iceberg", elsewhere, tmp_path)
-        return Case(place.to, place.by, lambda names: place.rows(list(names)))
+
+        def fill(row):
+            with load_catalog("lakehouse", **json.loads(place.by)) as catalog:
+                catalog.create_namespace_if_not_exists("sales")
+                rows = pa.Table.from_pylist([row])
+                catalog.create_table(place.to.name, rows.schema).append(rows)
+
+        def remove():
+            with load_catalog("lakehouse", **json.loads(place.by)) as catalog:
+                catalog.drop_table(place.to.name)
+
+        return Case(place.to, place.by, lambda names: place.rows(list(names)), fill=fill, remove=remove)
 
 
 @pytest.mark.all
@@ -50,7 +78,16 @@ class TestFiles(Conformance):
             found = ds.dataset(tmp_path / "files" / "data", format="parquet").to_table()
             return [tuple(row.values()) for row in found.select(names).to_pylist()]
 
-        return Case(Files(str(tmp_path / "files")), "", rows, takes_keys=False)
+        return Case(
+            Files(str(tmp_path / "files")),
+            "",
+            rows,
+            takes_keys=False,
+            fill=lambda row: ds.write_dataset(
+                pa.Table.from_pylist([row]), tmp_path / "files" / "data", format="parquet"
+            ),
+            remove=lambda: shutil.rmtree(tmp_path / "files"),
+        )
 
 
 @pytest.mark.all
@@ -60,9 +97,17 @@ class TestFilesInStore(Conformance):
         home = FilesHome(Where.within(bucket))
 
         def rows(names) -> list[tuple]:
-            return [tuple(row[name] for name in names) for row in home.table().to_pylist()]
+            foreign = [bucket.ask("GET", key).json() for key in home.stored() if key.endswith("/own.json")]
+            return [tuple(row[name] for name in names) for row in (*home.table().to_pylist(), *foreign)]
 
-        return Case(home.declared(), home.by, rows, takes_keys=False)
+        return Case(
+            home.declared(),
+            home.by,
+            rows,
+            takes_keys=False,
+            fill=lambda row: bucket.ask("PUT", f"{home.where.key}/own.json", json.dumps(row).encode()),
+            remove=lambda: bucket.empty(home.where.key),
+        )
 
 
 class TestSqliteFile(Conformance):

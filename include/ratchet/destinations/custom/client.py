@@ -36,13 +36,16 @@ class CustomClient(Outside):
             )
         return self._deliver(at, to, change)
 
-    def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
+    def check_restart(self, at: Mark | None, to: Mark, content: Content | None) -> None:
         if content is not None and at is not None:
             raise DestinationRefused(
                 f"{self._instance.where}: ratchet cannot empty a custom destination; nothing was changed. Pause the "
                 "pipeline, delete the destination's data and commit marker, and repeat the command."
             )
         self._instance.check_restart(at, to)
+
+    def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
+        self.check_restart(at, to, content)
         return self.mark() == at if at == to else self._deliver(at, to, content)
 
     def _deliver(self, at: Mark | None, to: Mark, content: Content | None) -> bool:

@@ -28,6 +28,7 @@ class TwoPhasePublisher(Publisher):
     """The second phase. A vote's manifest is the JSON pair of an attempt's name and its handle."""
 
     MAX_AGE: ClassVar = None
+    CHECKS_ON_PUBLISH: ClassVar = False
     IS_READABLE: ClassVar = False
 
     def __init__(self, instance: Instance):
@@ -40,9 +41,12 @@ class TwoPhasePublisher(Publisher):
         if self.mark() is None:
             self._instance.move("commit", None, mark, [])
 
-    def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
+    def check_restart(self, at: Mark | None, to: Mark, content: Content | None) -> None:
         assert content is None, "attach refuses to rebuild a direct destination"
         self._instance.check_restart(at, to)
+
+    def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
+        self.check_restart(at, to, content)
         return self.mark() == at if at == to else self._instance.move("commit", at, to, [])
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:

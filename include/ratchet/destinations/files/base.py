@@ -20,6 +20,7 @@ from ratchet.destinations.files.staging import FilesStaging
 from ratchet.destinations.manifests import TableLayout
 from ratchet.destinations.partition_paths import partition_values
 from ratchet.destinations.port import Mark, Owner, Undecided, no_answer, no_entry
+from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.volume import Volume, concurrently
 from ratchet.destinations.storage.writers import DataFile, LinesFile, OpenFile, ParquetFile, Writers
@@ -32,6 +33,7 @@ class LoggedFiles(Publisher, ABC):
     """Data files and the log whose records commit them."""
 
     MAX_AGE: ClassVar = None
+    RECORDS_OWNER = True
 
     def __init__(self, config: FilesConfig, owner: Owner, volume: Volume, log: Log):
         self._config, self._owner, self._volume, self._log = config, owner, volume, log
@@ -72,11 +74,22 @@ class LoggedFiles(Publisher, ABC):
             for file, size in zip(files, sizes, strict=True):
                 yield txid_of(file.path), file.rows if size == file.bytes else 0
 
-    def staging(self) -> Staging:
-        layout = self._layout(self._owner.fields)
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        from ratchet.destinations.files.reader import FilesReader
+
+        with self._translating_errors():
+            newest, reader = self._newest(), FilesReader(self._config, self._volume, self.files())
+        yield newest and newest.mark, reader
+
+    def check_columns(self) -> None:
         with self._translating_errors():
             newest = self._newest()
-        self._check_columns(newest and newest.layout, layout)
+        self._check_columns(newest and newest.layout, self._layout(self._owner.fields))
+
+    def staging(self) -> Staging:
+        self.check_columns()
+        layout = self._layout(self._owner.fields)
         written = TableLayout(layout.format, layout.partition_by, layout.columns)
         return FilesStaging(self._owner, self._config.address, self._volume, written)
 

@@ -28,7 +28,7 @@ from ratchet.destinations.direct import Staged
 from ratchet.destinations.files.base import LoggedFiles
 from ratchet.destinations.files.config import LEVELS, FilesConfig
 from ratchet.destinations.files.log import DATA_DIRECTORY, HIDDEN, STAGING, File, FileLog, Layout, Version
-from ratchet.destinations.port import Mark, Owner, Undecided
+from ratchet.destinations.port import Mark, Owner, Presence, Undecided
 from ratchet.destinations.storage.volume import Directory, sync
 from ratchet.destinations.storage.writers import DataFile
 from ratchet.sinks.staging import Attempt
@@ -61,8 +61,14 @@ class FilesClient(LoggedFiles):
     def start(self, mark: Mark) -> None:
         with self._translating_errors():
             if self._newest() is None:
-                self._check_free(_names(self._root))
                 self._log.add(self._version(0, mark))
+
+    def presence(self) -> Presence:
+        with self._translating_errors():
+            names, versions = {*_names(self._root), *_names(self._data)}, self._versions()
+            if self._newest() is None:
+                self._check_free(names - {DATA_DIRECTORY, *versions})
+            return Presence.ROWS if versions else Presence.EMPTY
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         assert isinstance(change, Change), "Files does not support keyed sinks"
@@ -83,9 +89,7 @@ class FilesClient(LoggedFiles):
             newest = self._newest()
             if (newest and newest.mark) != at:
                 return False
-            if newest is None:
-                self._check_free({*_names(self._root), *_names(self._data)} - {DATA_DIRECTORY, *self._versions()})
-            else:
+            if newest is not None:
                 self._publish(newest)
             if content is None:
                 return self._log.add(self._version(self._next_number(newest), to, layout=newest and newest.layout))

@@ -29,7 +29,7 @@ from ratchet.destinations.files.log import (
     txid_of,
 )
 from ratchet.destinations.manifests import name_of
-from ratchet.destinations.port import Mark, Owner
+from ratchet.destinations.port import Mark, Owner, Presence
 from ratchet.destinations.storage.s3 import ObjectStore
 from ratchet.destinations.storage.volume import REQUESTS, Bucket, concurrently
 from ratchet.destinations.storage.writers import DataFile
@@ -87,6 +87,14 @@ class StoreFilesClient(LoggedFiles):
             if self._newest() is None:
                 self._start(mark)
 
+    def presence(self) -> Presence:
+        with self._translating_errors():
+            listing = self._bucket.client.list_with_delimiter()
+            if self._newest() is not None:
+                return Presence.ROWS
+            self._check_free([*listing["common_prefixes"], *(entry["path"] for entry in listing["objects"])])
+            return Presence.EMPTY
+
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         assert isinstance(change, Change), "Files does not support keyed sinks"
         with self._translating_errors():
@@ -113,7 +121,7 @@ class StoreFilesClient(LoggedFiles):
                     return newest.mark == to
             if content is None:
                 # After a ledger restore, the operator deletes the files of transactions that it has forgotten.
-                paths = self._paths(newest) if self._owner.direct else ()
+                paths = self._paths(newest)
                 sizes = concurrently(self._bucket.size, paths, self._bucket)
                 deleted = tuple(path for path, size in zip(paths, sizes, strict=True) if size is None)
                 return self._add(self._version(newest.number + 1, to, layout=newest.layout, takes=deleted))
@@ -127,9 +135,7 @@ class StoreFilesClient(LoggedFiles):
     def _start(self, mark: Mark) -> None:
         if not self._store.supports_conditional_put():
             raise self._store.unconditional(self._where)
-        listing = self._bucket.client.list_with_delimiter()
         if self._newest() is None:
-            self._check_free([*listing["common_prefixes"], *(entry["path"] for entry in listing["objects"])])
             self._log.add(self._version(0, mark))
 
     def _deliver(self, newest: Version, to: Mark, content: Content, **details: object) -> bool:

@@ -50,7 +50,8 @@ from ratchet.destinations.iceberg.types import (
     schema_of,
     written_schema,
 )
-from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
+from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
@@ -64,6 +65,7 @@ ATTEMPTS = 5
 class IcebergClient(Outside):
     """A table in an Iceberg catalog."""
 
+    RECORDS_OWNER = True
     GONE = (
         "the table does not exist in the catalog, or lost its commit marker when it was overwritten or rolled back (if "
         f"you only deleted its newest rows, unset the table property {NEWEST_TXID} to resume)"
@@ -98,15 +100,36 @@ class IcebergClient(Outside):
                 return self._write(at, to, change, KeyDeletion([column.name for column in change.key]))
             return self._write(at, to, change, TransactionDeletion(change.txid) if change.replaces else None)
 
-    def counted(self) -> Iterator[tuple[int, int]]:
+    def presence(self) -> Presence:
         with self._translating_errors():
             table = self._table()
             if table is None:
+                return Presence.MISSING
+            has_marker = read_mark(table) is not None
+            if not has_marker and not any(table.scan().plan_files()):
+                return Presence.EMPTY
+            return Presence.ROWS if has_marker or PIPELINE in table.properties else Presence.FOREIGN
+
+    def counted(self) -> Iterator[tuple[int, int]]:
+        with self._translating_errors():
+            table = self._table()
+            if table is None or TXID.name not in table.schema().column_names:
                 return
             has_txid = NotNull(TXID.name)  # pyright: ignore[reportCallIssue]
             for batch in table.scan(has_txid, selected_fields=(TXID.name,)).to_arrow_batch_reader():
                 for count in batch.column(0).value_counts():
                     yield count["values"].as_py(), count["counts"].as_py()
+
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        from ratchet.destinations.iceberg.reader import IcebergReader
+
+        with self._translating_errors():
+            table = self._table()
+            if table is None:
+                raise DestinationRefused(f"{self._where}: {self.GONE}")
+            mark = read_mark(table)
+        yield mark, IcebergReader(table)
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._translating_errors():
@@ -136,16 +159,11 @@ class IcebergClient(Outside):
         return table
 
     def _ensure_table(self) -> None:
-        """Create the table if it is missing. An existing one must be empty or belong to this sink."""
+        """Create the table if it is missing, or check the columns of one that has no owner yet."""
         table = self._table() or self._create_table()
         if table is None or read_mark(table) is not None or PIPELINE in table.properties:
             return
         self._check_columns(SingleAttempt(table), self._owner.columns)
-        if any(table.scan().plan_files()):
-            raise DestinationRefused(
-                f"{self._where} already contains rows that this pipeline did not write. Use another table, or delete "
-                "the rows."
-            )
 
     def _create_table(self) -> Table | None:
         """Create the table, or return None if another process has just done so."""

@@ -47,6 +47,7 @@ class KafkaTopicClient(Outside):
     """
 
     EXCLUSIVE = True
+    RECORDS_OWNER = True
 
     def __init__(
         self,
@@ -142,14 +143,19 @@ class KafkaTopicClient(Outside):
                 raise
         return True
 
+    def check_restart(self, at: Mark | None, to: Mark, content: Content | None) -> None:
+        if content is not None:
+            self._check_keyed(content)
+        with self._translating_errors():
+            self._topic()
+            self._check_key()
+            if content is not None:
+                self._check_empty()
+
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         """Adopt the topic as it is now. A full reload requires a keyed sink and an empty topic."""
-        if content is not None and not content.key:
-            raise DestinationRefused(
-                f"{self._where}: the topic cannot be rebuilt because sent records cannot be retracted. Attach it with "
-                "--from-here, or use another topic."
-            )
         if content is not None:
+            self._check_keyed(content)
             send_lock.acquire(content.conn, self._owner.pipeline, self._config.address)
         with self._sending():
             self._marks.make()
@@ -167,11 +173,8 @@ class KafkaTopicClient(Outside):
                 if content is not None and stored == first:
                     # An earlier attempt committed, but its response was lost.
                     return True
-                if content is not None and self._marks.has_records(self._config.name):
-                    raise DestinationRefused(
-                        f"{self._where}: the topic is not empty and may contain keys that have since been deleted; "
-                        "nothing was sent. Recreate the topic, use another one, or attach it with --from-here."
-                    )
+                if content is not None:
+                    self._check_empty()
                 producer.begin(None if content is None else send_lock.heartbeat(content.conn))
                 if content is not None:
                     topic = self._config.name
@@ -190,6 +193,20 @@ class KafkaTopicClient(Outside):
                 producer.abort()
                 raise
         return True
+
+    def _check_keyed(self, content: Content) -> None:
+        if not content.key:
+            raise DestinationRefused(
+                f"{self._where}: the topic cannot be rebuilt because sent records cannot be retracted. Attach it with "
+                "--from-here, or use another topic."
+            )
+
+    def _check_empty(self) -> None:
+        if self._marks.has_records(self._config.name):
+            raise DestinationRefused(
+                f"{self._where}: the topic is not empty and may contain keys that have since been deleted; nothing "
+                "was sent. Recreate the topic, use another one, or attach it with --from-here."
+            )
 
     @contextmanager
     def _sending(self) -> Iterator[None]:

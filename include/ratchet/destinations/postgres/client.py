@@ -32,7 +32,8 @@ from sqlalchemy.schema import CreateSchema
 
 from ratchet.checks.rule import Rule
 from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
-from ratchet.destinations.port import Mark, Outside, Owner, no_answer
+from ratchet.destinations.port import Mark, Outside, Owner, Presence, missing_table, no_answer
+from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
 from ratchet.ledger.work import Relation, counted
@@ -71,6 +72,7 @@ class PostgresClient(Outside):
     """A destination table and its row in the marker table."""
 
     EXACT_TRIALS = True
+    RECORDS_OWNER = True
 
     def __init__(self, address: str, relation: Relation, owner: Owner, engine: Engine):
         self._address, self._relation, self._owner, self._engine = address, relation, owner, engine
@@ -142,6 +144,13 @@ class PostgresClient(Outside):
         with self._begin() as conn:
             return rules_of(self._owner, self._relation, conn)
 
+    def presence(self) -> Presence:
+        with self._begin() as conn:
+            if not self._exists(conn):
+                return Presence.MISSING
+            # Rows without a txid belong to users, and do not count.
+            return Presence.ROWS if catalog.has_rows(conn, self._relation) else Presence.EMPTY
+
     def counted(self) -> list[tuple[int, int]]:
         with self._begin() as conn:
             query = sql.SQL("select _txid, count(*) from {} where _txid is not null group by 1").format(
@@ -149,14 +158,21 @@ class PostgresClient(Outside):
             )
             return driver_of(conn).execute(query).fetchall()
 
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        from ratchet.destinations.postgres.reader import PostgresReader, begin_snapshot
+
+        with self._begin() as conn:
+            begin_snapshot(conn)
+            yield self._read_mark(conn), PostgresReader(conn, self._relation)
+
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._begin() as conn:
             self._make_marks(conn)
             if self._read_mark(conn, lock=True) != at:
                 return False
+            self._make_table(conn)
             if content is not None:
-                if catalog.kind_of(conn, *self._relation) is None:
-                    self._make_table(conn)
                 self._check_columns(conn, content.columns)
                 # Rows that users inserted have no txid, and are kept.
                 driver_of(conn).execute(sql.SQL("delete from {} where _txid is not null").format(self._identifier))
@@ -267,28 +283,26 @@ class PostgresClient(Outside):
                     copying.write(block)
             return cursor.rowcount
 
+    def _exists(self, conn: Connection) -> bool:
+        kind = catalog.kind_of(conn, *self._relation)
+        if kind is not None and kind not in catalog.TABLES:
+            raise DestinationRefused(f"{self._where} already exists and is not a table. Use another name.")
+        return kind is not None
+
     def _make_table(self, conn: Connection) -> None:
-        """Create the table, or check that the existing one is empty."""
+        """Create the table if it is missing."""
         schema, name = self._relation
-        kind = catalog.kind_of(conn, schema, name)
-        if kind is None:
+        if not self._exists(conn):
             _make_schema(conn, schema)
             key = PrimaryKeyConstraint(*(c.name for c in self._owner.key or (TXID, *POSITION)))
             columns = map(sql_column, self._owner.columns)
             Table(name, MetaData(), *columns, key, schema=schema).create(conn)
-        elif kind not in catalog.TABLES:
-            raise DestinationRefused(f"{self._where} already exists and is not a table. Use another name.")
-        elif catalog.has_rows(conn, self._relation):
-            raise DestinationRefused(
-                f"{self._where} already contains rows that this pipeline did not write. Use another table, or empty "
-                "this one."
-            )
 
     def _check_columns(self, conn: Connection, columns: Sequence[Column]) -> None:
         """Check that existing columns have exactly the written types, and add missing ones."""
         existing = catalog.columns(conn, self._relation)
         if not existing:
-            raise DestinationRefused(f"{self._where} has a commit marker but does not exist; the table was dropped")
+            raise missing_table(self._where)
         renamed = dict(self._owner.renamed)
         for column in columns:
             name, kind = column.name, sql_type(column.type)

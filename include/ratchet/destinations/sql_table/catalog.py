@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
 from sqlalchemy.schema import CreateColumn, CreateTable
 
-from ratchet.destinations.port import Owner
+from ratchet.destinations.port import Owner, Presence, foreign_rows, missing_table
 from ratchet.destinations.sql_table.config import MARKS
 from ratchet.destinations.sql_table.types import COLLATION, column_type, key_lengths
 from ratchet.errors import DestinationRefused
@@ -73,6 +73,15 @@ def exists(conn: sa.Connection, table: sa.Table, where: str) -> bool:
     return engine is not None
 
 
+def presence(conn: sa.Connection, table: sa.Table, where: str) -> Presence:
+    """Report whether a destination table exists and has rows."""
+    if not exists(conn, table, where):
+        return Presence.MISSING
+    if conn.execute(sa.select(1).select_from(table).limit(1)).first() is None:
+        return Presence.EMPTY
+    return Presence.ROWS if TXID.name in conn.execute(_COLUMNS, _place(table)).scalars().all() else Presence.FOREIGN
+
+
 def create(conn: sa.Connection, table: sa.Table, where: str) -> None:
     """Create the table if it is missing. IF NOT EXISTS alone would need the privilege for an existing one too."""
     if not exists(conn, table, where):
@@ -82,8 +91,10 @@ def create(conn: sa.Connection, table: sa.Table, where: str) -> None:
 def extend(conn: sa.Connection, table: sa.Table, owner: Owner, where: str) -> None:
     """Add missing columns. Raises DestinationRefused if the table could change, merge or lose rows."""
     if not exists(conn, table, where):
-        raise DestinationRefused(f"{where} has a commit marker but does not exist; the table was dropped")
+        raise missing_table(where)
     existing: dict[str, str] = {name: kind for name, kind in conn.execute(_COLUMNS, _place(table))}
+    if TXID.name not in existing and presence(conn, table, where) is Presence.FOREIGN:
+        raise foreign_rows(where)
     renamed = dict(owner.renamed)
     for column in table.columns:
         actual, wanted = existing.get(column.name.lower()), column.type.compile(conn.dialect)

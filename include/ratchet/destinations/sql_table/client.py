@@ -11,7 +11,8 @@ from sqlalchemy.dialects.mysql import insert
 from sqlalchemy.exc import DBAPIError, InterfaceError, InvalidRequestError
 
 from ratchet.destinations.content import Change, Content, Puts, TrialEnded
-from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
+from ratchet.destinations.reader import Reader
 from ratchet.destinations.sql_table import catalog
 from ratchet.destinations.sql_table.config import MARKS, Server, SqlTableConfig
 from ratchet.destinations.sql_table.types import expression
@@ -21,10 +22,15 @@ from ratchet.sinks.types import TXID
 _CONNECT_SECONDS = 10
 _SILENT_SECONDS = 300
 """How long either side may be silent. MariaDB then releases the marker that a suspended process has locked."""
+_LOCK_SECONDS = 2
+"""How long ALTER TABLE waits for open transactions. New queries on the table queue behind it meanwhile."""
+_SQL_MODE = "STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,NO_ENGINE_SUBSTITUTION"
+"""Set while connecting, because SQLAlchemy chooses its quote character from the first mode that it sees."""
 _SESSION = (
-    "set session sql_mode = 'STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,NO_ENGINE_SUBSTITUTION', "
-    f"max_statement_time = 0, idle_transaction_timeout = {_SILENT_SECONDS}"
+    f"set session max_statement_time = 0, idle_transaction_timeout = {_SILENT_SECONDS}, "
+    f"lock_wait_timeout = {_LOCK_SECONDS}"
 )
+_PACKET = "select @@max_allowed_packet"
 _CIPHER = "show session status like 'Ssl_cipher'"
 _CHUNK_ROWS = 5_000
 _TRANSIENT = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1290, 1927, 2002, 2003, 2006, 2013})
@@ -35,12 +41,14 @@ class SqlTableClient(Outside):
     """A destination table and its row in the marker table."""
 
     EXACT_TRIALS = True
+    RECORDS_OWNER = True
 
     def __init__(self, config: SqlTableConfig, owner: Owner, server: Server):
         """The connection is made on first use."""
         self._address, self._owner, self._place, self._server = config.address, owner, config.place(server), server
         self._where = f"{owner}: {config.address}"
         self._marks = catalog.marks_table(self._place[0])
+        self._table = catalog.rows_table(self._place, owner, owner.columns)
         self._is_own_marker = self._marks.c.name == self._place[1]
         self._engines: dict[int | None, sa.Engine] = {}
 
@@ -52,7 +60,12 @@ class SqlTableClient(Outside):
     def packet_bytes(self) -> int:
         """Return the server's limit for a statement."""
         with self._begin(_CONNECT_SECONDS) as conn:
-            return conn.exec_driver_sql("select @@max_allowed_packet").scalar_one()
+            return conn.exec_driver_sql(_PACKET).scalar_one()
+
+    def page_bytes(self) -> int:
+        """Return InnoDB's page size, which limits a row."""
+        with self._begin(_CONNECT_SECONDS) as conn:
+            return conn.exec_driver_sql("select @@innodb_page_size").scalar_one()
 
     def cause_of(self, error: DestinationRefused) -> object:
         return getattr(error.__cause__, "args", ())[:1]
@@ -62,18 +75,12 @@ class SqlTableClient(Outside):
             return self._read_mark(conn) if catalog.exists(conn, self._marks, self._where) else None
 
     def start(self, mark: Mark) -> None:
-        if self.mark() is not None:
-            return
-        table = catalog.rows_table(self._place, self._owner, self._owner.columns)
+        if self.mark() is None:
+            self.restart(None, mark, None)
+
+    def presence(self) -> Presence:
         with self._begin() as conn:
-            catalog.create(conn, self._marks, self._where)
-            catalog.create(conn, table, self._where)
-        with self._begin() as conn:
-            if self._move(conn, None, mark) and conn.execute(sa.select(1).select_from(table).limit(1)).first():
-                raise DestinationRefused(
-                    f"{self._where} already contains rows that this pipeline did not write. Use another table, or "
-                    "empty this one."
-                )
+            return catalog.presence(conn, self._table, self._where)
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         if self.mark() != at:
@@ -88,24 +95,32 @@ class SqlTableClient(Outside):
             self._write(conn, table, change)
         return True
 
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        from ratchet.destinations.sql_table.reader import SqlTableReader, begin_snapshot
+
+        with self._begin(None) as conn:
+            begin_snapshot(conn)
+            yield self._read_mark(conn), SqlTableReader(conn, self._place)
+
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._begin() as conn:
             catalog.create(conn, self._marks, self._where)
-            if content is not None:
-                catalog.create(conn, catalog.rows_table(self._place, self._owner, content.columns), self._where)
+            catalog.create(conn, self._table, self._where)
         table = None if content is None else self._extended(content)
-        with self._begin(None) as conn:
+        with self._begin(_SILENT_SECONDS if content is None else None) as conn:
             if not self._move(conn, at, to):
                 return False
             if content is not None and table is not None:
-                conn.execute(sa.delete(table))
+                # Rows that users inserted have a null or zero txid, and are kept.
+                conn.execute(sa.delete(table).where(table.c._txid > 0))
                 self._write(conn, table, content)
         return True
 
     def counted(self) -> list[tuple[int, int]]:
-        table = catalog.rows_table(self._place, self._owner, self._owner.columns)
+        column = self._table.c._txid
         with self._begin(None) as conn:
-            counts = conn.execute(sa.select(table.c._txid, sa.func.count()).group_by(table.c._txid))
+            counts = conn.execute(sa.select(column, sa.func.count()).where(column > 0).group_by(column))
             return [(txid, rows) for txid, rows in counts]
 
     def _extended(self, content: Content) -> sa.Table:
@@ -147,6 +162,7 @@ class SqlTableClient(Outside):
         upsert = str(statement.compile(conn))
         delete = str(sa.delete(table).where(*(table.c[name] == sa.bindparam(name) for name in key)).compile(conn))
         txid, key_indexes = names.index(TXID.name), [names.index(name) for name in key]
+        _limit_statements(conn)
         with closing(_chunks(content)) as chunks:
             for rows in chunks:
                 if deleted := [tuple(row[index] for index in key_indexes) for row in rows if row[txid] is None]:
@@ -163,7 +179,13 @@ class SqlTableClient(Outside):
             timeouts = {"connect_timeout": _CONNECT_SECONDS, "read_timeout": timeout, "write_timeout": _SILENT_SECONDS}
             # PyMySQL would encode a str as Latin-1.
             password = (server.password or "").encode()
-            arguments = {"charset": "utf8mb4", "password": password, **timeouts, **server.options}
+            arguments = {
+                "charset": "utf8mb4",
+                "password": password,
+                "sql_mode": _SQL_MODE,
+                **timeouts,
+                **server.options,
+            }
             self._engines[timeout] = sa.create_engine(url, pool_size=1, paramstyle="format", connect_args=arguments)
         return self._engines[timeout]
 
@@ -200,6 +222,16 @@ class SqlTableClient(Outside):
         if is_transient:
             return no_answer(self._where, message)
         return no_entry(self._where, f"{message}; nothing was sent", self._owner, self._address)
+
+
+def _limit_statements(conn: sa.Connection) -> None:
+    """Keep the driver's multi-row statements within the server's packet size, until `conn` is closed."""
+    limit = conn.exec_driver_sql(_PACKET).scalar_one() // 2
+
+    def limit_cursor(_: sa.Connection, cursor: Any, *__: object) -> None:
+        cursor.max_stmt_length = min(cursor.max_stmt_length, limit)
+
+    sa.event.listen(conn, "before_cursor_execute", limit_cursor)
 
 
 def _chunks(content: Content) -> Generator[list[tuple[Any, ...]]]:

@@ -132,6 +132,7 @@ class Reached:
     one before, whichever was later; None where it has all.
 
     `refusal` is why the next delivery fails, and `ways_out` has the commands for that. `skipped` counts skipped rows.
+    `cleanup_error` is why obsolete staged data, such as a two-phase sink's aborted attempts, could not be removed.
     """
 
     destination: str
@@ -146,6 +147,7 @@ class Reached:
     refusal: Refusal | None = None
     ways_out: tuple[WayOut, ...] = ()
     skipped: int = 0
+    cleanup_error: str | None = None
 
 
 @dataclass(frozen=True)
@@ -275,7 +277,17 @@ def _reached(of: DestinationRow, last: int, decided_at: datetime | None) -> Reac
     waits_since = max(of.reached_at, decided_at or of.reached_at) if of.step < last else None
     ways = refusal_ways_out(of.pipeline, of.destination, of.refusal.code, of.refusal.row) if of.refusal else ()
     return Reached(
-        of.destination, of.sink, of.step, last, of.reached_at, waits_since, *detached, of.refusal, ways, len(of.skips)
+        of.destination,
+        of.sink,
+        of.step,
+        last,
+        of.reached_at,
+        waits_since,
+        *detached,
+        of.refusal,
+        ways,
+        len(of.skips),
+        of.cleanup_error,
     )
 
 

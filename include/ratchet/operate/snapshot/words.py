@@ -23,6 +23,11 @@ def lines_of(of: Status) -> list[str]:
     halt = halt_of(of)
     said += [f"  HALTED: {halt}"] if halt else []
     said += [f"  REFUSED: {refusal}" for refusal in refusals_of(of)]
+    said += [
+        f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains, and maintenance retries each minute."
+        for each in of.destinations
+        if each.cleanup_error
+    ]
     pause = pause_of(of)
     said += [f"  PAUSED: {pause}"] if pause else []
     said += [f"  {line}" for line in (unattended_of(of),) if line]

@@ -60,7 +60,11 @@ def check_two_phase(
 ) -> None:
     """Like `check_custom`, for an Append's `TwoPhase`. Each commit also has an attempt that must be aborted."""
     new = _factory(TwoPhaseStore, TwoPhase, sink, read, endpoints)
-    _check_interruptions(new, _check_sequence(new()))
+    steps = _check_sequence(new())
+    store = cast(TwoPhaseStore, new())
+    store.advance(0)
+    store.lose_prepared_work()
+    _check_interruptions(new, steps)
     _check_attempts(cast("Callable[[], TwoPhaseStore]", new))
 
 

@@ -181,6 +181,18 @@ class TwoPhaseStore(Store):
                     instance.call("abort", handle)
                     instance.call("abort", handle)
 
+    def lose_prepared_work(self) -> None:
+        """Check that the first commit fails if its work has disappeared."""
+        scenario = "after a commit whose prepared work was lost"
+        with self._instance() as instance:
+            for attempt, handle in TwoPhasePublisher(instance).pending().items():
+                if attempt.epoch == 1:
+                    instance.call("abort", handle)
+        with suppress(RatchetError):
+            self.apply(1, self.history[0].to)
+        if self._position(scenario):
+            self.expect(1, f"{scenario} (raise an error for a handle that is neither pending nor published)")
+
     def prepare_in_other_processes(self, index: int) -> None:
         """Prepare a commit again, in processes that are then killed."""
         manifests: list[str] = []
