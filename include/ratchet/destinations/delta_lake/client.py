@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from threading import Lock
 from typing import Literal, TypeVar
 
@@ -23,13 +23,16 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.delta_lake import paths
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.volume import Bucket, Directory, volume_at
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column
 from ratchet.values.arrow import arrow_schema
@@ -85,9 +88,38 @@ class DeltaLakeClient(Outside):
                 counts = pa.record_batch(batch)
                 yield from zip(*(column.to_pylist() for column in counts.columns), strict=True)
 
+    @contextmanager
+    def open_reader(self) -> Generator[tuple[Mark | None, Reader] | None]:
+        from ratchet.destinations.delta_lake.reader import DeltaLakeReader
+
+        with self._translating_errors():
+            table = self._table()
+            if table is None:
+                raise DestinationRefused(f"{self._where}: {self.GONE}")
+            mark = self._mark(table)
+        yield mark, DeltaLakeReader(table)
+
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         with self._translating_errors():
             return retry_conflicts(partial(self._restart, at, to, content))
+
+    def repair(self, *, dry_run: bool = False) -> tuple[bool, int]:
+        """Correct the log without a delivery. Return whether statistics needed it, and the number of files that did."""
+        with self._translating_errors():
+            table = self._existing_table()
+            statistics = corrected_stats_columns(table, pa.schema([])) is not None
+            files = len(paths.unremovable(table) | paths.uncompactable(table))
+            while not dry_run and retry_conflicts(self._repair_once):
+                pass
+            return statistics, files
+
+    def _repair_once(self) -> bool:
+        """Make one correction, and return whether another may be needed."""
+        table = self._existing_table()
+        if self._correct_statistics(table, ()):
+            return True
+        self._relocate(table, paths.unremovable(table) | paths.uncompactable(table))
+        return False
 
     def _start(self, mark: Mark) -> None:
         table = self._ensure_table()
@@ -100,7 +132,11 @@ class DeltaLakeClient(Outside):
             return False
         if isinstance(change, Puts):
             self._check_merge_support(table)
-        if change.trial is None and self._correct_statistics(table, change):
+        removes_files = isinstance(change, Puts) or change.replaces
+        if change.trial is None and (
+            self._correct_statistics(table, change.columns)
+            or (removes_files and self._relocate(table, paths.unremovable(table)))
+        ):
             return self._apply(at, to, change)
         if isinstance(change, Puts):
             return self._write(table, at, to, change, self._merge) and self._ensure_mark(at, to)
@@ -113,28 +149,53 @@ class DeltaLakeClient(Outside):
             return False
         if content is None:
             return self._set_mark(table, at, to)
-        if self._correct_statistics(table, content):
+        if self._correct_statistics(table, content.columns) or self._relocate(table, paths.unremovable(table)):
             return self._restart(at, to, content)
         # Rows that users inserted have no txid, and are kept.
         return self._write(table, at, to, content, partial(_write_rows, predicate="_txid is not null"))
 
-    def _correct_statistics(self, table: DeltaTable, content: Content) -> bool:
-        """Exclude decimals from data skipping, and return whether that took a commit.
+    def _correct_statistics(
+        self, table: DeltaTable, columns: tuple[Column, ...], new_statistics: Sequence[str] = ()
+    ) -> bool:
+        """Exclude columns with unreliable bounds from data skipping, and return whether that took a commit.
 
         The commit may land after another writer's step, so the caller must then compare the mark again.
         """
-        columns = corrected_stats_columns(table, arrow_schema(content.columns))
-        if columns is None:
+        selection = corrected_stats_columns(table, arrow_schema(columns), new_statistics)
+        if selection is None:
             return False
         # A table that refuses the rows must stay unchanged.
-        self._check_columns(table, content.columns)
+        self._check_columns(table, columns)
         self._string_partitions(table)
         version, mark = table.version(), self._mark(table)
         try:
-            table.alter.set_table_properties({STATS_COLUMNS: columns})
+            table.alter.set_table_properties({STATS_COLUMNS: selection})
         except CommitFailedError as error:
             self._handle_failed_commit(version, mark, error)
         return True
+
+    def _relocate(self, table: DeltaTable, logged_paths: set[str]) -> bool:
+        """Give the files names that delta-rs handles, and return whether that took a commit, which outdates `table`."""
+        if not logged_paths:
+            return False
+        if unknown := sorted({*(table.protocol().writer_features or ())} - paths.FEATURES):
+            raise DestinationRefused(
+                f"{self._where} uses {', '.join(unknown)}, which ratchet does not support; no rows were changed. Drop "
+                "that feature from the table."
+            )
+        if not paths.relocate(table, self._volume, logged_paths):
+            raise ConcurrentChange(f"{self._where}: another writer changed the table concurrently. Try again.")
+        return True
+
+    @cached_property
+    def _volume(self) -> Directory | Bucket:
+        return volume_at(self._config.name, self._store)
+
+    def _existing_table(self) -> DeltaTable:
+        table = self._table()
+        if table is None:
+            raise DestinationRefused(f"{self._where}: {self.GONE}")
+        return table
 
     def _table(self) -> DeltaTable | None:
         """Load the current table. Raises DestinationRefused if another sink owns it."""

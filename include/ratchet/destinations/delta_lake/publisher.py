@@ -13,7 +13,7 @@ import json
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack
-from functools import cached_property, partial
+from functools import partial
 from secrets import token_hex
 from typing import Any
 from urllib.parse import unquote
@@ -26,13 +26,12 @@ from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, RemoveAction
 
 from ratchet.destinations import manifests
+from ratchet.destinations.delta_lake import paths
 from ratchet.destinations.delta_lake.client import ConcurrentChange, DeltaLakeClient, retry_conflicts
 from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, DeltaStaging, statistics_of
-from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.manifests import TableLayout
 from ratchet.destinations.port import Mark
-from ratchet.destinations.storage.volume import Volume, volume_at
 from ratchet.destinations.storage.writers import DataFile, ParquetFile
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.staging import Staging
@@ -81,18 +80,8 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             for batch in QueryBuilder().register("sink", table).execute(query):
                 yield pa.record_batch(batch).select(schema.names).cast(schema)
 
-    @cached_property
-    def _volume(self) -> Volume:
-        return volume_at(self._config.name, self._store)
-
-    def _existing_table(self) -> DeltaTable:
-        table = self._table()
-        if table is None:
-            raise DestinationRefused(f"{self._where}: {self.GONE}")
-        return table
-
     def _with_columns(self) -> DeltaTable:
-        """Return the table, after any commits that give it the sink's columns and keep decimals out of statistics."""
+        """Return the table, after a commit that adds the sink's missing columns if there are any."""
         table, columns = self._existing_table(), self._owner.columns
         self._check_features(table)
         self._check_columns(table, columns)
@@ -102,8 +91,6 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         try:
             if missing.names:
                 table.alter.add_columns(Schema.from_arrow(missing).fields, commit_properties=once)
-            if (indexed := corrected_stats_columns(table, missing)) is not None:
-                table.alter.set_table_properties({STATS_COLUMNS: indexed}, commit_properties=once)
             return table
         except CommitFailedError as error:
             raise ConcurrentChange(f"{self._where}: another writer changed the table concurrently") from error
@@ -114,11 +101,15 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         if table is None or self._mark(table) != at:
             return False
         files, now = self._checked_files(table, staged), time.time_ns() // 1_000_000
+        if staged.replaces and self._relocate(table, paths.unremovable(table)):
+            return self._publish(at, to, staged)
         removed, rewritten = self._without(table, staged.txid, now) if staged.replaces else ([], [])
         added = [
             AddAction(file.path, file.bytes, file.metadata["partition"], now, True, file.metadata["stats"])
             for file in (*files, *rewritten)
         ]
+        if self._correct_statistics(table, (), [action.stats for action in added]):
+            return self._publish(at, to, staged)
         properties, version = self._commit_properties(to, staged.txid), table.version()
         properties.max_commit_retries = 0
         try:
@@ -173,9 +164,12 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         """Return the removal of each current file with rows of the transaction, and files with their other rows."""
         removed, rewritten = list[RemoveAction](), list[DataFile]()
         schema = pa.schema(table.schema().to_arrow())
-        for action in pa.table(table.get_add_actions()).to_pylist():
+        actions = pa.table(table.get_add_actions())
+        # The bounds of other columns can be outside the range of Python's types.
+        txids = _only(actions.flatten(), f"min.{TXID.name}", f"max.{TXID.name}", "path")
+        for action, bounds in zip(_only(actions, "path", "size_bytes", "partition"), txids, strict=True):
             path, partition = unquote(action["path"]), _as_logged(action.get("partition") or {})
-            lowest, highest = (_bound(path, action, side) for side in ("min", "max"))
+            lowest, highest = (_bound(path, bounds, side) for side in ("min", "max"))
             if lowest is not None and highest is not None and not lowest <= txid <= highest:
                 continue
             if not WRITTEN_FOR.search(path):
@@ -213,10 +207,15 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
                 return True, [target.finish()]
 
 
-def _bound(path: str, action: dict[str, Any], side: str) -> int | None:
+def _only(actions: pa.Table, *names: str) -> list[dict[str, Any]]:
+    """Return the rows with those of the named columns that exist."""
+    return actions.select([name for name in names if name in actions.column_names]).to_pylist()
+
+
+def _bound(path: str, bounds: dict[str, Any], side: str) -> int | None:
     """Return a file's lowest or highest txid, if its name or the log has it."""
     direct = WRITTEN_FOR.search(path)
-    return int(direct[1]) if direct else (action.get(side) or {}).get(TXID.name)
+    return int(direct[1]) if direct else bounds.get(f"{side}.{TXID.name}")
 
 
 def _as_logged(partition: dict[str, Any]) -> dict[str, str | None]:

@@ -14,14 +14,16 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from ratchet.destinations.file_staging import FileStaging
-from ratchet.destinations.partition_paths import partition_values, split_by_partition
+from ratchet.destinations.partition_paths import NAME_BYTES, partition_values, split_by_partition
 from ratchet.destinations.storage.writers import OpenFile, ParquetFile
 from ratchet.sinks.staging import Attempt
 
 WRITTEN_FOR = re.compile(r"(?:^|/)part-(\d+)-\d+-[0-9a-f]{16}-\d+\.parquet$")
 """Matches the path of a directly written file, and captures the only txid in it."""
 _LONGEST_BOUND = 64
+"""The number of characters to which the bounds of a string are shortened."""
 _EPOCH = datetime(1970, 1, 1)
+_LAST_MILLISECOND = (datetime.max - _EPOCH) // timedelta(milliseconds=1)
 
 
 @dataclass(frozen=True, repr=False)
@@ -38,8 +40,17 @@ class DeltaStaging(FileStaging):
             yield directory, part.drop_columns(list(by))
 
     def open_file(self, attempt: Attempt, partition: str, number: int) -> OpenFile:
-        path = f"{partition}/part-{attempt}-{number:05d}.parquet".lstrip("/")
+        path = f"{without_tildes(partition)}/part-{attempt}-{number:05d}.parquet".lstrip("/")
         return ParquetFile(self.volume, path, partial(_describe, partition))
+
+
+def without_tildes(directory: str) -> str:
+    """Encode each `~`, on which delta-rs's OPTIMIZE fails.
+
+    If the result might be too long, return the table's root: readers take partition values from the log.
+    """
+    encoded = directory.replace("~", "%7E")
+    return encoded if encoded == directory or len(encoded.encode()) <= NAME_BYTES else ""
 
 
 def _describe(directory: str, footer: pq.FileMetaData) -> dict[str, Any]:
@@ -63,7 +74,7 @@ def statistics_of(footer: pq.FileMetaData) -> str:
 
 
 def _bounds(kind: pa.DataType, chunks: list[pq.Statistics]) -> tuple[object, object] | None:
-    """Floats have none because of NaN, and decimals because delta-rs reads them as floats."""
+    """Return None if there are no reliable bounds. The publisher then excludes the column from data skipping."""
     low, high = min(chunk.min_raw for chunk in chunks), max(chunk.max_raw for chunk in chunks)
     try:
         if pa.types.is_integer(kind):
@@ -71,13 +82,23 @@ def _bounds(kind: pa.DataType, chunks: list[pq.Statistics]) -> tuple[object, obj
         if pa.types.is_date(kind):
             return _date(low).isoformat(), _date(high).isoformat()
         if pa.types.is_timestamp(kind):
-            # The log has milliseconds, so round outwards.
-            return _timestamp(low // 1000), _timestamp(-(-high // 1000))
+            # The log has milliseconds, so round outwards. Readers allow for a maximum that was rounded down.
+            return _timestamp(low // 1000), _timestamp(min(-(-high // 1000), max(high // 1000, _LAST_MILLISECOND)))
     except OverflowError:
         return None
-    if pa.types.is_string(kind) and max(len(low), len(high)) <= _LONGEST_BOUND:
-        return low.decode(), high.decode()
+    if pa.types.is_string(kind):
+        return low.decode()[:_LONGEST_BOUND], _upper_bound(high.decode())
     return None
+
+
+def _upper_bound(text: str) -> str:
+    """Return a short string that is not less than `text`, or `text` itself if none is found."""
+    if len(text) > _LONGEST_BOUND:
+        for index in reversed(range(_LONGEST_BOUND)):
+            # The successors of these two are not characters.
+            if text[index] not in "\ud7ff\U0010ffff":
+                return text[:index] + chr(ord(text[index]) + 1)
+    return text
 
 
 def _date(days: int) -> date:

@@ -1,14 +1,21 @@
-"""Keeps decimals out of a Delta table's file statistics.
+"""Excludes columns from a Delta table's data skipping if their bounds would make filters miss rows.
 
-delta-rs rounds a decimal's bounds to a double or a 64-bit integer. Readers and merges that trust those bounds skip
-files that contain matching rows.
+delta-rs rounds a decimal's bounds to a double or a 64-bit integer, and ignores NaN in those of a float. Its Arrow
+reader skips every file that lacks the bounds of a selected column, and there are none for an infinite float or for a
+boolean that Spark has written.
 """
+
+# pyarrow generates its compute functions at import time.
+# pyright: reportAttributeAccessIssue=false
 
 from __future__ import annotations
 
+import json
 import re
+from collections.abc import Iterable, Iterator
 
 import pyarrow as pa
+import pyarrow.compute as pc
 from deltalake import DeltaTable
 
 STATS_COLUMNS = "delta.dataSkippingStatsColumns"
@@ -16,32 +23,59 @@ _INDEXED_COLUMNS, _INDEXED_BY_DEFAULT = "delta.dataSkippingNumIndexedCols", 32
 _ENTRY = re.compile(r"(?:`[^`]*`|[^,`])+")
 
 
-def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema) -> str | None:
-    """Return the value that STATS_COLUMNS needs before `incoming` is written, or None if it needs no change.
+def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statistics: Iterable[str] = ()) -> str | None:
+    """Return the value that STATS_COLUMNS needs, or None if it needs no change. The selection only ever shrinks.
 
-    The selection only ever shrinks, so existing files have statistics for all of their selected columns.
+    `incoming` has the columns that are about to be written, and `new_statistics` describes files about to be added.
     """
-    metadata = table.metadata()
-    fields = [*pa.schema(table.schema().to_arrow()), *incoming]
-    types = {field.name: field.type for field in fields if field.name not in metadata.partition_columns}
-    decimals = {name.casefold() for name, kind in types.items() if _has_decimal(kind)}
+    metadata, schema = table.metadata(), pa.schema(table.schema().to_arrow())
+    types = {field.name: field.type for field in (*schema, *incoming) if field.name not in metadata.partition_columns}
+    bounded = {name for name, kind in types.items() if _has_usable_bounds(kind)}
+    files = pa.table(table.get_add_actions())
+    lacking = {*_lacking_in_table(files, bounded), *_lacking_in_new_files(new_statistics, bounded)}
+    if files.num_rows:
+        lacking |= bounded - {*schema.names}
+    unsafe = {name.casefold() for name in lacking}
+    unsafe.update(path.casefold() for name, kind in types.items() for path in _unreliable_fields(name, kind))
     if STATS_COLUMNS in metadata.configuration:
         entries: list[str] = _ENTRY.findall(metadata.configuration[STATS_COLUMNS])
-        safe = [entry for entry in entries if entry.partition(".")[0].strip("` ").casefold() not in decimals]
+        safe = [entry for entry in entries if entry.strip().replace("`", "").casefold() not in unsafe]
         return None if safe == entries else ",".join(safe)
     limit = int(metadata.configuration.get(_INDEXED_COLUMNS, _INDEXED_BY_DEFAULT))
     indexed = list(types)[: limit if limit >= 0 else None]
-    if not any(name.casefold() in decimals for name in indexed):
+    if not any(name.casefold() in unsafe for name in indexed):
         return None
-    return ",".join(f"`{name.replace('`', '``')}`" for name in indexed if _has_usable_bounds(types[name]))
+    return ",".join(f"`{name.replace('`', '``')}`" for name in indexed if name in bounded - lacking)
 
 
-def _has_decimal(kind: pa.DataType) -> bool:
+def _lacking_in_table(files: pa.Table, columns: set[str]) -> Iterator[str]:
+    """Yield the columns for which a file with statistics has no bounds, unless it is known to have only nulls."""
+    files = files.flatten()
+    rows, available = files["num_records"], set(files.column_names)
+    for name in columns:
+        if {f"min.{name}", f"max.{name}", f"null_count.{name}"} <= available:
+            has_values = pc.less(files[f"null_count.{name}"].fill_null(0), rows)
+            if pc.any(
+                pc.and_(has_values, pc.or_(files[f"min.{name}"].is_null(), files[f"max.{name}"].is_null()))
+            ).as_py():
+                yield name
+
+
+def _lacking_in_new_files(statistics: Iterable[str], columns: set[str]) -> Iterator[str]:
+    for file in map(json.loads, statistics):
+        for name in columns - file["minValues"].keys():
+            if file["nullCount"].get(name) != file["numRecords"]:
+                yield name
+
+
+def _unreliable_fields(path: str, kind: pa.DataType) -> list[str]:
+    """Return the dotted paths of the decimals, floats and booleans in a column, and of the structs around them."""
     # The elements of arrays and maps have no bounds.
     if isinstance(kind, pa.StructType):
-        return any(_has_decimal(field.type) for field in kind)
-    return pa.types.is_decimal(kind)
+        inner = [each for field in kind for each in _unreliable_fields(f"{path}.{field.name}", field.type)]
+        return [path, *inner] if inner else []
+    return [path] if pa.types.is_decimal(kind) or pa.types.is_floating(kind) or pa.types.is_boolean(kind) else []
 
 
 def _has_usable_bounds(kind: pa.DataType) -> bool:
-    return pa.types.is_integer(kind) or pa.types.is_floating(kind) or pa.types.is_temporal(kind) or kind == pa.string()
+    return pa.types.is_integer(kind) or pa.types.is_temporal(kind) or kind == pa.string()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import os
+import shutil
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -11,6 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
+from secrets import token_hex
 from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
@@ -108,6 +110,31 @@ class Directory(Volume):
         for path in paths:
             (self.root / path).unlink(missing_ok=True)
 
+    def put_if_absent(self, path: str, content: bytes) -> bool:
+        """Write a file atomically and durably. Return False if it exists."""
+        temporary = str(Path(path).with_name(f".{token_hex(16)}.tmp"))
+        try:
+            self.put(temporary, content)
+            os.link(self.root / temporary, self.root / path)
+        except FileExistsError:
+            return False
+        finally:
+            self.remove([temporary])
+        sync((self.root / path).parent)
+        return True
+
+    def copy(self, source: str, target: str) -> None:
+        """Copy an immutable file durably, as a hard link where that is permitted."""
+        (self.root / target).parent.mkdir(parents=True, exist_ok=True)
+        try:
+            # A link shares the modification time, by which cleanups tell new files from orphans.
+            os.utime(self.root / source)
+            os.link(self.root / source, self.root / target)
+        except OSError:
+            shutil.copyfile(self.root / source, self.root / target)
+        for each in (target, *Path(target).parents):
+            sync(self.root / each)
+
 
 @dataclass(frozen=True)
 class Bucket(Volume):
@@ -155,6 +182,20 @@ class Bucket(Volume):
         if paths:
             self.client.delete(list(paths))
 
+    def put_if_absent(self, path: str, content: bytes) -> bool:
+        """Write an object. Return False if it exists, even as the result of a request whose response was lost."""
+        from obstore.exceptions import AlreadyExistsError
+
+        try:
+            self.client.put(path, content, mode="create")
+        except AlreadyExistsError:
+            return False
+        return True
+
+    def copy(self, source: str, target: str) -> None:
+        """Copy an object within the store."""
+        self.client.copy(source, target)
+
     def below(self, prefix: str) -> list[str]:
         """Return the paths of all objects below a prefix."""
         return [entry["path"] for entry in self.client.list(prefix).collect()]
@@ -183,7 +224,7 @@ class _Reader(io.RawIOBase):
         return bytes(self._reader.read(size) if size >= 0 else self._reader.readall())
 
 
-def volume_at(name: str, store: ObjectStore | None) -> Volume:
+def volume_at(name: str, store: ObjectStore | None) -> Directory | Bucket:
     """Return the volume of a destination's name."""
     return Directory(Path(name)) if store is None else Bucket(store)
 

@@ -1,0 +1,102 @@
+"""Gives new names to the data files whose paths delta-rs mishandles.
+
+A removal takes effect only if its path is spelled exactly like that of the add. Spark logs `b=Zoë/` literally, while
+delta-rs logs its removal as `b=Zo%C3%AB/`, so the file would stay beside its replacement.
+
+Such a file is copied instead of being logged again in the other spelling, because VACUUM compares decoded paths.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection
+from functools import partial
+from secrets import token_hex
+from urllib.parse import quote, unquote
+
+import pyarrow as pa
+from deltalake import DeltaTable
+
+from ratchet.destinations.delta_lake import log
+from ratchet.destinations.delta_lake.log import Action
+from ratchet.destinations.delta_lake.staging import without_tildes
+from ratchet.destinations.storage.volume import Bucket, Directory, concurrently
+
+FEATURES = frozenset(
+    {"appendOnly", "changeDataFeed", "checkConstraints", "columnMapping", "deletionVectors", "generatedColumns"}
+    | {"invariants", "timestampNtz", "v2Checkpoint", "vacuumProtocolCheck", "variantType", "variantType-preview"}
+)
+"""The table features whose rules `relocate` follows."""
+
+
+def encode(path: str) -> str:
+    """Return a file's path as delta-rs logs it."""
+    return quote(path, safe="!$&'()+,/:;=@")
+
+
+def unremovable(table: DeltaTable) -> set[str]:
+    """Return the logged paths of the files that delta-rs would fail to remove."""
+    return {path for path in _logged_paths(table) if encode(unquote(path)) != path}
+
+
+def uncompactable(table: DeltaTable) -> set[str]:
+    """Return the logged paths of the files that make delta-rs's OPTIMIZE fail."""
+    return {path for path in _logged_paths(table) if "~" in path}
+
+
+def relocate(table: DeltaTable, volume: Directory | Bucket, paths: Collection[str]) -> bool:
+    """Replace files with copies in one commit, and return False if the table has a newer version.
+
+    A file that delta-rs has already replaced is only removed. The copies of a failed commit are left to VACUUM.
+    """
+    adds, replaced = _history(table, volume, paths)
+    now = time.time_ns() // 1_000_000
+    copies = concurrently(partial(_copy, volume, now), [add for add in adds if add["path"] not in replaced], volume)
+    info = {"timestamp": now, "operation": "RELOCATE", "operationParameters": {}, "engineInfo": "ratchet"}
+    actions = [{"commitInfo": info}, *({"remove": _removal(add, now)} for add in adds), *({"add": c} for c in copies)]
+    return log.commit(volume, table.version() + 1, actions)
+
+
+def _logged_paths(table: DeltaTable) -> list[str]:
+    return pa.table(table.get_add_actions())["path"].to_pylist()
+
+
+def _history(table: DeltaTable, volume: Directory | Bucket, paths: Collection[str]) -> tuple[list[Action], set[str]]:
+    """Return the add action of each path, and the paths that a later commit meant to remove.
+
+    That commit counts only while all of its files are in the table. After a RESTORE or a manual repair, the file may
+    have the only copy of its rows.
+    """
+    current, pending = set(_logged_paths(table)), set(paths)
+    by_misspelling = {other: path for path in paths if (other := encode(unquote(path))) != path}
+    adds, replaced = list[Action](), set[str]()
+    for actions in log.read_backwards(volume, table.version()):
+        added = {action["add"]["path"]: action["add"] for action in actions if action.get("add")}
+        adds += [added[path] for path in pending & added.keys()]
+        pending -= added.keys()
+        if not pending:
+            return adds, replaced
+        if added.keys() <= current:
+            removed = _removed_by(actions)
+            replaced |= pending & {by_misspelling[path] for path in removed & by_misspelling.keys()}
+    checkpointed = {add["path"]: add for add in log.checkpointed_adds(table, volume, pending)}
+    return [*adds, *(checkpointed[path] for path in pending)], replaced
+
+
+def _removed_by(actions: list[Action]) -> set[str]:
+    """Return the paths that a delivery or a compaction removes. A user's failed deletion is not carried out later."""
+    is_delivery = any(action["txn"]["appId"].startswith("ratchet:") for action in actions if action.get("txn"))
+    removals = [action["remove"] for action in actions if action.get("remove")]
+    return {removal["path"] for removal in removals if is_delivery or not removal["dataChange"]}
+
+
+def _copy(volume: Directory | Bucket, now: int, add: Action) -> Action:
+    source = unquote(add["path"])
+    target = f"{without_tildes(source.rpartition('/')[0])}/part-{token_hex(16)}.parquet".lstrip("/")
+    volume.copy(source, target)
+    return {**add, "path": encode(target), "modificationTime": now, "dataChange": False}
+
+
+def _removal(add: Action, now: int) -> Action:
+    file = {name: add.get(name) for name in ("path", "partitionValues", "size", "tags", "deletionVector")}
+    return {**file, "deletionTimestamp": now, "dataChange": False, "extendedFileMetadata": True}
