@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 import pyarrow as pa
+from pyiceberg.catalog.rest import RestCatalog
+from pyiceberg.catalog.rest.auth import AUTH_MANAGER
 from pyiceberg.exceptions import CommitFailedException
 from pyiceberg.expressions import GreaterThanOrEqual
 from pyiceberg.table import Table
@@ -20,6 +22,7 @@ from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.iceberg.client import ATTEMPTS, IcebergClient, SingleAttempt
 from ratchet.destinations.iceberg.config import PARTITION
 from ratchet.destinations.iceberg.deletes import TransactionDeletion
+from ratchet.destinations.iceberg.login import CatalogLogin
 from ratchet.destinations.iceberg.marks import read_mark
 from ratchet.destinations.iceberg.staging import IcebergStaging, TableFiles, restored
 from ratchet.destinations.iceberg.types import name_of
@@ -47,6 +50,10 @@ class IcebergPublisher(IcebergClient, Publisher):
             metadata = table.metadata.model_copy(update={**history, "refs": {}, "current_snapshot_id": None})
             layout = _layout(table.metadata).restricted(nullable)
             return IcebergStaging(self._owner, self._config.address, _files_of(table), layout, metadata)
+
+    def check_columns(self) -> None:
+        with self._translating_errors():
+            self._check_columns(SingleAttempt(self._existing_table()), self._owner.columns)
 
     def check(self, staged: Staged) -> None:
         with self._translating_errors():
@@ -104,6 +111,8 @@ def _files_of(table: Table) -> TableFiles:
     properties = {name: value for name, value in table.io.properties.items() if isinstance(value, str)}
     if "s3.signer" not in properties:
         properties = {name: value for name, value in properties.items() if name not in _CATALOG_SECRETS}
+    elif isinstance(table.catalog, RestCatalog):
+        properties = {**properties, AUTH_MANAGER: CatalogLogin(table.catalog)}
     return TableFiles(table.location(), properties)
 
 

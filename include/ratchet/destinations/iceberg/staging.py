@@ -36,7 +36,7 @@ class TableFiles(Volume):
     """The files of a table, by their full locations."""
 
     location: str
-    properties: Mapping[str, str] = field(repr=False)
+    properties: Mapping[str, Any] = field(repr=False)
 
     @cached_property
     def io(self) -> FileIO:
