@@ -29,6 +29,7 @@ _WITH_TEXT_OUTPUT = (
     "Outcome",
     "Pruned",
     "Released",
+    "Repaired",
     "SkippedRows",
     "Status",
     "Upcoming",
@@ -51,6 +52,7 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.outcome import Outcome
     from ratchet.operate.prune import Pruned
     from ratchet.operate.release import Released, Trial
+    from ratchet.operate.repair import Repaired
     from ratchet.operate.replay import Asked
     from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
@@ -71,6 +73,7 @@ def answers() -> dict[str, Any]:
         **delivery,
         "replay": Asked | list[Difference],
         "release": Released | list[Trial],
+        "repair": Repaired,
         "skip-row": SkippedRows,
         "status": list[Status],
         "history": list[Event],
