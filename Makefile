@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Long work is also followed through a pipe.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## this list
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -35,7 +35,7 @@ clean: down  ## delete the demo's data
 test: install .jars/store/.installed  ## the default selection of tests, on embedded servers
 	@$(PY) -m pytest tests $(PARALLEL) --quick
 
-test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed  ## every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
+test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed  ## every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \
 	  || { echo "test-all needs a PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer > /dev/null \
@@ -69,6 +69,9 @@ model: install  ## every interleaving of the protocol's model, by spin (Debian: 
 
 simulate: install  ## schedules of the real ledger code, cut off between any two statements; SCHEDULES=20000 SEED=7 JOBS=2
 	@$(PY) -m tests.proof.simulate $(if $(SCHEDULES),--schedules $(SCHEDULES)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
+
+operations: install  ## 300 random sequences of operator commands
+	@$(PY) -m tests.operations --sequences 300 --steps 30 --jobs 2
 
 faults: install  ## every process killed at every step, and every fault of servers (SEED=1 PART=1/4, or POINT=… for one)
 	@status=0; $(PY) -m tests.proof.points || status=1; test -n "$(POINT)" || $(PY) -m tests.proof.faults || status=1; exit $$status

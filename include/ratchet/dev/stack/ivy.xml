@@ -12,6 +12,8 @@
     <!-- Before 4.0 it looked for the object and then wrote it: of several conditional PUTs at once several succeeded. -->
     <conf name="store" description="an object store in memory, 13 MB, for the tests: S3Proxy and what that needs for it"/>
     <conf name="iceberg" description="a REST catalog of Iceberg tables, 22 MB, for `make test-all`"/>
+    <!-- Iceberg has no runtime for the Spark release that pyspark brings. -->
+    <conf name="lakes" description="a second Spark that reads and compacts lake tables, 254 MB, for `make test-all`"/>
   </configurations>
   <dependencies>
     <dependency org="org.apache.spark" name="spark-sql-kafka-0-10_2.13" rev="${spark.series}.0" conf="spark->default" transitive="false"/>
@@ -28,7 +30,7 @@
     <dependency org="io.delta" name="delta-spark_4.2_2.13" rev="4.4.0" conf="bench->default" transitive="false"/>
     <dependency org="io.delta" name="delta-storage" rev="4.4.0" conf="bench->default" transitive="false"/>
     <dependency org="org.apache.spark" name="spark-avro_2.13" rev="4.2.0" conf="bench->default" transitive="false"/>
-    <dependency org="org.postgresql" name="postgresql" rev="42.7.8" conf="bench->default;flink->default;iceberg->default" transitive="false"/>
+    <dependency org="org.postgresql" name="postgresql" rev="42.7.8" conf="bench->default;flink->default;iceberg->default;lakes->default" transitive="false"/>
     <dependency org="org.apache.flink" name="flink-clients" rev="2.2.1" conf="flink->default"/>
     <dependency org="org.apache.flink" name="flink-streaming-java" rev="2.2.1" conf="flink->default"/>
     <dependency org="org.apache.flink" name="flink-connector-base" rev="2.2.1" conf="flink->default"/>
@@ -65,5 +67,10 @@
     <dependency org="org.eclipse.jetty.ee10" name="jetty-ee10-servlet" rev="12.1.14" conf="iceberg->default"/>
     <dependency org="org.eclipse.jetty.compression" name="jetty-compression-server" rev="12.1.14" conf="iceberg->default"/>
     <dependency org="org.eclipse.jetty.compression" name="jetty-compression-gzip" rev="12.1.14" conf="iceberg->default"/>
+    <dependency org="org.apache.spark" name="spark-sql_2.13" rev="4.0.1" conf="lakes->default">
+      <exclude org="org.rocksdb"/>
+    </dependency>
+    <dependency org="io.delta" name="delta-spark_2.13" rev="4.0.0" conf="lakes->default"/>
+    <dependency org="org.apache.iceberg" name="iceberg-spark-runtime-4.0_2.13" rev="1.10.0" conf="lakes->default" transitive="false"/>
   </dependencies>
 </ivy-module>
