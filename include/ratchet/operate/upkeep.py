@@ -8,6 +8,7 @@ from ratchet.ledger import steps, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import name_of
+from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.protocol import claims, direct, membership
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on
@@ -62,6 +63,7 @@ def clean(ledger: Ledger, spec: Pipeline) -> Iterator[str]:
     1. Compact deltas that are older than the spec keeps them.
     2. Delete rows that are older than their sink keeps them.
     """
+    yield from abandon_if_running(ledger, spec)
     # Step 1
     compacted = compact(ledger, spec)
     if compacted:

@@ -28,7 +28,7 @@ from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.partition_paths import NULL_PARTITION
-from ratchet.destinations.port import Mark, Outside, Owner, no_answer, no_entry
+from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.s3 import ObjectStore
@@ -54,6 +54,7 @@ class ConcurrentChange(DestinationUnreachable):
 class DeltaLakeClient(Outside):
     """A Delta Lake table in a directory or an object store."""
 
+    RECORDS_OWNER = True
     GONE = (
         "the table does not exist here or has lost its commit marker (check for an unmounted disk or a connection to "
         "the wrong store first, because a rebuild would write to the wrong location)"
@@ -78,10 +79,20 @@ class DeltaLakeClient(Outside):
         with self._translating_errors():
             return retry_conflicts(partial(self._apply, at, to, change))
 
-    def counted(self) -> Iterator[tuple[int, int]]:
+    def presence(self) -> Presence:
         with self._translating_errors():
             table = self._table()
             if table is None:
+                return Presence.MISSING
+            has_marker = self._mark(table) is not None
+            if not has_marker and not table.file_uris():
+                return Presence.EMPTY
+            return Presence.ROWS if has_marker or PIPELINE in table.metadata().configuration else Presence.FOREIGN
+
+    def counted(self) -> Iterator[tuple[int, int]]:
+        with self._translating_errors():
+            table = self._table()
+            if table is None or not table.file_uris():
                 return
             query = "select _txid, count(*) as rows from held where _txid is not null group by _txid"
             for batch in QueryBuilder().register("held", table).execute(query):
@@ -214,7 +225,7 @@ class DeltaLakeClient(Outside):
         return table
 
     def _ensure_table(self) -> DeltaTable:
-        """Create the table if it is missing. An existing one must be empty or belong to this sink."""
+        """Create the table if it is missing, or claim one that has no owner yet."""
         if self._store is not None and not self._store.supports_conditional_put():
             raise self._store.unconditional(self._where)
         table = self._table()
@@ -236,11 +247,6 @@ class DeltaLakeClient(Outside):
                     raise
         if self._mark(table) is None and PIPELINE not in table.metadata().configuration:
             self._check_columns(table, self._owner.columns)
-            if table.file_uris():
-                raise DestinationRefused(
-                    f"{self._where} already contains rows that this pipeline did not write. Use another directory, or "
-                    "delete the rows."
-                )
             properties = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
             table.alter.set_table_properties(properties, raise_if_not_exists=False)
         return table
