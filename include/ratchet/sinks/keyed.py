@@ -28,9 +28,10 @@ from sqlalchemy.exc import IntegrityError
 
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
-from ratchet.sinks import delta, exchanged, new_keys
+from ratchet.ledger.work import counted
+from ratchet.sinks import delta, exchanged, fingerprints, new_keys
 from ratchet.sinks.checksum import MODULUS, row_hash
-from ratchet.sinks.keys import count_rows, has_null, key_hash, record_hash, same_keys, temporary, txid_of_key
+from ratchet.sinks.keys import count_rows, has_null, key_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.storage import with_storage_parameters
 from ratchet.sinks.types import TXID, as_hashed, sql_column, sql_name
@@ -197,7 +198,7 @@ class Keyed(Sink, frozen=True):
         changes = self._changes(conn, remaining, of)
         counts = [select(func.count()).select_from(written).scalar_subquery() for written in (changes[-1], *inserts)]
         asked = select(
-            self._fingerprint(merged, self._names),
+            fingerprints.fingerprint(merged, self.written),
             select(func.count()).select_from(mine.subquery()).scalar_subquery(),
             select(func.count()).select_from(self.living(merged).subquery()).scalar_subquery(),
             sum(counts[1:], counts[0]),
@@ -246,13 +247,15 @@ class Keyed(Sink, frozen=True):
         """The sum of PostgreSQL's hash of each row of a delta, one a key, by the columns that it was written with."""
         return conn.execute(select(self._fingerprint_of(sa.literal(txid, sa.BigInteger), columns))).scalar_one()
 
-    def _fingerprint_of(self, txid: sa.ColumnElement[int], columns: Sequence[Column]) -> sa.ScalarSelect:
+    def _fingerprint_of(
+        self, txid: sa.ColumnElement[int], columns: Sequence[Column], version: int = fingerprints.VERSION
+    ) -> sa.ScalarSelect:
         names = [c.name for c in columns]
         # Also those that the spec has no more: migrate drops none.
         known = {c.name: c for c in (*self.stored, *columns)}
         deltas = sa.table(self.delta.name, *map(sql_name, known.values()), schema=self.delta.schema)
         mine = select(deltas).where(deltas.c._txid == txid).correlate_except(deltas).subquery("mine")
-        return self._fingerprint(self.reduced(mine, names).subquery("merged"), names)
+        return fingerprints.fingerprint(self.reduced(mine, names).subquery("merged"), columns, version)
 
     @property
     def identity(self) -> tuple[str, ...]:
@@ -272,19 +275,33 @@ class Keyed(Sink, frozen=True):
     def verify(self, conn: Connection, of: Stretch, voted: Iterable[Voted]) -> Check:
         faults = Faults()
         held: list[Voted] = []
+        outdated: list[int] = []
         for one in voted:
             if not one.txid % _TOLD_EVERY:
                 of.say(f"{of.pipeline}: {self.name}, transaction {one.txid:,}")
             # Of when the sink was of another kind, whose tables had no row when they were made anew, there is none.
             if one.txid <= of.compacted or "fingerprint" not in (one.applied or {}):
                 continue
-            if held and (len(held) == _AT_ONCE or self._written_with(held[0]) != self._written_with(one)):
+            if one.rows and fingerprints.version_of(one) < fingerprints.VERSION:
+                outdated.append(one.txid)
+            if held and (len(held) == _AT_ONCE or self._hashed_with(held[0]) != self._hashed_with(one)):
                 self._check_deltas(conn, held, faults)
                 held = []
             held.append(one)
         self._check_deltas(conn, held, faults)
         rows = select(func.count()).select_from(self.delta).where(self.delta.c._txid.between(of.first, of.last))
-        return Check(f"{self.name}: deltas", conn.execute(rows).scalar_one(), tuple(faults.lines))
+        unchecked: list[str] = []
+        if of.compacted >= of.first:
+            unchecked.append(
+                f"{self.name}: the fingerprints of transactions up to {of.compacted}, whose deltas were compacted"
+            )
+        if outdated:
+            unchecked.append(
+                f"{self.name}: signs of decimals and values exchanged between keys in "
+                f"{counted(len(outdated), 'delta')} up to transaction {outdated[-1]}, which version 1 fingerprints "
+                "miss (--recompute checks them, and a replay updates them)"
+            )
+        return Check(f"{self.name}: deltas", conn.execute(rows).scalar_one(), tuple(faults.lines), tuple(unchecked))
 
     def verify_state(self, conn: Connection, since: int, head: int) -> Check:
         unlike = self.unlike(conn, head, since)
@@ -299,6 +316,11 @@ class Keyed(Sink, frozen=True):
         for cells in conn.execute(query, execution_options={"yield_per": 5_000}):
             rows, checksum = rows + 1, (checksum + row_hash(self.written, cells)) % MODULUS
         return rows, checksum
+
+    def state_at(self, head: int) -> sa.Select:
+        """Select the state that the deltas up to a transaction give. Later ones must not have been compacted."""
+        seen = select(self.delta).where(self.delta.c._txid <= head).subquery("seen")
+        return self.living(self.reduced(seen, self._names).subquery("reduced"))
 
     def unlike(self, conn: Connection, head: int, since: int = 1) -> int:
         """How many rows the state has otherwise than its deltas fold to, or only one of them has.
@@ -358,17 +380,15 @@ class Keyed(Sink, frozen=True):
         return delta.index_name(what, "_".join(self.table))
 
     def _noted(self, of: Delta, fingerprint: int) -> Applied:
-        return {**self.noted(of), "fingerprint": _modulo(fingerprint)}
-
-    def _fingerprint(self, merged: FromClause, names: Sequence[str]) -> sa.ScalarSelect:
-        # A sum of bigints is exact, and a numeric.
-        hashed = record_hash(merged.c[name] for name in names)
-        return select(func.coalesce(func.sum(hashed), 0)).select_from(merged).scalar_subquery()
+        return {**self.noted(of), "fingerprint": _modulo(fingerprint), fingerprints.VERSION_KEY: fingerprints.VERSION}
 
     def _written_with(self, of: Voted) -> tuple[Column, ...]:
         """The columns of a delta, hidden ones behind the others; of an empty one those of tables that are anew."""
         hidden = (c for c in self.written if c.name.startswith("_"))
         return (*(of.columns if of.columns and of.rows else self.declared), *hidden)
+
+    def _hashed_with(self, of: Voted) -> tuple[tuple[Column, ...], int]:
+        return self._written_with(of), fingerprints.version_of(of)
 
     def _check_deltas(self, conn: Connection, held: Sequence[Voted], faults: Faults) -> None:
         """Hold the deltas of transactions that have written the same columns against what was committed."""
@@ -377,7 +397,7 @@ class Keyed(Sink, frozen=True):
         of = sa.cast([one.txid for one in held], ARRAY(sa.BigInteger))
         # No declared column begins with _, so none is taken for this one.
         txid = func.unnest(of).column_valued("_of")
-        found = dict(map(tuple, conn.execute(select(txid, self._fingerprint_of(txid, self._written_with(held[0]))))))
+        found = dict(map(tuple, conn.execute(select(txid, self._fingerprint_of(txid, *self._hashed_with(held[0]))))))
         for one in held:
             if _modulo(found[one.txid]) != (one.applied or {}).get("fingerprint"):
                 faults.add(f"{self.name}: the delta of transaction {one.txid} is not the one that was committed")

@@ -145,6 +145,8 @@ class Check:
     what: str
     checked: int
     faults: tuple[str, ...]
+    unchecked: tuple[str, ...] = ()
+    """The parts that were left out, each with its reason."""
 
 
 class Sink(DeclaredSink, ABC, frozen=True):
