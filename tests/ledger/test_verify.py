@@ -37,7 +37,7 @@ def test_what_is_whole_is_found_whole(whole):
         applied = read_transaction(conn, SPEC.name, 3).applied
     # Kept in the ledger: made otherwise, it would condemn all that was committed before.
     fingerprints = {sink: applied[sink].get("fingerprint") for sink in ("rows", "totals", "latest")}
-    assert fingerprints == {"rows": None, "totals": "13320037593005173699", "latest": "4725877644768532765"}
+    assert fingerprints == {"rows": None, "totals": "9238207817374711320", "latest": "3565150127637090791"}
     compact(whole, SPEC.model_copy(update={"keep_deltas": timedelta(0)}))
     assert faults(whole) == []
 
@@ -158,7 +158,12 @@ def test_since_a_transaction_what_is_before_it_is_taken_as_verified_and_what_fol
         third = history.read(conn, SPEC.name, 3)
     (before,) = [event.hash for event in third if event.move == "COMMITTED" and not event.revision]
     scope, of_history, ranges, *_ = verify(whole, SPEC, 4)
-    assert scope == Check(f"transactions 4 to 5; 1 to 3 are taken as verified, up to commit {before}", 2, ())
+    assert scope == Check(
+        f"transactions 4 to 5; 1 to 3 are taken as verified, up to commit {before}",
+        2,
+        (),
+        ("transactions 1 to 3, which precede --since",),
+    )
     assert (of_history.checked, ranges.checked) == (2 * 7, 4)
     by_name = {check.what: check.checked for check in verify(whole, SPEC, 4)}
     assert by_name["rows: rows and checksums"] == by_name["totals: deltas"] == 40

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -29,31 +29,47 @@ def verify(
         int, typer.Option(help="The first transaction to check; earlier ones are assumed correct.", min=1)
     ] = 1,
     as_json: Annotated[bool, JSON] = False,
+    contents: Annotated[
+        bool, typer.Option("--contents", help="Also compare the values in destinations; implies --destinations.")
+    ] = False,
 ) -> None:
     """Check the sinks against the ledger: history, offset ranges, txids, row counts and checksums.
 
     A sink with into= is read from its destination, which needs that connection.
+    The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault.
     """
     from ratchet.operate.tally import tally
     from ratchet.operate.verify import verify as run
+    from ratchet.operate.verify_omissions import by_options
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)
     with ledger_of_environment() as ledger, progress(f"{spec.name}: verifying") as reporter:
         checks = run(ledger, spec, since, reporter.at, opener(spec))
-        if destinations:
-            checks += tally(ledger, spec, opener(spec), since, reporter.at)
+        if destinations or contents:
+            checks += tally(ledger, spec, opener(spec), since, reporter.at, contents=contents)
         if recompute:
             checks.append(_recompute(ledger, spec, since, reporter.say))
+    omitted = by_options(spec, destinations=destinations or contents, recompute=recompute)
+    checks[0] = replace(checks[0], unchecked=(*checks[0].unchecked, *omitted))
     if as_json:
         print_json([asdict(check) for check in checks])
-    for check in checks if not as_json else ():
-        typer.echo(f"{'ok   ' if not check.faults else 'FAULT'} {check.what}: {check.checked:,} checked")
-        for fault in check.faults:
-            typer.echo(f"      {fault}")
+    else:
+        _print(checks)
     if any(check.faults for check in checks):
         raise typer.Exit(FAULTS)
+
+
+def _print(checks: list[Check]) -> None:
+    for check in checks:
+        result = "FAULT" if check.faults else "skip" if check.unchecked and not check.checked else "ok"
+        typer.echo(f"{result:5} {check.what}: {check.checked:,} checked")
+        for fault in check.faults:
+            typer.echo(f"      {fault}")
+    typer.echo("Not checked:")
+    for note in dict.fromkeys(note for check in checks for note in check.unchecked) or ["nothing"]:
+        typer.echo(f"      {note}")
 
 
 def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str], None]) -> Check:

@@ -12,7 +12,7 @@ from ratchet.spec.columns import Column
 if TYPE_CHECKING:
     import pyarrow as pa
 
-BATCH_ROWS = 16_384
+BATCH_BYTES = 2 << 20
 
 
 class Reader(ABC):
@@ -31,10 +31,15 @@ class Reader(ABC):
 
     def counts(self) -> Iterable[tuple[int, int]]:
         """Count the rows that have a txid, as (txid, count) pairs in which a txid may repeat."""
-        for batch in self.rows([TXID], None):
-            for count in batch.column(TXID.name).drop_null().value_counts().to_pylist():
-                yield count["values"], count["counts"]
+        return count_batches(self.rows([TXID], None))
 
     def is_lossy(self, column: Column) -> bool:
         """Return whether the stored form of a column does not determine its values."""
         return False
+
+
+def count_batches(batches: Iterable[pa.RecordBatch]) -> Generator[tuple[int, int]]:
+    """Yield the (txid, count) pairs of each batch."""
+    for batch in batches:
+        for count in batch.column(TXID.name).drop_null().value_counts().to_pylist():
+            yield count["values"], count["counts"]

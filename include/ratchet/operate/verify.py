@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 
@@ -16,6 +17,8 @@ from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
+from ratchet.operate import verify_omissions
+from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
 from ratchet.operate.skip_row import verify_skips
@@ -63,7 +66,9 @@ def verify(
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
-            return [Check("the ledger has nothing of this pipeline yet", 0, ())]
+            return [
+                Check("the ledger has nothing of this pipeline yet", 0, (), ("all sinks, because nothing has run",))
+            ]
         if since > max(line.last_txid, 1):
             raise SettingsError(f"{spec.name}: there is no transaction {since} yet; the last is {line.last_txid}")
         # The states of keys are all there, whatever is pruned.
@@ -79,13 +84,15 @@ def verify(
             Check("history", events, tuple(history.verify(conn, spec.name, since, before, say))),
             _tiling(conn, line, since, say),
         ]
-        checks += _destinations(conn, line, since)
+        place = len(checks)
         checks += verify_committers(conn, spec, since)
         for sink in (each for each in sinks_of(spec) if not each.is_direct):
             check_converted(conn, spec.name, sink)
             say(f"{spec.name}: {sink.name}")
             checks.append(_txids(conn, sink, line, since))
             checks += _sink(conn, sink, line, since, keys_since, say)
+        # Last, so that a delivery that was in progress has had time to finish.
+        checks[place:place] = _destinations(ledger, conn, line, since)
     direct = (sink for sink in sinks_of(spec) if sink.is_direct)
     return [*checks, *(verify_direct(ledger, spec, sink, opens, since, say) for sink in direct)]
 
@@ -103,10 +110,10 @@ def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Pru
         expired = retention.until(conn, line.pipeline, [sink.table])
         if expired >= since:
             said += f"; rows of {sink.name} have expired up to {expired}"
-    return Check(said, line.last_txid - since + 1, faults)
+    return Check(said, line.last_txid - since + 1, faults, tuple(verify_omissions.by_ledger(conn, spec, line, since)))
 
 
-def _destinations(conn: Connection, line: Line, since: int) -> Iterator[Check]:
+def _destinations(ledger: Ledger, conn: Connection, line: Line, since: int) -> Iterator[Check]:
     """That every commit since there are destinations is a step, and how far each destination has come."""
     known = steps.destinations_of(conn, line.pipeline)
     if not known:
@@ -115,7 +122,9 @@ def _destinations(conn: Connection, line: Line, since: int) -> Iterator[Check]:
     count, lost = steps.unnumbered(conn, line.pipeline)
     for txid, revision in lost:
         faults.add(f"{name_of(txid, revision)} is committed, and no step of destinations")
-    for of in known:
+    with ledger.begin() as latest:
+        current = steps.destinations_of(latest, line.pipeline)
+    for of in current:
         if of.is_attached and of.step < line.step:
             rest = "it refuses the rest, see `ratchet status`" if of.refusal else "the maintenance sends it the rest"
             faults.add(f"{of.destination} has step {of.step} of {line.step}; {rest}")
@@ -141,6 +150,7 @@ def recompute(
         line = read_line(conn, spec.name)
     faults = Faults()
     checked = 0
+    omitted = defaultdict[str, set[int]](set)
     since = max(since, line.pruned + 1 if line else 1)
     for first in range(since, line.last_txid + 1 if line else since, _RECOMPUTED_AT_ONCE):
         for parts, work, kept in _committed(ledger, spec, first, first + _RECOMPUTED_AT_ONCE - 1):
@@ -148,11 +158,13 @@ def recompute(
             other = next((part.code_hash for part in parts if part.code_hash != spec.code_hash), None)
             if other:
                 say(f"{where} was committed with code {other}, today's is {spec.code_hash}: not recomputed")
+                omitted["the code has changed"].add(parts[0].txid)
                 continue
             try:
                 given = run(work)
             except (RecordsLost, TopicChanged) as error:
                 say(f"not recomputed: {error}")
+                omitted["Kafka no longer has the records"].add(parts[0].txid)
                 continue
             checked += 1
             decoder = min(part.decoder_version for part in parts)
@@ -163,15 +175,19 @@ def recompute(
                 else ""
             )
             say(f"{where}: {counted(sum(rows for rows, _ in given.values()), 'row')}")
+            for name in (sink.name for sink in sinks_of(spec) if sink.name not in kept):
+                omitted[f"rows of {name} were compacted, expired or erased"].add(parts[0].txid)
             for name, there in kept.items():
                 anew = given.get(name, NOTHING)
                 if spec.source.compacted and anew[0] < there[0]:
                     # Of a key's records in a range the last one goes last, so what is left of a delta is as it was.
                     say(f"{where}: {name} not recomputed: compaction has removed some of its records")
+                    omitted[f"Kafka has compacted records of {name}"].add(parts[0].txid)
                 elif anew != there:
                     has = f"{name} has {counted(there[0], 'row')} with checksum {there[1]}"
                     faults.add(f"{where}: {has}, recomputed {anew[0]:,} with {anew[1]}{older}")
-    return Check("recomputed transactions", checked, tuple(faults.lines))
+    unchecked = (f"the recomputation of {transactions_named(txids)}, because {why}" for why, txids in omitted.items())
+    return Check("recomputed transactions", checked, tuple(faults.lines), tuple(unchecked))
 
 
 def _committed(
@@ -272,7 +288,8 @@ def _sink(conn: Connection, sink: Sink, line: Line, since: int, keys_since: int,
         of = Stretch(line.pipeline, first, last, line.compacted, say)
         parts.append(sink.verify(conn, of, voted(conn, line.pipeline, sink, first, of.last)))
     faults = tuple(fault for part in parts for fault in part.faults)
-    yield Check(parts[0].what, sum(part.checked for part in parts), faults)
+    unchecked = tuple(dict.fromkeys(note for part in parts for note in part.unchecked))
+    yield Check(parts[0].what, sum(part.checked for part in parts), faults, unchecked)
     state = sink.verify_state(conn, keys_since, line.head)
     if state is not None:
         yield state

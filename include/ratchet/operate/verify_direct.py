@@ -1,32 +1,40 @@
 """Verification of a direct sink: its manifests until they are published, and then its rows by txid."""
 
-# pyarrow has no type stubs.
-# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false
-
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
+from functools import cache
 from typing import cast
-
-from sqlalchemy import select
 
 from ratchet.destinations.direct import Publisher
 from ratchet.destinations.port import Mark
 from ratchet.errors import RatchetError, StagedFilesUnusable
-from ratchet.ledger import schema, steps
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
-from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
-from ratchet.operate.direct_sinks import accepted_losses, transactions_named
-from ratchet.protocol.applied import newest_whole, voted
+from ratchet.operate.direct_sinks import transactions_named
+from ratchet.operate.verify_losses import remainders
+from ratchet.operate.verify_reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
+from ratchet.protocol.applied import voted
 from ratchet.protocol.follow import Open, look, opened
 from ratchet.protocol.sending import to_publish
-from ratchet.sinks.port import Check, Sink, Voted
-from ratchet.sinks.stored_sums import Sums, sums_by_txid
+from ratchet.sinks import erasures
+from ratchet.sinks.checksum import MODULUS
+from ratchet.sinks.port import Check, Sink
+from ratchet.sinks.stored_sums import RowLayout, Sums
+from ratchet.sinks.types import POSITION, SOURCE
+from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import Pipeline
+
+
+@dataclass(frozen=True, slots=True)
+class _Committed:
+    rows: int
+    checksum: int
+    layout: RowLayout
 
 
 def verify_direct(
@@ -38,42 +46,67 @@ def verify_direct(
     with ledger.snapshot() as conn:
         line, of = read_line(conn, spec.name), steps.destination(conn, spec.name, address)
         if line is None or of is None or not of.started:
-            return Check(title, 0, ())
-        votes = {vote.txid: vote for vote in voted(conn, spec.name, sink, since, line.head)}
-        pending = [to_publish(conn, row, sink) for row in steps.unpublished(conn, spec.name, address)]
-        lost = {
-            txid
-            for txid, revision in accepted_losses(conn, of).items()
-            if (whole := newest_whole(conn, spec.name, txid, State.COMMITTED)) and whole.revision <= revision
+            return Check(title, 0, (), (f"{address}: all rows, because nothing was sent yet",))
+        source_of = source_lookup(conn, spec.name)
+        votes = {
+            vote.txid: _Committed(
+                vote.rows, vote.checksum, _layout(vote.columns or sink.declared, source_of(vote.txid))
+            )
+            for vote in voted(conn, spec.name, sink, since, line.head)
         }
-    faults = Faults()
+        for txid, (rows, checksum) in erasures.of(conn, spec.name, sink.table, since, line.head).items():
+            if vote := votes.get(txid):
+                votes[txid] = _Committed(vote.rows - rows, (vote.checksum - checksum) % MODULUS, vote.layout)
+        pending = [to_publish(conn, row, sink) for row in steps.unpublished(conn, spec.name, address)]
+        lost = remainders(conn, of, since)
+    faults, uncommitted = Faults(), _Committed(0, 0, RowLayout(POSITION))
+    columns = {column for layout in {vote.layout for vote in votes.values()} for column in layout.hashed}
     try:
-        with opened(spec, opens, of) as (_, _, outside):
-            publisher = cast(Publisher, outside)
-            if not publisher.IS_READABLE:
+        with opened(spec, opens, of) as (_, _, outside), outside.open_reader() as version:
+            if version is None:
                 look(ledger, spec, opens, of)
                 title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"
-                return Check(title + _losses(lost), 1, ())
+                return Check(title + _losses(lost), 1, (), (f"{address}: all rows, because {UNREADABLE}",))
             for staged in pending:
                 try:
-                    publisher.check(staged)
+                    cast(Publisher, outside).check(staged)
                 except StagedFilesUnusable as error:
-                    if publisher.look() == Mark(of.step, of.token):
+                    if outside.look() == Mark(of.step, of.token):
                         faults.add(str(error))
-            batches = publisher.scan(since)
-            stored = sums_by_txid(
-                sink, votes, batches, since, lambda rows: say(f"{spec.name}: {sink.name}, {rows:,} rows")
-            )
+            with reading(f"{spec.name}: {address}", private=spec.private):
+                stored = scan(
+                    version[1],
+                    sink,
+                    columns,
+                    lambda txid: votes.get(txid, uncommitted).layout,
+                    since,
+                    lambda text: say(f"{spec.name}: {text}"),
+                )
     except RatchetError as error:
-        return Check(title, 0, (str(error),))
-    changing, accepted = _published_since(ledger, of), list[int]()
-    for txid in sorted((votes.keys() | stored.keys()) - changing):
-        fault = _fault(votes.get(txid), stored.get(txid, (0, 0)))
-        if fault and txid in lost:
+        return Check(title, 0, (str(error),), (f"{address}: all rows, because of the fault",))
+    with ledger.begin() as conn:
+        # The scan may have seen these before or after their publication.
+        changing = changed_after(conn, spec.name, of.step).keys()
+    accepted, unchecked = list[int](), foreign_rows(address, stored)
+    for txid in sorted((votes.keys() | stored.rows.keys()) - changing):
+        fault = _fault(txid, votes.get(txid), stored)
+        if fault and txid in lost and lost[txid].allows(stored.rows[txid], stored.checksums[txid]):
             accepted.append(txid)
         elif fault:
-            faults.add(f"{sink.name}: transaction {txid} {fault}")
-    return Check(title + _losses(accepted), sum(rows for rows, _ in stored.values()), tuple(faults.lines))
+            beyond = ", which its accepted loss does not explain" if txid in lost else ""
+            faults.add(f"{sink.name}: transaction {txid} {fault}{beyond}")
+    if changing:
+        unchecked.append(f"{address}: {transactions_named(changing)}, whose delivery was not complete")
+    if accepted:
+        unchecked.append(f"{address}: the lost rows of {transactions_named(accepted)}")
+    if other := [txid for txid in accepted if not lost[txid].same_columns]:
+        unchecked.append(f"{address}: the values of {transactions_named(other)}, whose lost replay had other columns")
+    return Check(title + _losses(accepted), stored.rows.total(), tuple(faults.lines), tuple(unchecked))
+
+
+@cache
+def _layout(columns: tuple[Column, ...], source: int) -> RowLayout:
+    return RowLayout((*columns, *POSITION), ((SOURCE.name, source),))
 
 
 def _losses(txids: Collection[int]) -> str:
@@ -82,19 +115,14 @@ def _losses(txids: Collection[int]) -> str:
     return f"; the loss of {transactions_named(txids)} was accepted, and only a replay restores the rows"
 
 
-def _published_since(ledger: Ledger, of: DestinationRow) -> set[int]:
-    """Return the txids that the scan may have seen before or after their publication."""
-    c = schema.steps.c
-    with ledger.begin() as conn:
-        return set(conn.execute(select(c.txid).where(c.pipeline == of.pipeline, c.step > of.step)).scalars())
-
-
-def _fault(vote: Voted | None, stored: Sums) -> str | None:
-    rows, checksum = stored
+def _fault(txid: int, vote: _Committed | None, stored: Sums) -> str | None:
+    rows = stored.rows[txid]
     if vote is None:
         return f"has {counted(rows, 'row')}, but is not committed"
     if rows != vote.rows:
         return f"has {counted(rows, 'row')}, but its votes record {vote.rows:,}"
-    if checksum is None:
+    if stored.checksums[txid] == vote.checksum:
+        return None
+    if txid in stored.incomplete:
         return "was written with a column that no longer exists or has another type"
-    return None if checksum == vote.checksum else "does not match the checksum in its votes"
+    return "does not match the checksum in its votes"

@@ -70,8 +70,11 @@ def batch_checksum(columns: Sequence[Column], batch: pa.RecordBatch) -> int:
     Raises KeyError for a column that the batch does not have, TypeError for one of another Arrow type than declared,
     OverflowError for a decimal of up to 18 declared digits that does not fit in 64 bits.
     """
-    if not batch.num_rows:
-        return 0
+    return int(batch_hashes(columns, batch).sum()) if batch.num_rows else 0
+
+
+def batch_hashes(columns: Sequence[Column], batch: pa.RecordBatch) -> np.typing.NDArray[np.uint64]:
+    """Return the hash of each row. Raises the same errors as `batch_checksum`."""
     from ratchet.sinks import xxh64  # which compiles, or loads what it compiled before
 
     hashes = np.full(batch.num_rows, _SEED, np.uint64)
@@ -81,7 +84,7 @@ def batch_checksum(columns: Sequence[Column], batch: pa.RecordBatch) -> int:
         if not re.fullmatch(layout.arrow, str(array.type)):
             raise TypeError(f"column {column} is {array.type} in Arrow, which its checksum is not defined for")
         xxh64.link(hashes, *buffers.validity(array), layout.read(array))
-    return int(hashes.sum())
+    return hashes
 
 
 @dataclass(frozen=True)

@@ -5,57 +5,107 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import dataclass, field
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from numpy.typing import NDArray
 
 from ratchet.errors import TransformError
-from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.forms import in_one_form
-from ratchet.sinks.port import Sink, Voted
-from ratchet.sinks.types import POSITION, TXID
+from ratchet.sinks.checksum import MODULUS, batch_hashes
+from ratchet.sinks.forms import in_one_form, written_type
+from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
-from ratchet.values.arrow import arrow_schema
+from ratchet.spec.types import is_document
+from ratchet.values.arrow import arrow_type
 
-Sums = tuple[int, int | None]
-"""A row count and a checksum, which is None if a column is missing or has another type."""
-_PROGRESS_ROWS = 1_000_000
+
+@dataclass(frozen=True, eq=False)
+class RowLayout:
+    """The columns by which a transaction's rows are compared. Transactions with equal layouts share the object."""
+
+    hashed: tuple[Column, ...]
+    constants: tuple[tuple[str, int | None], ...] = ()
+    """Columns outside the checksum, with the value that every row must have."""
+
+
+@dataclass(frozen=True)
+class Exclusion:
+    """Rows that are counted but left out of checksums, identified by the hash of some columns."""
+
+    columns: tuple[Column, ...] = ()
+    hashes: Collection[int] = ()
+
+
+@dataclass
+class Sums:
+    """The result of a scan, by txid."""
+
+    rows: Counter[int] = field(default_factory=Counter[int])
+    checksums: Counter[int] = field(default_factory=Counter[int])
+    incomplete: set[int] = field(default_factory=set[int])
+    """Transactions for which a column is missing or has another type."""
+    without_txid: int = 0
 
 
 def sums_by_txid(
-    sink: Sink,
-    votes: Mapping[int, Voted],
     batches: Iterable[pa.RecordBatch],
-    since: int,
-    progress: Callable[[int], None],
-) -> dict[int, Sums]:
-    """Sum the rows of transactions from `since` on, each with the columns that its vote records."""
-    sums: dict[int, Sums] = {}
-    read = 0
+    layout_of: Callable[[int], RowLayout],
+    first: int | None,
+    excluded: Exclusion | None = None,
+) -> Sums:
+    """Sum all rows, or those from transaction `first` on. A missing column counts as null."""
+    sums = Sums()
     for batch in batches:
-        read += len(batch)
-        if read % _PROGRESS_ROWS < len(batch):
-            progress(read)
-        # Rows that users inserted have no txid.
-        batch = batch.filter(pc.greater_equal(batch.column(TXID.name), since))
-        counts = {count["values"]: count["counts"] for count in batch.column(TXID.name).value_counts().to_pylist()}
-        if len(counts) > 1:
-            batch = batch.sort_by(TXID.name)
-        start = 0
-        for txid, count in sorted(counts.items()):
-            columns = votes[txid].columns if txid in votes else None
-            added = _checksum(sink.name, (*(columns or sink.declared), *POSITION), batch.slice(start, count))
-            rows, checksum = sums.get(txid, (0, 0))
-            sums[txid] = rows + count, None if checksum is None or added is None else (checksum + added) % MODULUS
-            start += count
+        column = batch.column(TXID.name)
+        sums.without_txid += column.null_count
+        if first is not None or column.null_count:
+            batch = batch.filter(column.is_valid() if first is None else pc.greater_equal(column, first))
+        txids = batch.column(TXID.name).to_numpy()
+        groups: dict[RowLayout, list[int]] = {}
+        for txid in np.unique(txids).tolist():
+            groups.setdefault(layout_of(txid), []).append(txid)
+        for layout, members in groups.items():
+            _add(sums, batch if len(groups) == 1 else batch.filter(np.isin(txids, members)), layout, excluded)
     return sums
 
 
-def _checksum(sink: str, columns: tuple[Column, ...], batch: pa.RecordBatch) -> int | None:
-    types = arrow_schema(columns)
+def row_hashes(columns: Sequence[Column], batch: pa.RecordBatch) -> NDArray[np.uint64]:
+    """Hash each row as its writer did."""
+    return batch_hashes(columns, pa.record_batch({column.name: _as_written(column, batch) for column in columns}))
+
+
+def _add(sums: Sums, batch: pa.RecordBatch, layout: RowLayout, excluded: Exclusion | None) -> None:
+    txids, indexes, counts = np.unique(batch.column(TXID.name).to_numpy(), return_inverse=True, return_counts=True)
+    stored = set(batch.schema.names)
+    is_complete = all(column.name in stored for column in layout.hashed)
     try:
-        rows = in_one_form(sink, pa.Table.from_batches([batch.select(types.names)]).cast(types), columns)
-    except (KeyError, pa.ArrowException, TransformError):
-        return None
-    return sum(batch_checksum(columns, part) for part in rows.combine_chunks().to_batches())
+        hashes = row_hashes(layout.hashed, batch)
+        for name, value in layout.constants:
+            cells = batch.column(name) if name in stored else pa.nulls(len(batch), pa.int64())
+            differs = cells.is_valid() if value is None else pc.fill_null(pc.not_equal(cells, value), True)
+            hashes += differs.to_numpy(zero_copy_only=False)
+        if excluded and excluded.hashes:
+            hashes[np.isin(row_hashes(excluded.columns, batch), np.fromiter(excluded.hashes, np.uint64))] = 0
+    except (pa.ArrowException, OverflowError, TransformError):
+        hashes, is_complete = np.ones(len(batch), np.uint64), False
+    totals = np.zeros(len(txids), np.uint64)
+    np.add.at(totals, indexes, hashes)
+    for txid, count, total in zip(txids.tolist(), counts.tolist(), totals.tolist(), strict=True):
+        sums.rows[txid] += count
+        sums.checksums[txid] = (sums.checksums[txid] + total) % MODULUS
+    if not is_complete:
+        sums.incomplete.update(txids.tolist())
+
+
+def _as_written(column: Column, batch: pa.RecordBatch) -> pa.Array:
+    if batch.schema.get_field_index(column.name) < 0:
+        return pa.nulls(len(batch), written_type(column.type))
+    values = batch.column(column.name)
+    if not is_document(column.type) or not pa.types.is_nested(values.type):
+        return values.cast(written_type(column.type))
+    typed = pa.table({column.name: values.cast(arrow_type(column.type))})
+    return in_one_form("", typed, [column]).column(0).combine_chunks()

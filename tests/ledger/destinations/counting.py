@@ -14,6 +14,7 @@ def counted(ledger: Ledger, spec: Pipeline, opens: Open, since: int = 1) -> dict
 
 
 def counts_agree(ledger: Ledger, spec: Pipeline, opens: Open) -> None:
-    """See that no destination has another number of rows than were committed."""
+    """See that no destination has other rows than were committed."""
+    assert [fault for check in tally(ledger, spec, opens, contents=True) for fault in check.faults] == []
     found = counted(ledger, spec, opens)
     assert [fault for _, faults in found.values() for fault in faults] == []

@@ -51,7 +51,7 @@ def test_a_revision_counts_in_place_of_what_it_has_replaced(ledger, log, elsewhe
 def test_what_came_otherwise_is_left_out(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "moved", "me")
-    assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: it is detached, and not counted": (0, [])}
+    assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: it is detached": (0, [])}
     without(ledger, log, "b")
     attach(ledger, SENT, ADDRESS, How.FROM_HERE, "back", "me", elsewhere.opens)
     sent(ledger, elsewhere, log, "c")
@@ -70,16 +70,22 @@ def test_a_destination_that_is_new_is_counted_from_its_first_step(bare, log, els
     assert counted(bare, SENT, elsewhere.opens) == {only: (20, [])}
 
 
-def test_one_that_cannot_be_asked_is_a_fault_and_one_that_lacks_steps_is_not_counted(ledger, log, elsewhere):
+def test_an_unreachable_destination_is_a_fault_and_a_lagging_one_is_counted(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     away = Elsewhere(f"{elsewhere.url}_that_is_away")
     ((_, (rows, faults)),) = counted(ledger, SENT, away.opens).items()
     assert rows == 0 and len(faults) == 1 and faults[0].startswith("line: rows: warehouse:copied: ")
     without(ledger, log, "b")
-    assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: it lacks steps, and is not counted": (0, [])}
+    assert counted(ledger, SENT, elsewhere.opens) == {ALL: (20, [])}
 
 
-def test_what_is_sent_meanwhile_is_counted_with_the_rest(ledger, log, elsewhere, monkeypatch):
+@pytest.fixture
+def only_counts(monkeypatch):
+    """Make the destination behave like an extension that implements `counted` but has no reader."""
+    monkeypatch.delattr(Outside, "open_reader")
+
+
+def test_what_is_sent_meanwhile_is_counted_with_the_rest(ledger, log, elsewhere, monkeypatch, only_counts):
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bc")
 
@@ -94,11 +100,12 @@ def test_what_is_sent_meanwhile_is_counted_with_the_rest(ledger, log, elsewhere,
     assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: rows of transactions 1 to 3": (60, [])}
 
 
-def test_one_that_never_rests_is_said_not_to_be_counted(ledger, log, elsewhere, monkeypatch):
+def test_one_that_never_rests_is_said_not_to_be_counted(ledger, log, elsewhere, monkeypatch, only_counts):
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bcdefgh")
     monkeypatch.setattr(Outside, "counted", lambda self: (count(self), sent(ledger, elsewhere, log, next(runs)))[0])
-    said = f"{ADDRESS}: it takes one step after the other, and was not counted"
+    monkeypatch.setattr("ratchet.operate.verify_pinning.WAIT_SECONDS", 0)
+    said = f"{ADDRESS}: its commit marker kept changing"
     assert counted(ledger, SENT, elsewhere.opens) == {said: (0, [])}
 
 
@@ -144,7 +151,7 @@ def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere:
     }
     done = here(["verify", "line", "--destinations"], env)
     assert done[0] == 0 and f"ok    {ADDRESS}: rows of transactions 1 to 1: 20 checked" in done[1]
-    assert ADDRESS not in here(["verify", "line"], env)[1]
+    assert f"{ADDRESS}: all rows, because --destinations was not given" in here(["verify", "line"], env)[1]
     elsewhere.ask("delete from copied")
     done = here(["verify", "line", "--destinations"], env)
     assert done[0] == 3 and f"{ADDRESS} has 0 rows of transaction 1, but the ledger has 20 committed" in done[1]

@@ -1,0 +1,70 @@
+"""The rows that a direct destination may have of a transaction after an operator has given up some of its commits."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import Connection, exists, select
+
+from ratchet.ledger.rows import DestinationRow, Transaction
+from ratchet.ledger.schema import events, steps, transactions
+from ratchet.operate.direct_sinks import LOST
+from ratchet.protocol.applied import are_applied
+from ratchet.protocol.votes import read_votes
+from ratchet.sinks.checksum import MODULUS
+
+
+@dataclass(frozen=True)
+class Remainder:
+    """The outcomes of a transaction's commits, given that each lost one was published completely or not at all."""
+
+    sums: set[tuple[int, int]]
+    """Pairs of row count and checksum."""
+    same_columns: bool
+    """Whether all the checksums cover the columns of the newest commit."""
+
+    def allows(self, rows: int, checksum: int) -> bool:
+        return (rows, checksum) in self.sums if self.same_columns else any(rows == each for each, _ in self.sums)
+
+
+def remainders(conn: Connection, of: DestinationRow, since: int) -> dict[int, Remainder]:
+    """Return the remainder of each transaction from `since` on whose accepted loss no replay has repaired."""
+    c = events.c
+    attached = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
+    lost: dict[int, set[int]] = {}
+    for commits in conn.execute(select(c.detail[LOST]).where(*attached, c.detail.has_key(LOST))).scalars():
+        for commit in commits:
+            lost.setdefault(commit["txid"], set()).add(commit["revision"])
+    results = {txid: _remainder(conn, of, txid, revisions) for txid, revisions in lost.items() if txid >= since}
+    return {txid: remainder for txid, remainder in results.items() if len(remainder.sums) > 1}
+
+
+def _remainder(conn: Connection, of: DestinationRow, txid: int, lost: set[int]) -> Remainder:
+    query = select(transactions).where(*are_applied(of.pipeline, txid, txid), transactions.c.applied.has_key(of.sink))
+    sums, columns = {(0, 0)}, set[str]()
+    for row in Transaction.all(conn.execute(query.order_by(transactions.c.revision))):
+        votes = [vote[of.sink] for _, _, vote in read_votes(conn, of.pipeline, txid, row.epoch) if of.sink in vote]
+        rows, checksum = sum(vote.rows for vote in votes), sum(vote.checksum for vote in votes)
+        before = {(0, 0)} if row.releases is None else sums
+        published = {(count + rows, (total + checksum) % MODULUS) for count, total in before}
+        if _is_given_up(conn, of, row, lost):
+            sums |= published
+        else:
+            sums, columns = published, set[str]() if row.releases is None else columns
+        columns.add(str((row.applied or {})[of.sink].get("columns")))
+    return Remainder(sums, len(columns) == 1)
+
+
+def _is_given_up(conn: Connection, of: DestinationRow, row: Transaction, lost: set[int]) -> bool:
+    """Return whether a commit was lost, or was still unpublished when a replay that was then lost superseded it."""
+    if row.revision in lost:
+        return True
+    t, c, s = transactions.c, events.c, steps.c
+    replays = select(t.revision).where(t.pipeline == of.pipeline, t.txid == row.txid, t.releases.is_(None))
+    if not any(each > row.revision and each in lost for each in conn.execute(replays).scalars()):
+        return False
+    # Only a detached destination can be behind when a replay commits, and it is still behind when it is attached.
+    step = select(s.step).where(s.pipeline == of.pipeline, s.txid == row.txid, s.revision == row.revision)
+    attached = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
+    behind = step.scalar_subquery().between(c.detail["step"].as_integer() + 1, c.detail["of"].as_integer() - 1)
+    return conn.execute(select(exists().where(*attached, behind))).scalar_one()

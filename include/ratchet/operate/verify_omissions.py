@@ -1,0 +1,50 @@
+"""The parts of a pipeline that no check of `verify` covers."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.ledger import steps
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import transactions
+from ratchet.protocol.applied import are_applied
+from ratchet.sinks import retention
+from ratchet.sinks.lookup import sinks_of
+from ratchet.spec.pipeline import Pipeline
+
+
+def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Iterator[str]:
+    """Describe the transactions and tables that are out of reach. `since` is the first transaction that is checked."""
+    if line.pruned:
+        yield f"transactions 1 to {line.pruned}, which are pruned"
+    if since > line.pruned + 1:
+        yield f"transactions {line.pruned + 1} to {since - 1}, which precede --since"
+    if line.last_txid > line.head:
+        yield f"the rows of transactions {line.head + 1} to {line.last_txid}, which are not committed"
+    known = {of.destination for of in steps.destinations_of(conn, spec.name)}
+    for address in sorted(known - {each.address for sink in spec.sinks for each in sink.destinations}):
+        yield f"{address}: all rows, because the spec no longer declares the destination"
+    for sink in sinks_of(spec):
+        if (expired := retention.until(conn, spec.name, [sink.table])) >= since:
+            yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"
+        for address in (each.address for each in sink.destinations if each.address not in known):
+            yield f"{address}: all rows, because `ratchet migrate` has not registered it"
+    applied = transactions.c.applied
+    written = select(func.jsonb_object_keys(applied)).where(*are_applied(spec.name, since, line.head))
+    names = set(conn.execute(written.where(func.jsonb_typeof(applied) == "object").distinct()).scalars())
+    for name in sorted(names - {sink.name for sink in sinks_of(spec)}):
+        yield f"{name}: all rows, because the spec no longer declares the sink"
+    for committer in spec.committers:
+        yield f"committer {committer.function}: the tables that it writes"
+
+
+def by_options(spec: Pipeline, *, destinations: bool, recompute: bool) -> Iterator[str]:
+    """Describe the checks that were not requested."""
+    for sink in () if destinations else spec.sinks:
+        for destination in sink.destinations:
+            part = "the commit marker" if sink.is_direct else "all rows"
+            yield f"{destination.address}: {part}, because --destinations was not given"
+    if not recompute:
+        yield "the records in Kafka and the transform's results, because --recompute was not given"

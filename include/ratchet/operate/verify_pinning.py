@@ -1,0 +1,105 @@
+"""Pairs one version of a destination with a snapshot of the ledger, while the pipeline keeps committing."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import ExitStack, closing, contextmanager, suppress
+from dataclasses import dataclass
+from time import monotonic, sleep
+from typing import LiteralString, cast
+
+from psycopg import sql
+from sqlalchemy import Connection
+
+from ratchet.destinations.port import Mark, Outside, Undecided
+from ratchet.destinations.reader import Reader
+from ratchet.ledger import steps
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import DestinationRow, Line
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.verify_reading import UNREADABLE, changed_after
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.port import Sink
+
+WAIT_SECONDS = 10.0
+"""How long to wait for a delivery without which the two cannot be compared."""
+_POLL_SECONDS = 0.1
+Counts = list[tuple[int, int]]
+
+
+class NotComparable(Exception):
+    """The destination's rows cannot be compared. The message gives the reason."""
+
+
+@dataclass(frozen=True)
+class Pinned:
+    """A version of a destination, and the ledger at the same commit or a later one."""
+
+    stored: Reader | Counts
+    """The destination's rows, or their counts if it cannot return them."""
+    conn: Connection
+    line: Line
+    destination: DestinationRow
+    sink: Sink
+    sink_rows: sql.Composable
+    """A FROM item for the sink's rows. For a keyed sink, it is the state at the destination's marker."""
+    undelivered: frozenset[int]
+    """The transactions that were committed or revised after the destination's marker."""
+
+
+@contextmanager
+def pin(ledger: Ledger, outside: Outside, sink: Sink, of: DestinationRow) -> Generator[Pinned]:
+    """Open both snapshots, renewing whichever is behind until they can be compared. Raises NotComparable."""
+    deadline = monotonic() + WAIT_SECONDS
+    # `closing` keeps the client from translating the ledger's errors as its own.
+    with ExitStack() as in_ledger, closing(ExitStack()) as in_destination:
+        conn, line = None, None
+        while True:
+            reason = "its commit marker kept changing"
+            in_destination.close()
+            mark, stored = in_destination.enter_context(outside.open_reader()) or _counted(outside)
+            if conn is None or line is None or (mark is not None and mark.step > line.step):
+                in_ledger.close()
+                conn = in_ledger.enter_context(ledger.snapshot())
+                line = read_line(conn, of.pipeline)
+            current = steps.destination(conn, of.pipeline, of.destination)
+            if line is None or current is None or not current.is_attached:
+                raise NotComparable("it is detached")
+            if mark is not None and current.since == of.since:
+                undelivered = changed_after(conn, of.pipeline, mark.step)
+                if (rows := _sink_rows(conn, sink, line, current, undelivered)) is not None:
+                    yield Pinned(stored, conn, line, current, sink, rows, frozenset(undelivered))
+                    return
+                reason = "it has undelivered commits, and the sink's earlier state is no longer known"
+            if monotonic() >= deadline or current.refusal is not None:
+                raise NotComparable(reason)
+            of = current
+            sleep(_POLL_SECONDS)
+
+
+def _counted(outside: Outside) -> tuple[Mark | None, Counts]:
+    """Count without a snapshot. The marker is None if it moved meanwhile."""
+    before = _marker(outside)
+    if (counts := outside.counted()) is None:
+        raise NotComparable(UNREADABLE)
+    counts = list(counts)
+    return before if _marker(outside) == before else None, counts
+
+
+def _marker(outside: Outside) -> Mark | None:
+    with suppress(Undecided):
+        return outside.look()
+
+
+def _sink_rows(
+    conn: Connection, sink: Sink, line: Line, of: DestinationRow, undelivered: dict[int, int]
+) -> sql.Composable | None:
+    if not isinstance(sink, Keyed):
+        return sql.Identifier(*sink.home)
+    if not undelivered:
+        return sql.Identifier(*sink.table)
+    # A revision has replaced deltas, and the skips in effect are known only for the newest state.
+    if any(undelivered.values()) or of.skips or min(undelivered) <= line.compacted:
+        return None
+    state = sink.state_at(min(undelivered) - 1).compile(conn, compile_kwargs={"literal_binds": True})
+    return sql.SQL("({}) state").format(sql.SQL(cast(LiteralString, str(state))))

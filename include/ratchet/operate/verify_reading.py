@@ -1,0 +1,86 @@
+"""Reads a destination for `verify`, with progress and with the same errors for every client library."""
+
+# pyarrow has no type stubs.
+# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
+# pyright: reportUnknownParameterType=false
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import closing, contextmanager
+from dataclasses import replace
+
+import pyarrow as pa
+from sqlalchemy import Connection, func, select
+
+from ratchet.destinations.reader import Reader
+from ratchet.destinations.storage.errors import summarize
+from ratchet.errors import DestinationRefused, RatchetError
+from ratchet.ledger import schema
+from ratchet.ledger.work import counted
+from ratchet.sinks.port import Sink
+from ratchet.sinks.stored_sums import Exclusion, RowLayout, Sums, sums_by_txid
+from ratchet.spec.columns import Column
+
+UNREADABLE = "ratchet cannot read this kind of destination back"
+_PROGRESS_ROWS = 1_000_000
+
+
+@contextmanager
+def reading(where: str, *, private: bool) -> Generator[None]:
+    """Translate the errors of a Reader. Damaged data makes client libraries raise exceptions of any class."""
+    try:
+        yield
+    except RatchetError:
+        raise
+    except Exception as error:
+        reason = summarize(getattr(error, "orig", None) or error, private).rstrip(".")
+        raise DestinationRefused(f"{where} cannot be read: {reason}. Correct the cause, and verify again.") from error
+
+
+def scan(
+    reader: Reader,
+    sink: Sink,
+    columns: Iterable[Column],
+    layout_of: Callable[[int], RowLayout],
+    first: int,
+    say: Callable[[str], None],
+    excluded: Exclusion | None = None,
+) -> Sums:
+    """Sum a destination's rows from transaction `first` on. A renamed column may still have its previous name."""
+    wanted = {column.name: column for column in (*columns, *sink.sent)}
+    previous = {old: new for new, old in sink.renamed if new in wanted and old not in wanted}
+    wanted |= {old: replace(wanted[new], name=old) for old, new in previous.items()}
+    since = first if first > 1 else None
+
+    def renamed(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        rows = 0
+        for batch in batches:
+            rows += len(batch)
+            if rows % _PROGRESS_ROWS < len(batch):
+                say(f"{sink.name}, {rows:,} rows")
+            names = batch.schema.names
+            yield batch.rename_columns({old: new for old, new in previous.items() if old in names and new not in names})
+
+    with closing(reader.rows(list(wanted.values()), since)) as batches:
+        return sums_by_txid(renamed(batches), layout_of, since, excluded)
+
+
+def changed_after(conn: Connection, pipeline: str, step: int) -> dict[int, int]:
+    """Return the newest revision of each transaction that was committed or revised after a sequence number."""
+    c = schema.steps.c
+    query = select(c.txid, c.revision).where(c.pipeline == pipeline, c.step > step).order_by(c.step)
+    return {txid: revision for txid, revision in conn.execute(query)}
+
+
+def source_lookup(conn: Connection, pipeline: str) -> Callable[[int], int]:
+    """Return a function that gives a transaction's `_source`, which the checksums in votes do not cover."""
+    c = schema.ranges.c
+    query = select(c.source, func.min(c.txid)).where(c.pipeline == pipeline, c.txid > 0).group_by(c.source)
+    starts = conn.execute(query).all()
+    return lambda txid: max((source for source, start in starts if start <= txid), default=0)
+
+
+def foreign_rows(address: str, sums: Sums) -> list[str]:
+    """Describe the rows that a scan has ignored."""
+    return [f"{address}: {counted(sums.without_txid, 'row')} without a _txid"] if sums.without_txid else []
