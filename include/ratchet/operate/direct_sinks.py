@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 
 from sqlalchemy import Connection, func, select, update
 
-from ratchet.destinations.port import Outside
 from ratchet.errors import IllegalMove
 from ratchet.ledger import steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.schema import events, pipelines
-from ratchet.ledger.work import counted
 from ratchet.operate.abandoned_commits import retired_with_commits
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.pause import DETACHED
@@ -20,6 +19,9 @@ from ratchet.spec.pipeline import Pipeline
 
 LOST = "lost"
 """The key under which an attach event lists the unpublished commits that it gave up."""
+_MOVED = " (after transaction {} once all direct sinks are attached)"
+"""Appended to the reason of an operator's pause while a detachment holds it at the head."""
+_MOVED_REASON = re.compile("(.*)" + "([0-9]+)".join(map(re.escape, _MOVED.split("{}"))), re.DOTALL)
 
 
 def pause(conn: Connection, line: Line, who: str) -> None:
@@ -27,17 +29,24 @@ def pause(conn: Connection, line: Line, who: str) -> None:
     values: dict[str, object] = {"paused_behind": line.head}
     if line.pause is None:
         values |= {"paused_by": who, "paused_why": DETACHED, "paused_at": func.clock_timestamp()}
+    elif line.pause.txid > line.head:
+        values["paused_why"] = line.pause.reason + _MOVED.format(line.pause.txid)
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(values))
 
 
 def resume(conn: Connection, spec: Pipeline, line: Line) -> bool:
-    """End a pause that `pause` began once all direct destinations are attached, and return whether it did."""
-    if _detached(conn, spec) or retired_with_commits(conn, spec) or line.paused_why != DETACHED:
+    """Undo `pause` once all direct destinations are attached, and return whether that has ended the pause."""
+    if _detached(conn, spec) or retired_with_commits(conn, spec):
         return False
-    cleared = dict.fromkeys(("paused_behind", "paused_by", "paused_why", "paused_at"))
-    conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(cleared))
+    if moved := _MOVED_REASON.fullmatch(line.paused_why or ""):
+        values = {"paused_why": moved[1], "paused_behind": int(moved[2])}
+    elif line.paused_why == DETACHED:
+        values = dict.fromkeys(("paused_behind", "paused_by", "paused_why", "paused_at"))
+    else:
+        return False
+    conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(values))
     notify(conn, line.pipeline)
-    return True
+    return not moved
 
 
 def check_all_attached(conn: Connection, spec: Pipeline) -> None:
@@ -69,16 +78,6 @@ def refuse_rebuild(of: DestinationRow) -> IllegalMove:
         f"{of.pipeline}: {of.destination} has the only copy of its rows, so --anew would empty it; nothing was "
         "changed. Attach it with --from-here, and replay the transactions that `ratchet verify` then reports."
     )
-
-
-def check_no_later_rows(outside: Outside, of: DestinationRow, head: int) -> None:
-    """Raise IllegalMove if the destination has rows that a restored ledger would write a second time."""
-    if later := sum(rows for txid, rows in outside.counted() or () if txid > head):
-        raise IllegalMove(
-            f"{of.pipeline}: {of.destination} has {counted(later, 'row')} with _txid > {head}, which this ledger "
-            "has not committed and would write again; nothing was changed. Check that Kafka still has their records, "
-            "delete those rows, and repeat the command."
-        )
 
 
 def as_lost(commits: list[Transaction], sink: str) -> list[dict[str, object]]:

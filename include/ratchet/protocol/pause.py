@@ -17,7 +17,8 @@ def behind_of(pause: Pause) -> str:
 def why_paused(pipeline: str, pause: Pause) -> str:
     """Where, by whom, since when, why, and the way out, in a line."""
     command = f"attach {pipeline} DESTINATION" if pause.reason == DETACHED else f"resume {pipeline}"
+    retired = f", or `ratchet resume {pipeline} --reason …` if its sink was removed" if pause.reason == DETACHED else ""
     return (
         f"{pipeline} is paused {behind_of(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; run `ratchet "
-        f"{command} --reason …` to continue"
+        f"{command} --reason …` to continue{retired}"
     )

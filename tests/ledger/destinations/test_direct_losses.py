@@ -221,7 +221,7 @@ def test_attach_leaves_an_operators_pause(pipeline: DirectPipeline):
     pauses.pause_at(pipeline.ledger, pipeline.spec, 5, "an audit", "me")
     pipeline.detach()
     pipeline.attach()
-    assert (pipeline.line.pause.txid, pipeline.line.pause.reason) == (1, "an audit")
+    assert (pipeline.line.pause.txid, pipeline.line.pause.reason) == (5, "an audit")
 
 
 def test_an_operator_can_accept_a_loss_but_not_rebuild(pipeline: DirectPipeline):
