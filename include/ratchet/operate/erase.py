@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
@@ -17,6 +18,7 @@ from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows,
 from ratchet.ledger.work import counted
 from ratchet.operate.naming import TOPIC, key_in_line
 from ratchet.operate.remaining_copies import RemainingCopy, remaining_copies
+from ratchet.operate.removed_sinks import removed_sinks
 from ratchet.operate.replay import spans
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
@@ -43,6 +45,8 @@ class Erased:
     beyond: int
     dry_run: bool = False
     copies: tuple[RemainingCopy, ...] = ()
+    cascaded: dict[str, int] = field(default_factory=dict[str, int])
+    """The rows that foreign keys or triggers of an existing table delete, by table."""
 
 
 def lines_of(done: Erased) -> list[str]:
@@ -61,6 +65,10 @@ def lines_of(done: Erased) -> list[str]:
         said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be revised"]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
+    said += [
+        f"{of}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
+        for table, rows in done.cascaded.items()
+    ]
     if done.copies:
         said.append("Copies may remain in these locations:")
         said += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in done.copies]
@@ -105,25 +113,28 @@ def erase(
     sink keeps no rows, a column is not its own, a value is none of its type, or a partition is named without its topic
     where there are several; IllegalMove where there is no line.
     """
-    of = _sink(spec, sink, key)
     with ledger.begin(dry_run=dry_run) as conn:
+        of = _sink(conn, spec, sink, key)
         # A revision comes before, or finds that it is not to be applied any more; readers and commits are not held up.
         lock_rows(conn, spec.name)
         # What is decided meanwhile must not lose rows before a destination has them.
-        line = lock_pipeline(conn, spec.name) if of.destinations else read_line(conn, spec.name)
+        is_sent = any(each.sink == of.name for each in steps.destinations_of(conn, spec.name))
+        line = lock_pipeline(conn, spec.name) if is_sent else read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
         misfit = layout.misfit(conn, spec)
         if misfit:
             raise SettingsError(f"{spec.name}: nothing was erased: {misfit}")
-        if of.destinations and steps.is_behind(conn, spec.name):
+        if is_sent and steps.is_behind(conn, spec.name):
             raise IllegalMove(
                 f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
                 f"`ratchet status {spec.name}` shows that it is up to date."
             )
         # A moment without a zone is the same one everywhere.
         conn.execute(text("set local timezone to 'UTC'"))
+        deleted = _deleted_elsewhere(conn, of)
         gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
+        cascaded = dict(_deleted_elsewhere(conn, of) - deleted)
         _check_published(conn, spec.name, gone.keys())
         steps.clear_refusals(conn, spec.name)
         # Last, since a begin that revises one of these waits for its row.
@@ -136,7 +147,9 @@ def erase(
         waiting = replays.waiting(conn, spec.name)
         rows = {txid: rows for txid, (rows, _) in sorted(gone.items())}
         copies = tuple(remaining_copies(conn, spec, line, of))
-        return Erased(spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, dry_run, copies)
+        return Erased(
+            spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, dry_run, copies, cascaded
+        )
 
 
 def _gone(
@@ -150,6 +163,19 @@ def _gone(
         return of.erase(conn, stretch, voted(conn, spec.name, of, found[0], found[-1]), key)
     except (DataError, ProgrammingError, IntegrityError) as error:
         raise SettingsError(f"{spec.name}: {of.name}: {_without_values(error)}; nothing was erased") from None
+
+
+def _deleted_elsewhere(conn: Connection, sink: Kept) -> Counter[str]:
+    """Return PostgreSQL's running counts of the rows that this session has deleted outside an existing table."""
+    if not sink.brings_table:
+        return Counter()
+    query = text("""
+        select schemaname || '.' || relname, n_tup_del from pg_stat_xact_user_tables
+        where n_tup_del > 0
+        and coalesce(pg_partition_root(relid), relid) <> to_regclass(quote_ident(:schema) || '.' || quote_ident(:name))
+    """)
+    schema, name = sink.table
+    return Counter({table: rows for table, rows in conn.execute(query, {"schema": schema, "name": name})})
 
 
 def _check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> None:
@@ -170,8 +196,10 @@ def _under_way(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return c.pipeline == pipeline, is_unfinished(), (c.revision == 0) | c.halted_at.is_(None)
 
 
-def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
+def _sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
     sinks = {sink.name: sink for sink in sinks_of(spec)}
+    if name not in sinks:
+        sinks |= {removed.name: removed.append for removed in removed_sinks(conn, spec) if removed.append}
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     of = sinks[name]

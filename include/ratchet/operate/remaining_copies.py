@@ -7,11 +7,15 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from sqlalchemy import Connection
+from psycopg import sql
+from sqlalchemy import Connection, func, select
 
 from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
-from ratchet.ledger import steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.rows import DestinationRow, Line
+from ratchet.ledger.schema import events
+from ratchet.operate.removed_sinks import RemovedSink, removed_sinks
+from ratchet.protocol.committers import DETAIL
 from ratchet.protocol.halt import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
@@ -36,10 +40,13 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     for sink in sinks.values():
         if sink.name != erased.name:
             yield RemainingCopy("sink", sink.name, _from_sink(spec, sink))
+    for removed in removed_sinks(conn, spec):
+        if removed.name != erased.name:
+            yield RemainingCopy("sink", removed.name, f"The spec no longer declares it. {_from_removed(spec, removed)}")
     for destination in steps.destinations_of(conn, spec.name):
         yield _in_destination(conn, destination, sinks.get(destination.sink), erased)
-    for committer in spec.committers:
-        location = f"the tables that {committer.function} writes"
+    for function in _committers(conn, spec):
+        location = f"the tables that {function} writes"
         yield RemainingCopy("database", location, "Delete the rows there directly. An erasure calls no committer.")
     for topic in line.topics.names:
         removal = f"Produce a tombstone for each key. {COMPACTION_ADVICE}" if spec.source.compacted else TRUNCATE_ADVICE
@@ -54,6 +61,21 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
         "error messages in the ledger's history and in Airflow, Spark and PostgreSQL logs",
         f"Let the logs expire, and remove old history with `ratchet prune {spec.name} --reason …`.",
     )
+
+
+def _committers(conn: Connection, spec: Pipeline) -> list[str]:
+    """Return the functions of the spec's committers, and of removed ones that the history names."""
+    function = func.jsonb_extract_path_text(func.jsonb_array_elements(events.c.detail[DETAIL]), "function")
+    called = conn.execute(select(function).where(events.c.pipeline == spec.name, history.IS_COMMIT).distinct())
+    return sorted({*called.scalars(), *(committer.function for committer in spec.committers)})
+
+
+def _from_removed(spec: Pipeline, removed: RemovedSink) -> str:
+    if removed.append:
+        return _from_sink(spec, removed.append)
+    tables = ", ".join(sql.Identifier(*table).as_string(None) for table in removed.tables)
+    drop = f", or run `drop table {tables}`" if removed.is_keyed else ""
+    return f"Delete the rows from {tables} with SQL{drop}."
 
 
 def _from_sink(spec: Pipeline, sink: Sink) -> str:

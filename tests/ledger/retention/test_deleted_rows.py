@@ -1,11 +1,12 @@
 """Erased and expired rows stay deleted, whatever happens to their sink."""
 
+import re
 from datetime import timedelta
 from unittest.mock import patch
 
 import pytest
 
-from ratchet import Append, Files
+from ratchet import Accumulate, Append, Files
 from ratchet.errors import NotRevisable
 from ratchet.operate import replay
 from ratchet.operate.erase import erase
@@ -64,3 +65,21 @@ def test_a_prepared_replay_restores_nothing(sandbox):
     with patch("ratchet.testing.sandbox.commit", erase_and_commit), pytest.raises(NotRevisable, match="erased"):
         box.replay(1)
     assert box.ids("new") == []
+
+
+def test_a_removed_sink_is_listed_and_can_be_erased(sandbox):
+    box = sandbox(Append("sales.old", columns="id bigint"), Accumulate("totals", key="id bigint", count="n"))
+    box.commit(records(17, 18))
+    box.deploy(spec_of(OLD))
+    box.commit(records(17, 19))
+    box.deploy(spec_of(NEW))
+    copies = {copy.location: copy.removal for copy in box.erase("new", id=17).copies}
+    assert "`ratchet erase shop sales.old COLUMN=VALUE" in copies["sales.old"]
+    box.query(re.findall("`(.*?)`", copies["totals"])[-1])
+    result = box.erase("sales.old", id=17)
+    assert (result.rows, box.ids("sales.old")) == ({1: 1, 2: 1}, [18, 19])
+    assert {copy.location for copy in result.copies if copy.kind == "sink"} == {"new", "dead_letters"}
+    with pytest.raises(NotRevisable, match="erased"):
+        box.replay(1)
+    box.deploy(spec_of(OLD))
+    assert box.verify() == []
