@@ -26,7 +26,7 @@ def test_a_line_is_pruned_and_a_history_that_is_gone_is_said_to_be(ledger, log, 
     answer = json.loads(out)
     assert status == 0 and "transactions 1 to 2 are pruned" in answer.pop("said")[0]
     rows = {"events": 16, "ranges": 4, "slices": 4, "transactions": 2}
-    assert answer == {"pipeline": "line", "first": 1, "last": 2, "rows": rows, "dry_run": False}
+    assert answer == {"pipeline": "line", "first": 1, "last": 2, "rows": rows, "dry_run": False, "stranded": []}
     assert ratchet("history", "line", "2") == (0, "", "transaction 2 is pruned from the ledger\n")
     assert ratchet("verify", "line", "--since", "1")[1].startswith("ok    transactions 3 to 1002; 1 to 2 are taken as")
 
@@ -53,6 +53,7 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
         "rows": {"1": 2},
         "head": 1,
         "beyond": 0,
+        "cascaded": {},
         "dry_run": False,
     }
     assert len(appended(ledger)) == 18 and ratchet("verify", "line")[0] == 0
@@ -72,6 +73,7 @@ def test_a_line_is_dropped_when_a_person_has_said_why_and_yes(ledger, log, ratch
     answer = json.loads(out)
     assert status == 0 and "dropped pipeline line: 1 transaction, " in answer.pop("said")[-1]
     assert "ratchet_delta.public.rows" in answer.pop("relations")
+    assert answer.pop("rows")["ratchet_delta.public.rows"] == 20 and answer.pop("warnings") == []
     assert answer == {
         "pipeline": "line",
         "last_txid": 1,

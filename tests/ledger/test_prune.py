@@ -115,7 +115,7 @@ def test_what_is_old_is_pruned_and_the_line_goes_on(aged, log):
     assert contents(aged, SPEC) == before and faults(aged) == [] and txids(aged)["events"] == set(range(1, 7))
     done = prune(aged, SPEC, "old", "me")
     # The commit of 4's revision, which 6 follows, is part of the chain that stays.
-    assert {**tried.rows, "events": tried.rows["events"] - 1} == done.rows
+    assert tried.rows == done.rows
     assert (done.first, done.last, done.rows["transactions"], done.rows["ranges"]) == (1, OLD, 6, 8)
     said = "line: transactions 1 to 4 are pruned from the ledger: 41 events, 8 ranges, 12 slices, 6 transactions"
     assert lines_of(done) == [said]

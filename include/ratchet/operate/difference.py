@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from sqlalchemy import Connection
 from sqlalchemy.exc import DataError
@@ -12,12 +12,12 @@ from ratchet.errors import IllegalMove, NotRevisable, RecordsLost, Refused, Topi
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line
-from ratchet.ledger.work import SliceWork
+from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate import replay
 from ratchet.protocol import row_limits
-from ratchet.protocol.applied import newest_applied, newest_whole
+from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.failures import first_line
-from ratchet.protocol.revise import check
+from ratchet.protocol.revise import check, check_sent
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import comparison, layout
 from ratchet.sinks.comparison import SinkDifference
@@ -40,6 +40,12 @@ class Difference:
     fails: str | None = None
     not_compared: tuple[str, ...] = ()
     """The sinks whose rows are not in PostgreSQL."""
+    replaced: dict[str, int] = field(default_factory=dict[str, int])
+    """The committed rows or keys that the replay replaces, by destination, according to the ledger."""
+    not_inspected: tuple[str, ...] = ()
+    """The destinations and committers whose own code decides what the replay deletes."""
+    repairs: tuple[str, ...] = ()
+    """The detached direct sinks that the replay is limited to, if a full replay is impossible."""
 
 
 def lines_of(found: Difference) -> list[str]:
@@ -50,10 +56,11 @@ def lines_of(found: Difference) -> list[str]:
     for of in found.sinks:
         said.append(f"transaction {found.txid}: {of}")
         said += [f"    {example}" for example in of.examples]
-    return said + [
-        f"transaction {found.txid}: {sink}: not compared, because its rows are not in PostgreSQL"
-        for sink in found.not_compared
-    ]
+    notes = [replay.describe_repair(found.repairs)] if found.repairs else []
+    notes += [f"{sink}: not compared, because its rows are not in PostgreSQL" for sink in found.not_compared]
+    notes += [f"replaces up to {counted(rows, 'row')} in {address}" for address, rows in found.replaced.items()]
+    notes += [f"{name}: not inspected; its own code decides what is deleted" for name in found.not_inspected]
+    return said + [f"transaction {found.txid}: {note}" for note in notes]
 
 
 def differences(
@@ -90,16 +97,44 @@ def _of(ledger: Ledger, spec: Pipeline, again: Again, txid: int) -> Difference:
         row = newest_whole(conn, spec.name, txid, State.COMMITTED) or newest_revision(conn, spec.name, txid)
         limits = row_limits.for_replay(conn, spec, txid)
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
-        sinks = [sink for sink in sinks_of(spec) if not sink.is_direct]
+        repairs = check_sent(conn, spec, txid)
+        affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
+        sinks = [sink for sink in affected if not sink.is_direct]
         tried = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
         again(
-            work, lambda sink, parts: None if sink.is_direct else comparison.copy(conn, tried[sink.name], sink, parts)
+            work,
+            lambda sink, parts: comparison.copy(conn, tried[sink.name], sink, parts) if sink.name in tried else None,
         )
         found = [comparison.compare(conn, spec.name, sink, tried[sink.name], txid) for sink in sinks]
         _check_same(conn, spec, txid, applied)
         if spec.private:
             found = [replace(of, examples=tuple(example.withheld for example in of.examples)) for of in found]
-        return Difference(txid, tuple(found), not_compared=tuple(sink.name for sink in spec.sinks if sink.is_direct))
+        user_code = [each.address for sink in affected for each in sink.destinations if each.user_class]
+        user_code += [] if repairs else [f"committer {committer.function}" for committer in spec.committers]
+        return Difference(
+            txid,
+            tuple(found),
+            not_compared=tuple(sink.name for sink in affected if sink.is_direct),
+            replaced=_replaced(conn, spec, txid, affected, found),
+            not_inspected=tuple(user_code),
+            repairs=repairs,
+        )
+
+
+def _replaced(
+    conn: Connection, spec: Pipeline, txid: int, sinks: Sequence[Sink], compared: Sequence[SinkDifference]
+) -> dict[str, int]:
+    # A key that is new to this transaction may already have a row from another.
+    rows = {each.sink: each.before + (each.added if each.counts == "keys" else 0) for each in compared}
+    for sink in sinks:
+        if sink.is_direct and (committed := voted_of(conn, spec.name, sink, txid)):
+            rows[sink.name] = committed.rows
+    return {
+        destination.address: rows.get(sink.name, 0)
+        for sink in sinks
+        for destination in sink.destinations
+        if sink.key_columns or destination.can_revise
+    }
 
 
 def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
 
 from sqlalchemy import Connection, delete, exists, func, insert, select
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import history
+from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.rows import Transaction
+from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import (
     dead_letter_deltas,
     drops,
@@ -22,15 +22,18 @@ from ratchet.ledger.schema import (
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import counted, utc
 from ratchet.operate.locks import patiently
+from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
-from ratchet.sinks import owned, stage
+from ratchet.protocol.halt import command_for
+from ratchet.sinks import erasures, owned, stage
 
 
 @dataclass(frozen=True)
 class Dropped:
     """The pipeline, tables, views, staging tables and dead letters that were dropped, or would be in a dry run.
 
-    `left` lists the user's own tables that still contain the pipeline's rows.
+    `left` lists the user's own tables that still contain the pipeline's rows. `rows` counts the deleted rows by
+    table, and `warnings` describes the effects outside the ledger database.
     """
 
     pipeline: str
@@ -41,12 +44,16 @@ class Dropped:
     stages: int
     dead_letters: int
     dry_run: bool = False
+    rows: dict[str, int] = field(default_factory=dict[str, int])
+    warnings: tuple[str, ...] = ()
 
 
 def lines_of(done: Dropped) -> list[str]:
     """What a person reads of it."""
-    said = [f"dropped {relation}" for relation in done.relations]
+    counts = {table: f" with {counted(rows, 'row')}" for table, rows in done.rows.items()}
+    said = [f"dropped {relation}{counts.get(relation, '')}" for relation in done.relations]
     said += [f"kept {table}, which you created; delete its rows before reusing the name" for table in done.left]
+    said += [f"WARNING: {warning}" for warning in done.warnings]
     said.append(
         f"dropped pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, the head was {done.head:,}; "
         f"{counted(done.dead_letters, 'dead letter')}, {counted(done.stages, 'staging table')}"
@@ -83,6 +90,8 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
     rows = select(transactions.c.txid).where(transactions.c.pipeline == pipeline).order_by(*transactions.primary_key)
     conn.execute(rows.with_for_update())
     _check_idle(conn, pipeline)
+    _check_published(conn, pipeline)
+    counts = owned.row_counts(conn, pipeline)
     staged = conn.execute(select(stages.c.relation).where(stages.c.pipeline == pipeline)).scalars().all()
     for relation in staged:
         stage.drop(conn, relation)
@@ -97,6 +106,8 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
         len(staged),
         dead,
         dry_run,
+        counts,
+        tuple(_warnings(conn, line)) if line else (),
     )
     _record(conn, done, reason, who)
     # The history goes only with its line.
@@ -105,6 +116,33 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
         if "pipeline" in table.c and table is not drops:
             conn.execute(delete(table).where(table.c.pipeline == pipeline))
     return done
+
+
+def _check_published(conn: Connection, pipeline: str) -> None:
+    """Raise IllegalMove if an attached direct sink has committed rows that only the ledger can still publish."""
+    for each in steps.destinations_of(conn, pipeline):
+        if each.is_attached and (commits := steps.unpublished(conn, pipeline, each.destination)):
+            raise IllegalMove(
+                f"{pipeline}: {each.destination} has not published {spans({commit.txid for commit in commits})}, so "
+                "nothing was changed. Let a run or the maintenance DAG publish the rows, or run "
+                f"`{command_for('detach', pipeline, each.destination)}` to drop the pipeline without them."
+            )
+
+
+def _warnings(conn: Connection, line: Line) -> Iterator[str]:
+    for each in steps.destinations_of(conn, line.pipeline):
+        if commits := steps.unpublished(conn, line.pipeline, each.destination):
+            rows = sum(int(str((commit.applied or {})[each.sink]["rows"])) for commit in commits)
+            yield f"{each.destination} never receives {counted(rows, 'row')} of {spans({c.txid for c in commits})}."
+        elif not each.direct and each.step < line.step:
+            yield f"{each.destination} keeps its rows, but never receives {counted(line.step - each.step, 'commit')}."
+        if each.direct and each.started:
+            yield (
+                f"{each.destination} was not inspected, and ratchet will no longer clean it up. Delete any staged "
+                "files or, for a TwoPhase sink, abort this pipeline's attempts in pending()."
+            )
+    if erasures.among(conn, line.pipeline, 1, line.head):
+        yield "The erasures are forgotten, so a new pipeline restores the erased rows if it reads their records."
 
 
 def _record(conn: Connection, done: Dropped, reason: str, who: str) -> None:

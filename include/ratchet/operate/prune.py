@@ -69,13 +69,20 @@ class Pruned:
     last: int
     rows: dict[str, int]
     dry_run: bool = False
+    stranded: tuple[str, ...] = ()
+    """The detached destinations that lack a pruned commit, and so can no longer catch up."""
 
 
 def lines_of(done: Pruned) -> list[str]:
     """What a person reads of it."""
     rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in done.rows.items())
     said = f"{done.pipeline}: transactions {done.first} to {done.last} are pruned from the ledger: {rows}"
-    return [said, "this was a dry run: nothing was changed"] if done.dry_run else [said]
+    lines = [said]
+    lines += [
+        f"WARNING: {address} is detached and lacks pruned commits, so attaching it needs --anew or --from-here"
+        for address in done.stranded
+    ]
+    return [*lines, "this was a dry run: nothing was changed"] if done.dry_run else lines
 
 
 def prune(
@@ -100,11 +107,12 @@ def prune(
         # Step 1
         check_owner(conn, "can prune a pipeline's history")
         going = _decide(conn, spec, reason, who)
+        stranded = _stranded(conn, going)
     if dry_run:
         # Without the commit lock, which the decision had.
         with ledger.snapshot() as conn:
             counts = {table.name: _count(conn, table, going) for table in (events, ranges, slices, transactions)}
-        return Pruned(spec.name, going.first_txid, going.last_txid, counts, dry_run=True)
+        return Pruned(spec.name, going.first_txid, going.last_txid, counts, dry_run=True, stranded=stranded)
     with ledger.begin() as conn:
         # Else PostgreSQL might look for each range's successor among all of its partition.
         conn.execute(text("analyze ratchet.ranges"))
@@ -113,7 +121,7 @@ def prune(
         with ledger.begin() as conn:
             going = _take_away(conn, going.id)
         say(f"{spec.name}: pruned up to transaction {going.reached:,} of {going.last_txid:,}")
-    return Pruned(spec.name, going.first_txid, going.last_txid, dict(going.rows))
+    return Pruned(spec.name, going.first_txid, going.last_txid, dict(going.rows), stranded=stranded)
 
 
 def newest(conn: Connection, pipeline: str) -> Prune | None:
@@ -243,6 +251,17 @@ def _between(table: Table, of: Prune, after: int, until: int) -> tuple[ColumnEle
     return table.c.pipeline == of.pipeline, table.c.txid > after, table.c.txid <= until
 
 
+def _stranded(conn: Connection, of: Prune) -> tuple[str, ...]:
+    c = destinations.c
+    lacking = select(steps.c.step).where(*_between(steps, of, 0, of.last_txid), steps.c.step > c.step)
+    query = select(c.destination).where(c.pipeline == of.pipeline, lacking.exists())
+    return tuple(conn.execute(query.order_by(c.destination)).scalars())
+
+
 def _count(conn: Connection, table: Table, of: Prune) -> int:
     where = _between(table, of, of.reached, of.last_txid)
+    if table is events:
+        # Commits go by their position in the hash chain, not by their txid.
+        commits = and_(events.c.pipeline == of.pipeline, history.IS_COMMIT, events.c.id < of.border)
+        where = (and_(*where, not_(history.IS_COMMIT)) | commits,)
     return conn.execute(select(func.count()).select_from(table).where(*where)).scalar_one()

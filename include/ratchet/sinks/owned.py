@@ -69,6 +69,18 @@ def drop(conn: Connection, pipeline: str) -> Gone:
     return Gone(tuple(n for each in gone for n in each.dropped), tuple(n for each in gone for n in each.left))
 
 
+def row_counts(conn: Connection, pipeline: str) -> dict[str, int]:
+    """Count the rows of each table that `drop` would remove, including uncommitted transactions' rows."""
+    counts: dict[str, int] = {}
+    for row in conn.execute(sa.select(targets).where(targets.c.pipeline == pipeline)).all():
+        shown, deltas = (row.schema, row.name), (DELTA_SCHEMA, f"{row.schema}.{row.name}")
+        tables = [shown] if row.fold["shows"] == "table" and _is_as_made(conn, shown, "table") else []
+        for schema, name in [*tables, *([deltas] if catalog.kind_of(conn, *deltas) else [])]:
+            query = sa.select(sa.func.count()).select_from(sa.table(name, schema=schema))
+            counts[f"{schema}.{name}"] = conn.execute(query).scalar_one()
+    return counts
+
+
 def dropped(conn: Connection, row: sa.Row) -> Gone:
     """Drop what one row of `targets` stands for."""
     if "into" in row.fold:
