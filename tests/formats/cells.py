@@ -21,8 +21,8 @@ from ratchet.spec import types as t
 from .parsing import Members, NoRow, Number, Sent, parse
 
 _MOMENT = re.compile(
-    r"(\d{4}-\d\d-\d\d)[T ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,9}))?)?"
-    r"(Z|[+-]\d\d(?::?\d\d(?::?\d\d)?)?)?(?<=[\dZ])((?<=[Z\d])\[[\w+/:-]+\])?",
+    r"(\d{4}-\d\d-\d\d)[Tt ](\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,9}))?)?"
+    r"(Z|z|[+-]\d\d(?::?\d\d(?::?\d\d)?)?)?(?<=[\dZz])((?<=[Zz\d])\[[\w+/:-]+\])?",
     re.ASCII,
 )
 _TIME = re.compile(r"(\d\d):(\d\d)(?::(\d\d)(?:\.(\d{1,9}))?)?", re.ASCII)
@@ -258,7 +258,7 @@ def _numbered(kind: t.Timestamp, written: str) -> datetime:
 
 
 def _zone(said: str | None) -> timedelta:
-    if said in (None, "Z"):
+    if said in (None, "Z", "z"):
         return timedelta()
     hours, minutes, seconds = ([int(d) for d in re.findall("[0-9]{2}", said)] + [0, 0])[:3]
     offset = timedelta(hours=hours, minutes=minutes, seconds=seconds)

@@ -128,7 +128,7 @@ def test_null_is_told_from_an_empty_text(sent, null, cell):
         (b'1,"x', 'the value: found a quote that is not closed: "x, wanted one line of CSV'),
         (b'1,"x"y', "the value: found a closing quote with something behind it (within quotes, quotes are doubled):"),
         (rb'1,"a \"b\" c"', "the value: found a closing quote with something behind it (within quotes, quotes are"),
-        (b'1, "x"', "the value: found a quote within a field without quotes, wanted one line of CSV"),
+        (b'1, "x"', "the value: found a space before an opening quote"),
         (b"1,x\r2,y", "the value: found a carriage return alone, wanted one line of CSV"),
         (b"1,\xff", "the value: found invalid UTF-8 at byte 2, wanted one line of CSV"),
         (b"1.000,x", "column a: found 1.000, wanted int"),

@@ -175,3 +175,41 @@ def test_the_sink_equals_the_source(rig, worker, sources, kafka, registry, datab
     assert replicate(rig, "original", source, declared) == expected
     # The documented repair: a new sink needs nothing from before the second snapshot.
     assert replicate(rig, "repaired", source.model_copy(update={"begin": {0: history}}), declared) == expected
+
+
+@pytest.mark.parametrize("database", ["postgres", "mariadb"])
+def test_routed_tables_bit_strings_and_truncations(worker, sources, kafka, database):
+    execute, settings, schema = sources[database]
+    name = f"t{uuid4().hex[:8]}"
+    topic, shards = f"{name}.routed", [f"{name}_east", f"{name}_west"]
+    for table in shards:
+        execute(f"create table {table} (id bigint primary key, flags bit(16))")
+        execute(f"insert into {table} values (1, b'0001001000110100')")
+    with Kafka(kafka.kafka) as client:
+        client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}})
+    settings = settings | {
+        "slot.name": name,
+        "schema.history.internal.kafka.topic": f"history-{name}",
+        "table.include.list": f"{schema}.{name}.*",
+        "skipped.operations": "none",
+        "transforms": "route",
+        "transforms.route.type": "io.debezium.transforms.ByLogicalTableRouter",
+        "transforms.route.topic.regex": ".*_(east|west)",
+        "transforms.route.topic.replacement": topic,
+    }
+    with worker.another(name, settings):
+        until("the snapshot is published", lambda: len(sent(kafka, topic)) == 2, 180)
+        execute(f"update {shards[1]} set flags = b'0000000100000010'")
+        execute(f"truncate table {shards[0]}")
+        until("the changes are published", lambda: len(sent(kafka, topic)) == 4, 180)
+    records = [Record(value, key) for key, value in sent(kafka, topic)]
+
+    def load(source_key, sink_key):
+        source = Topic(topic, key=KafkaConnect(source_key), value=Debezium("flags int"))
+        return run(Pipeline(name="p", source=source, sinks=[Upsert("o", key=sink_key, columns="flags int")]), records)
+
+    incomplete = load("id bigint", "id bigint")
+    assert incomplete["o"] == [] and "__dbz__physicalTableIdentifier" in incomplete.dead_letters[0]
+    whole = load('id bigint, shard string from "__dbz__physicalTableIdentifier"', "id bigint, shard string")
+    assert [row["flags"] for row in whole["o"]] == [0x1234, 0x0102]
+    assert list(whole.dead_letters) == [3] and "truncation" in whole.dead_letters[3]

@@ -166,6 +166,8 @@ class SinkVote:
     checksum: int
     manifests: tuple[str, ...] = ()
     """For a direct sink, the name and SHA-256 of each writer's manifest."""
+    empty_ids: int = field(default=0, compare=False)
+    """How many rows had an empty value in a column that identifies duplicates. It is logged and not stored."""
 
 
 @dataclass(frozen=True)

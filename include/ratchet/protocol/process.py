@@ -43,6 +43,13 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         raise
     for absent in vote.absent or ():
         get_logger().warning(f"{work.token}: {absent}")
+    for name, written in vote.sinks.items():
+        if written.empty_ids:
+            get_logger().warning(
+                f"{work.token}: sink {name!r} got {counted(written.empty_ids, 'row')} with an empty value in the key, "
+                "and keeps only the first row of each such key. If an empty id means no id, reject these records in a "
+                "transform and replay the transaction."
+            )
     if vote.cut:
         get_logger().info(f"{work.token}: {vote.cut:,} moments had digits beyond microseconds, which were cut off")
     return Processed(vote, cast_vote(ledger, spec, work.token, vote))

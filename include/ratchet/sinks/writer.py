@@ -80,6 +80,7 @@ class Written:
     checksum: int = 0
     manifest: str | None = None
     """Set for a direct sink."""
+    empty_ids: int = 0
 
 
 def vote_for(accepted: Iterable[Written]) -> SinkVote:
@@ -87,7 +88,18 @@ def vote_for(accepted: Iterable[Written]) -> SinkVote:
     done = sorted(accepted, key=lambda each: each.writer)
     checksum = sum(each.checksum for each in done) % MODULUS
     manifests = tuple(each.manifest for each in done if each.manifest)
-    return SinkVote(tuple(each.writer for each in done), sum(each.rows for each in done), checksum, manifests)
+    rows, empty_ids = sum(each.rows for each in done), sum(each.empty_ids for each in done)
+    return SinkVote(tuple(each.writer for each in done), rows, checksum, manifests, empty_ids)
+
+
+def _count_empty(rows: pa.Table, names: Sequence[str]) -> int:
+    """Count the rows in which one of these columns is an empty string or binary value."""
+    empty = [
+        pc.call_function("binary_length", [rows[name]]).to_numpy() == 0
+        for name in names
+        if rows[name].type in (pa.string(), pa.binary(), pa.large_string(), pa.large_binary())
+    ]
+    return int(np.any(empty, axis=0).sum())
 
 
 class _Going:
@@ -97,6 +109,7 @@ class _Going:
         self.done = Written()
         self.waiting: list[pa.Table] = []
         self.spans = Span()
+        self.empty_ids = 0
         self.files: tuple[StagingWriter, PositionLog] | None = None
 
 
@@ -133,6 +146,7 @@ class Writer:
         going.spans.add(rows)
         if not normalized:
             rows = in_one_form(sink.name, rows, sink.needed, private=self._into.private)
+        going.empty_ids += _count_empty(rows, sink.deduplicates_by)
         going.waiting.append(rows)
         waiting = going.waiting
         if sum(t.num_rows for t in waiting) >= BUFFER_ROWS or sum(t.nbytes for t in waiting) >= BUFFER_BYTES:
@@ -159,7 +173,7 @@ class Writer:
                     be_quick(self._conn)
                     hold_try(self._conn, self._into.token)
                 self._open.close()
-        return {name: going.done for name, going in self._going.items()}
+        return {name: replace(going.done, empty_ids=going.empty_ids) for name, going in self._going.items()}
 
     def _flush(self, sink: Sink) -> None:
         going = self._going[sink.name]

@@ -24,7 +24,7 @@ from ratchet.transforms.screen import Screen
 PART_BYTES = 2**20
 """So much is sent to the driver at once, or one row where that is more."""
 
-_REPORT = "writer bigint, rows bigint, checksum string, manifest string"
+_REPORT = "writer bigint, rows bigint, checksum string, manifest string, empty_ids bigint"
 _CHECK_FAILED = -1
 
 
@@ -65,10 +65,10 @@ class Writing:
             deque(batches, maxlen=0)
             done = Written(rows=_CHECK_FAILED)
         if done.rows:
-            cells = [[done.writer], [done.rows], [str(done.checksum)], [done.manifest]]
-            kinds = [pa.int64(), pa.int64(), pa.string(), pa.string()]
+            cells = [[done.writer], [done.rows], [str(done.checksum)], [done.manifest], [done.empty_ids]]
+            kinds = [pa.int64(), pa.int64(), pa.string(), pa.string(), pa.int64()]
             arrays = [pa.array(cell, kind) for cell, kind in zip(cells, kinds, strict=True)]
-            yield pa.record_batch(arrays, ["writer", "rows", "checksum", "manifest"])
+            yield pa.record_batch(arrays, ["writer", "rows", "checksum", "manifest", "empty_ids"])
 
 
 def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None) -> SinkVote:
@@ -82,7 +82,7 @@ def write(rows: DataFrame, sink: Sink, into: Into, screen: Screen | None = None)
         raise CheckFailed(
             f"sink {sink.name!r} got a bad row that an earlier pass did not. Is the transform deterministic?"
         )
-    return vote_for(Written(r.writer, r.rows, int(r.checksum), r.manifest) for r in reports)
+    return vote_for(Written(r.writer, r.rows, int(r.checksum), r.manifest, r.empty_ids) for r in reports)
 
 
 @dataclass(frozen=True)

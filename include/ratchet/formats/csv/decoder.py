@@ -5,7 +5,7 @@ back to `read` for the rest.
 
 - Only quoted fields may contain separators, line breaks and doubled quotes. Spaces are part of a field.
 - Lines end with CRLF or LF, which is optional after the last line.
-- A line must have the declared number of fields. Empty lines are skipped unless that number is one.
+- A line must have the declared number of fields. Blank lines are skipped unless that number is one.
 - A leading byte-order mark, and carriage returns at the end of a line, are ignored.
 - These are errors: an unclosed quote, text after a closing quote (including backslash-escaped quotes), a quote or
   carriage return inside an unquoted field, and invalid UTF-8.
@@ -45,7 +45,7 @@ Mask = np.ndarray[Any, np.dtype[np.bool_]]
 """Marks the values that Arrow can parse."""
 
 BOM = "\ufeff"
-_BLANK = [("", False)]
+_SPACES = " \t"
 _QUOTED = r'"[^"]*(?:""[^"]*)*"'
 _MAX_FIELDS = 200
 """Wider lines are parsed individually, because their pattern would be too large for RE2."""
@@ -111,12 +111,12 @@ class CsvDecoder:
         lines = self._lines_of(value)
         indexes: list[int | None] = [*self._positions]
         count, names = self._count, ()
-        if self._header and (lines := list(dropwhile(_BLANK.__eq__, lines))):
+        if self._header and (lines := list(dropwhile(_is_blank, lines))):
             first, *lines = lines
             names = tuple(text for text, _ in first)
             count, indexes = len(names), positions(self._names, names)
         if self._lines and count > 1:
-            lines = [line for line in lines if line != _BLANK]
+            lines = [line for line in lines if not _is_blank(line)]
         reader = Cells()
         rows: list[Row] = []
         for number, line in enumerate(lines):
@@ -144,7 +144,10 @@ class CsvDecoder:
             where = f"row {number}" if self._lines and number >= 0 else "the value"
             raise NoRow(f"{where}: found {broken}, wanted {self._wanted}")
         if not self._lines and self._count > 1:
-            lines = [line for line in lines if line != _BLANK] or [_BLANK]
+            lines = [line for line in lines if not _is_blank(line)]
+            if not lines and text.strip("\r\n"):
+                raise NoRow(f"the value: found only spaces, wanted {self._wanted}")
+            lines = lines or [[("", False)]]
         if len(lines) > 1 and not self._lines:
             raise NoRow(f"the value: found {len(lines)} lines, wanted {self._wanted}")
         return lines
@@ -155,10 +158,24 @@ class CsvDecoder:
             try:
                 cell = reader.of_text(column.type, token[0].encode(), base64=True)
             except Unfit as unfit:
-                raise NoRow(unfit.said(f"{about} {column.name}")) from None
+                raise NoRow(unfit.said(f"{about} {column.name}") + self._padding_advice(column, token[0])) from None
         if cell is None and not column.nullable:
             raise NoRow(f"{about} {column.name}: found {description}, wanted {column.type} not null")
         return cell
+
+    def _padding_advice(self, column: Column, text: str) -> str:
+        """Return a suffix for a field's error if only its surrounding spaces make it invalid."""
+        bare = text.strip(_SPACES)
+        if bare == text:
+            return ""
+        try:
+            if bare != self._null:
+                Cells().of_text(column.type, bare.encode(), base64=True)
+        except Unfit:
+            return ""
+        return (
+            "; spaces are part of a field: remove them in the producer, or declare a string and trim it in a transform"
+        )
 
     def _parse_with_arrow(
         self, bodies: pa.BinaryArray, regular: Mask, texts: pa.StringArray, count: int, indexes: list[int | None]
@@ -268,11 +285,18 @@ class _Syntax:
         """Describe the syntax error in the field at this offset."""
         if text[at] != '"':
             alone = re.compile(r'["\r]').search(text, at)
+            if alone and alone[0] == '"' and not text[at : alone.start()].strip(_SPACES):
+                return "a space before an opening quote (the producer must omit it)"
             return "a carriage return alone" if alone and alone[0] == "\r" else "a quote within a field without quotes"
         closed = re.compile(_QUOTED).match(text, at)
         if closed is None:
             return f"a quote that is not closed: {excerpt(text[at:])}"
         return f"a closing quote with something behind it (within quotes, quotes are doubled): {excerpt(text[at:])}"
+
+
+def _is_blank(line: list[tuple[str, bool]]) -> bool:
+    text, is_quoted = line[0]
+    return len(line) == 1 and not is_quoted and not text.strip(_SPACES)
 
 
 def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:
@@ -289,5 +313,5 @@ def _common_header(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArr
     bodies = pa.array([rest for _, _, rest in parts], pa.binary())
     ((header, _),) = Counter(firsts).most_common(1) or [(b"", 0)]
     names = tuple(header.decode(errors="replace").split(separator))
-    is_plain = header and not set(header) & set(b'"\r') and header.isascii() and len(set(names)) == len(names)
+    is_plain = header.strip() and not set(header) & set(b'"\r') and header.isascii() and len(set(names)) == len(names)
     return (bodies, names, [n for n, first in enumerate(firsts) if first == header]) if is_plain else (bodies, (), [])

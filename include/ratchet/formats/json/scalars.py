@@ -30,7 +30,7 @@ NULL, DECLINED, VALID, TRUNCATED, LONG = range(5)
 
 SPANS, BYTES, INT32S, INT = types.int32[:, ::1], types.uint8[::1], types.int32[::1], types.int64
 QUOTE, PLUS, MINUS, POINT, COLON, ZERO = b'"+-.:0'
-_SPACE, _EQUALS, _OPEN, _CLOSE, _T, _Z, _LOWER_E, _LOWER_F, _LOWER_N, _LOWER_T = b" =[]TZefnt"
+_SPACE, _EQUALS, _OPEN, _CLOSE, _T, _Z, _LOWER_E, _LOWER_F, _LOWER_N, _LOWER_T, _LOWER_Z = b" =[]TZefntz"
 _LOWER_CASE = 0x20
 _POWERS = np.array([float(10**n) for n in range(23)])
 """The powers of ten that a double holds exactly."""
@@ -329,7 +329,7 @@ def _zone(data: Any, at: int, end: int) -> tuple[bool, int]:
             if not 0 <= part <= 59:
                 break
             at, seconds = at + colon + 2, seconds + part * unit
-    elif sign != _Z:
+    elif sign != _Z and sign != _LOWER_Z:
         return False, 0
     if at < end:
         if end - at < 3 or byte_at(data, at) != _OPEN or byte_at(data, end - 1) != _CLOSE:
@@ -345,7 +345,8 @@ def _timestamp(data: Any, at: int, end: int) -> tuple[int, int]:
     """Return the state and the microseconds of a text, by the grammar of `moments.moment`."""
     day, separator = _day(data, at, end), _peek(data, at + 10, end)
     hour, minute = _digits(data, at + 11, 2, end), _pair_after(data, COLON, at + 13, end)
-    if day == _NO_DAY or (separator != _T and separator != _SPACE) or not 0 <= hour <= 23 or not 0 <= minute <= 59:
+    is_separated = separator == _T or separator == _SPACE or separator == _LOWER_T
+    if day == _NO_DAY or not is_separated or not 0 <= hour <= 23 or not 0 <= minute <= 59:
         return DECLINED, 0
     at, second, nanos = at + 16, 0, 0
     if _peek(data, at, end) == COLON:
