@@ -145,3 +145,18 @@ def test_a_store_can_change_its_address(sandbox, tmp_path):
     attach(box._ledger, box.spec, f"custom:{tmp_path}/", How.ON, "test", "me", box._open)
     box.commit([{"a": 3}])
     assert delivered(tmp_path) == [(1,), (2,), (3,)]
+
+
+def test_attach_succeeds_while_another_destination_is_down(sandbox, tmp_path):
+    def opens(destination, owner):
+        if owner.sink == "two":
+            raise DestinationUnreachable("it is down")
+        return destination.open(owner, "")
+
+    box = sandbox(spec_of(one=tmp_path, two=tmp_path / "two"), deliver=True)
+    box._open = opens
+    detach(box._ledger, "shared", f"custom:{tmp_path}", "test", "me")
+    with pytest.raises(DestinationUnreachable):
+        box.commit([{"a": 1}])
+    result = attach(box._ledger, box.spec, f"custom:{tmp_path}", How.ON, "test", "me", opens)
+    assert "another destination failed: it is down" in result.said and delivered(tmp_path) == [(1,)]

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from datetime import timedelta
-from typing import TYPE_CHECKING, ClassVar
+from typing import ClassVar
 
 from ratchet.destinations.port import Mark, Outside
 from ratchet.sinks.staging import Staging
-
-if TYPE_CHECKING:
-    import pyarrow as pa
 
 Epochs = Collection[tuple[int, int]]
 """Pairs of txid and epoch."""
@@ -36,8 +33,6 @@ class Publisher(Outside, ABC):
 
     MAX_AGE: ClassVar[timedelta | None] = timedelta(days=1)
     """Older uncommitted files are written again, because the table owner's cleanup may be about to delete them."""
-    IS_READABLE: ClassVar[bool] = True
-    """Whether `scan` returns the published rows."""
     CHECKS_ON_PUBLISH: ClassVar[bool] = True
     """Whether `publish` repeats `check`. It cannot if an interrupted call makes published data look lost."""
 
@@ -55,10 +50,6 @@ class Publisher(Outside, ABC):
     @abstractmethod
     def publish(self, at: Mark, to: Mark, staged: Staged) -> bool:
         """Check the files, then atomically add them and move the marker. Return False if the marker is not `at`."""
-
-    @abstractmethod
-    def scan(self, first: int) -> Iterator[pa.RecordBatch]:
-        """Yield the rows of transactions from `first` on, under the sink's column names. Others may be included."""
 
     def sweep(self, finished: Callable[[Epochs], Epochs]) -> int:
         """Delete the staged files of finished epochs, and return the number of attempts that they belonged to.

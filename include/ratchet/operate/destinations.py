@@ -9,7 +9,7 @@ from enum import StrEnum
 from sqlalchemy import Connection, func, update
 
 from ratchet.destinations.port import Mark, Presence, missing_table
-from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, StageMismatch
+from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, RatchetError, StageMismatch
 from ratchet.ledger import history, steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
@@ -197,11 +197,11 @@ def attach(
             _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}", **lost)
         try:
             sent = [] if dry_run else follow(ledger, spec, opens)
-        except (StageMismatch, DestinationRefused, MarkMoved, Fenced) as error:
+        except RatchetError as error:
             with ledger.begin() as conn:
                 now, of = _locked(conn, spec.name, address)
                 has_all = of.step >= (now.step if now else 0)
-                if not has_all:
+                if not has_all and isinstance(error, StageMismatch | DestinationRefused | MarkMoved | Fenced):
                     # Else the line would wait for what does not come. The message may quote a row, and the history is
                     # never erased.
                     why = f"catch-up delivery failed with {error.code}"

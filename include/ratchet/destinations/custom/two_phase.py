@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from hashlib import sha256
 from typing import Any, ClassVar
@@ -29,7 +29,6 @@ class TwoPhasePublisher(Publisher):
 
     MAX_AGE: ClassVar = None
     CHECKS_ON_PUBLISH: ClassVar = False
-    IS_READABLE: ClassVar = False
 
     def __init__(self, instance: Instance):
         self._instance = instance
@@ -51,9 +50,6 @@ class TwoPhasePublisher(Publisher):
 
     def apply(self, at: Mark, to: Mark, change: Change | Puts) -> bool:
         raise AssertionError("the spec allows TwoPhase only as into=")
-
-    def scan(self, first: int) -> Iterator[pa.RecordBatch]:
-        raise AssertionError("IS_READABLE is false")
 
     def staging(self) -> Staging:
         config = self._instance.config

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager
 from typing import ClassVar
-
-import pyarrow as pa
-import pyarrow.parquet as pq
 
 from ratchet.destinations import manifests
 from ratchet.destinations.content import Content
@@ -18,7 +15,6 @@ from ratchet.destinations.files.config import FilesConfig
 from ratchet.destinations.files.log import CorruptRecord, File, HardLinksUnsupported, Layout, Log, Version, txid_of
 from ratchet.destinations.files.staging import FilesStaging
 from ratchet.destinations.manifests import TableLayout
-from ratchet.destinations.partition_paths import partition_values
 from ratchet.destinations.port import Mark, Owner, Undecided, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
@@ -116,19 +112,6 @@ class LoggedFiles(Publisher, ABC):
             obsolete = [attempt for attempt in attempts if (attempt.txid, attempt.epoch) in epochs]
             self._discard(obsolete)
             return len(obsolete)
-
-    def scan(self, first: int) -> Iterator[pa.RecordBatch]:
-        with self._translating_errors():
-            for path in (file.path for file in self.files() if txid_of(file.path) >= first):
-                values = partition_values(path.rpartition("/")[0])
-                # A deleted file shows in the row counts.
-                with suppress(FileNotFoundError), self._volume.open(path) as source, pq.ParquetFile(source) as file:
-                    for batch in file.iter_batches():
-                        for name in self._config.partition_by:
-                            batch = batch.append_column(
-                                name, pa.repeat(pa.scalar(values[name], pa.string()), len(batch))
-                            )
-                        yield batch
 
     def _checked_files(self, newest: Version | None, staged: Staged) -> tuple[Layout | None, list[DataFile]]:
         """Return the layout of the version that would add the staged files, and those files."""
