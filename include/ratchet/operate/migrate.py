@@ -23,10 +23,12 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
+from ratchet.operate import direct_schemas
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
 from ratchet.operate.roles import Granted, check_owner, grant
+from ratchet.protocol.follow import Open
 from ratchet.sinks import catalog, indexes, tables
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
@@ -98,6 +100,7 @@ def migrate(
     dry_run: bool = False,
     tries: int | None = None,
     no_upgrade: str | None = None,
+    opener: Callable[[Pipeline], Open] | None = None,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -111,6 +114,7 @@ def migrate(
 
     An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
     With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
+    `opener` gives access to the tables of direct sinks, whose columns are checked too.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -118,7 +122,8 @@ def migrate(
             with ledger.unchecked().snapshot() as conn:
                 if _revision(conn) in (FORMAT_1, *REVISIONS[:-1]):
                     raise NotMigrated(f"The ledger needs a schema upgrade, and nothing was changed. {no_upgrade}")
-        change = partial(_migrate, specs=specs, pipeline_role=pipeline_role, reader_role=reader_role, who=who, say=say)
+        inspected = direct_schemas.inspect(specs, opener)
+        change = partial(_migrate, specs=specs, inspected=inspected, pipeline_role=pipeline_role, reader_role=reader_role, who=who, say=say)
         done = replace(patiently(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         if done.indexes and not dry_run:
             refused = {each.pipeline for each in done.refused}
@@ -131,6 +136,7 @@ def migrate(
 def _migrate(
     conn: Connection,
     specs: list[Pipeline],
+    inspected: direct_schemas.Inspected,
     pipeline_role: str | None,
     reader_role: str | None,
     who: str,
@@ -152,7 +158,9 @@ def _migrate(
     for spec in specs:
         try:
             with conn.begin_nested():
-                made += _bring(conn, spec, who, say)
+                changes = _bring(conn, spec, who, say)
+                direct_schemas.check(conn, spec, inspected)
+            made += changes
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:
             # Statements about names are the driver's own, and so is what they say.
             cause = getattr(error, "orig", None) or error

@@ -107,7 +107,7 @@ class Sandbox:
         }
         self.spec = spec.model_copy(update=changes)
         """The spec as the sandbox runs it."""
-        migrate(self.url, [self.spec])
+        migrate(self.url, [self.spec], opener=lambda _: self._open)
 
     def commit(self, records: Sequence[object] = ()) -> int:
         """Commit the records, each a value or a Record, as one transaction, and return its txid.
