@@ -53,6 +53,7 @@ def test_rows_are_erased_when_a_person_has_said_why_and_yes(ledger, log, ratchet
         "rows": {"1": 2},
         "head": 1,
         "beyond": 0,
+        "recorded": None,
         "cascaded": {},
         "dry_run": False,
     }

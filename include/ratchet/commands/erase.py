@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
+from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import YES
 from ratchet.commands.progress import progress
 from ratchet.operate.reason import reason_given
@@ -20,15 +20,25 @@ def erase(
     yes: Annotated[bool, YES] = False,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
+    deleted: Annotated[
+        bool, typer.Option("--deleted", help="Record your own deletion from a direct sink, given as _txid=N,N.")
+    ] = False,
 ) -> None:
     """Permanently delete matching committed rows from an Append sink, for example for an erasure request."""
     from ratchet.operate.erase import erase as run
     from ratchet.operate.erase import key_given, lines_of
+    from ratchet.operate.erase_direct import record_deletion
     from ratchet.spec.loading import load_pipeline
 
     spec, why, values = load_pipeline(name), reason_given(reason), key_given(key)
     if not (yes or dry_run):
-        typer.confirm(f"Delete the rows of {sink} with these values in {', '.join(values)}?", abort=True, err=True)
+        question = f"Delete the rows of {sink} with these values in {', '.join(values)}?"
+        typer.confirm(
+            "Permanently rule out replays of these transactions?" if deleted else question, abort=True, err=True
+        )
     with ledger_of_environment() as ledger, progress(f"{spec.name}: erasing") as reporter:
-        result = run(ledger, spec, sink, values, why, who(), reporter.at, dry_run=dry_run)
+        if deleted:
+            result = record_deletion(ledger, spec, sink, values, why, who(), opener(spec), reporter.at, dry_run=dry_run)
+        else:
+            result = run(ledger, spec, sink, values, why, who(), reporter.at, dry_run=dry_run)
     print_done(result, lines_of(result), as_json)

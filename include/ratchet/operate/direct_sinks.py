@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, func, update
 
 from ratchet.errors import IllegalMove
 from ratchet.ledger import steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
-from ratchet.ledger.schema import events, pipelines
+from ratchet.ledger.schema import pipelines
 from ratchet.operate.abandoned_commits import retired_with_commits
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.pause import DETACHED
@@ -83,11 +83,3 @@ def refuse_rebuild(of: DestinationRow) -> IllegalMove:
 def as_lost(commits: list[Transaction], sink: str) -> list[dict[str, object]]:
     """Return the history's record of unpublished commits."""
     return [{"txid": row.txid, "revision": row.revision, "rows": (row.applied or {})[sink]["rows"]} for row in commits]
-
-
-def accepted_losses(conn: Connection, of: DestinationRow) -> dict[int, int]:
-    """Return the latest revision that an operator has given up, by txid."""
-    c = events.c
-    mine = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
-    recorded = conn.execute(select(c.detail[LOST]).where(*mine, c.detail.has_key(LOST)).order_by(c.id)).scalars()
-    return {commit["txid"]: commit["revision"] for commits in recorded for commit in commits}

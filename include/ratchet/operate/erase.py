@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Literal
 
 from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
@@ -17,7 +18,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.operate.naming import TOPIC, key_in_line
-from ratchet.operate.remaining_copies import RemainingCopy, remaining_copies
+from ratchet.operate.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.removed_sinks import removed_sinks
 from ratchet.operate.replay import spans
 from ratchet.protocol import replays
@@ -25,7 +26,7 @@ from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures, layout
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of
-from ratchet.sinks.port import Stretch
+from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import Pipeline
 
@@ -47,12 +48,21 @@ class Erased:
     copies: tuple[RemainingCopy, ...] = ()
     cascaded: dict[str, int] = field(default_factory=dict[str, int])
     """The rows that foreign keys or triggers of an existing table delete, by table."""
+    recorded: Literal["checked", "unchecked"] | None = None
+    """Set by `--deleted`, which deletes nothing. If the store is unchecked, `rows` counts whole transactions."""
 
 
 def lines_of(done: Erased) -> list[str]:
     """What a person reads of it; the values are not repeated."""
     of = f"{done.pipeline}: {done.sink}"
-    if done.rows:
+    if done.recorded == "unchecked":
+        said = [
+            f"{of}: ratchet cannot read this store, so the deletion was not checked; the transactions "
+            "can no longer be revised"
+        ]
+    elif done.recorded and not done.rows:
+        said = [f"{of}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
+    elif done.rows:
         first, last = min(done.rows), max(done.rows)
         of_which = (
             f"transaction {first}"
@@ -62,6 +72,7 @@ def lines_of(done: Erased) -> list[str]:
         number = sum(done.rows.values())
         rows = counted(number, "row")
         verb = "would be" if done.dry_run else "was" if number == 1 else "were"
+        verb += " recorded as" if done.recorded else ""
         said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be revised"]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
@@ -135,21 +146,33 @@ def erase(
         deleted = _deleted_elsewhere(conn, of)
         gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
         cascaded = dict(_deleted_elsewhere(conn, of) - deleted)
-        _check_published(conn, spec.name, gone.keys())
-        steps.clear_refusals(conn, spec.name)
-        # Last, since a begin that revises one of these waits for its row.
-        for txid in sorted(txid for txid in gone if txid > line.pruned):
-            row = read_transaction(conn, spec.name, txid, lock=True)
-            detail = {"why": reason, "sink": of.name, "columns": sorted(key), "rows": gone[txid][0]}
-            history.record(conn, row, who=who, move=MOVE, detail=detail)
-        erasures.note(conn, spec.name, of.table, gone, who, reason)
-        beyond = conn.execute(select(func.count()).select_from(transactions).where(*_under_way(spec.name)))
-        waiting = replays.waiting(conn, spec.name)
-        rows = {txid: rows for txid, (rows, _) in sorted(gone.items())}
-        copies = tuple(remaining_copies(conn, spec, line, of))
-        return Erased(
-            spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, dry_run, copies, cascaded
-        )
+        return replace(record(conn, spec, line, of, key, gone, reason, who), dry_run=dry_run, cascaded=cascaded)
+
+
+def record(
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    of: Sink,
+    key: Mapping[str, str],
+    gone: Mapping[int, erasures.Sum],
+    reason: str,
+    who: str,
+) -> Erased:
+    """Record an erasure in the ledger and its history. The caller has called `lock_rows`."""
+    check_published(conn, spec.name, gone.keys())
+    steps.clear_refusals(conn, spec.name)
+    # Last, since a begin that revises one of these waits for its row.
+    for txid in sorted(txid for txid in gone if txid > line.pruned):
+        row = read_transaction(conn, spec.name, txid, lock=True)
+        detail = {"why": reason, "sink": of.name, "columns": sorted(key), "rows": gone[txid][0]}
+        history.record(conn, row, who=who, move=MOVE, detail=detail)
+    erasures.note(conn, spec.name, of.table, gone, who, reason)
+    beyond = conn.execute(select(func.count()).select_from(transactions).where(*_under_way(spec.name)))
+    waiting = replays.waiting(conn, spec.name)
+    rows = {txid: rows for txid, (rows, _) in sorted(gone.items())}
+    copies = tuple(remaining_copies(conn, spec, line, of))
+    return Erased(spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, copies=copies)
 
 
 def _gone(
@@ -178,7 +201,7 @@ def _deleted_elsewhere(conn: Connection, sink: Kept) -> Counter[str]:
     return Counter({table: rows for table, rows in conn.execute(query, {"schema": schema, "name": name})})
 
 
-def _check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> None:
+def check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> None:
     """Raise IllegalMove if a transaction has unpublished files, whose loss only a replay could repair."""
     for each in steps.destinations_of(conn, pipeline):
         pending = steps.unpublished(conn, pipeline, each.destination, abandoned=False)
@@ -205,8 +228,8 @@ def _sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -
     of = sinks[name]
     if of.is_direct:
         raise SettingsError(
-            f"{spec.name}: the rows of {name} are only in {of.destinations[0].address}, so nothing was erased. Delete "
-            "them there, and do not replay their transactions; `ratchet verify` reports those unless --since is later."
+            f"{spec.name}: the rows of {name} are only in {of.destinations[0].address}, so nothing was erased. "
+            + direct_removal(spec.name, of)
         )
     if not isinstance(of, Kept):
         raise SettingsError(

@@ -123,7 +123,15 @@ def migrate(
                 if _revision(conn) in (FORMAT_1, *REVISIONS[:-1]):
                     raise NotMigrated(f"The ledger needs a schema upgrade, and nothing was changed. {no_upgrade}")
         inspected = direct_schemas.inspect(specs, opener)
-        change = partial(_migrate, specs=specs, inspected=inspected, pipeline_role=pipeline_role, reader_role=reader_role, who=who, say=say)
+        change = partial(
+            _migrate,
+            specs=specs,
+            inspected=inspected,
+            pipeline_role=pipeline_role,
+            reader_role=reader_role,
+            who=who,
+            say=say,
+        )
         done = replace(patiently(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         if done.indexes and not dry_run:
             refused = {each.pipeline for each in done.refused}

@@ -63,6 +63,14 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
     )
 
 
+def direct_removal(pipeline: str, sink: Sink) -> str:
+    """Return the instructions for erasing rows from a direct sink."""
+    return (
+        f"Note the _txid of the rows in {sink.destinations[0].address}, delete them there, and run "
+        f"`ratchet erase {pipeline} {shlex.quote(sink.name)} _txid=N,N --deleted --reason …`."
+    )
+
+
 def _committers(conn: Connection, spec: Pipeline) -> list[str]:
     """Return the functions of the spec's committers, and of removed ones that the history names."""
     function = func.jsonb_extract_path_text(func.jsonb_array_elements(events.c.detail[DETAIL]), "function")
@@ -86,7 +94,7 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
             f"`{erase} _topic=TOPIC _partition=N _offset=N --reason …`."
         )
     if sink.is_direct:
-        return f"Delete the rows in {sink.destinations[0].address}, and do not replay their transactions."
+        return direct_removal(spec.name, sink)
     if isinstance(sink, Kept):
         return f"Run `{erase} COLUMN=VALUE --reason …`."
     return (
@@ -99,13 +107,16 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
     declared = next((each for each in (sink.destinations if sink else ()) if each.address == row.destination), None)
     if sink is None or declared is None:
         removal = "The spec no longer declares it. Delete the rows and their old versions there directly."
+        if row.direct:
+            removal += " To keep a replay from restoring them, run `ratchet erase --deleted` with its old spec."
         return RemainingCopy("destination", row.destination, removal)
     advice = [] if row.is_attached else ["It is detached."]
     command = None
     if sink.name != erased.name:
         advice.append(f"First remove the data from sink {sink.name}.")
     if sink.is_direct:
-        advice.append("Delete the rows there directly.")
+        if steps.unpublished(conn, row.pipeline, row.destination):
+            advice.append("It has unpublished commits, so repeat the deletion after their publication.")
     elif sink.key_columns:
         advice.append("The change is delivered automatically while the destination is attached.")
     elif declared.can_revise:

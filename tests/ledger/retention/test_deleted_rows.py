@@ -6,13 +6,15 @@ from unittest.mock import patch
 
 import pytest
 
-from ratchet import Accumulate, Append, Files
+from ratchet import Accumulate, Append, Committer, Files, TwoPhase
 from ratchet.errors import NotRevisable
 from ratchet.operate import replay
-from ratchet.operate.erase import erase
+from ratchet.operate.erase import erase, lines_of
+from ratchet.operate.erase_direct import record_deletion
 from ratchet.protocol.commit import commit
 
 from .sandbox import AUDIT, COLUMNS, ids_in, records, spec_of
+from .test_previews import RENAMED_FILES, ignore
 
 OLD, NEW = Append("sales.old", columns=COLUMNS), Append("new", columns=COLUMNS)
 
@@ -83,3 +85,16 @@ def test_a_removed_sink_is_listed_and_can_be_erased(sandbox):
         box.replay(1)
     box.deploy(spec_of(OLD))
     assert box.verify() == []
+
+
+@pytest.mark.all
+def test_a_deletion_from_an_unreadable_store_is_recorded_as_unchecked(sandbox, tmp_path):
+    sink = Append("phases", columns=COLUMNS, into=TwoPhase(RENAMED_FILES, str(tmp_path), revisable=True))
+    box = sandbox(sink, committers=[Committer(f"{ignore.__module__}:ignore")])
+    box.commit(records(17, 18))
+    box.deploy(spec_of(sink))
+    for _ in range(2):
+        output = "\n".join(lines_of(record_deletion(box.ledger, box.spec, "phases", {"_txid": "1"}, *AUDIT, box._open)))
+        assert "the deletion was not checked" in output and ":ignore writes" in output
+    with pytest.raises(NotRevisable, match="erased"):
+        box.replay(1)

@@ -90,3 +90,12 @@ def test_a_returning_sink_gets_nothing_that_was_deleted(retired, cause):
     box.attach(lake, How.FROM_HERE)
     box.commit(records(4))
     assert (ids_in(lake), box.verify()) == ([1, 4], [])
+
+
+@pytest.mark.all
+def test_maintenance_frees_a_pipeline_that_an_older_release_resumed(retired):
+    box, _, _ = retired
+    box.query(
+        "update ratchet.pipelines set (paused_behind, paused_by, paused_why, paused_at) = (null, null, null, null)"
+    )
+    assert "never received 2 rows" in box.clean()[0] and box.ids("recent") == []
