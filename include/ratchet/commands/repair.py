@@ -12,7 +12,7 @@ def repair(
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Correct the statistics and file paths of a pipeline's Delta Lake tables."""
+    """Correct the statistics and files that delta-rs mishandles in a pipeline's Delta Lake tables."""
     from ratchet.operate.repair import lines_of
     from ratchet.operate.repair import repair as run
     from ratchet.spec.loading import load_pipeline

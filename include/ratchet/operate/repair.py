@@ -24,7 +24,7 @@ class RepairedTable:
     statistics: bool
     """Whether columns were excluded from data skipping."""
     files: int
-    """The number of data files whose paths were corrected."""
+    """The number of data files whose paths or timestamp encoding were corrected."""
 
 
 @dataclass(frozen=True)
@@ -63,7 +63,7 @@ def lines_of(result: Repaired) -> list[str]:
     lines: list[str] = []
     for table in result.tables:
         parts = ["the data skipping columns"] if table.statistics else []
-        parts += [f"{table.files:,} file path{'s' if table.files > 1 else ''}"] if table.files else []
+        parts += [f"{table.files:,} data file{'s' if table.files > 1 else ''}"] if table.files else []
         outcome = f"{'would correct' if result.dry_run else 'corrected'} {' and '.join(parts)}"
         lines.append(f"{table.destination}: {outcome if parts else 'the log needs no correction'}")
     return [*lines, f"Rows were not checked. Run `ratchet verify {result.pipeline} --destinations` to find duplicates."]

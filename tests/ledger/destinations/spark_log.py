@@ -1,4 +1,4 @@
-"""Compacts a Delta table without Spark, but with the paths and statistics that Spark's OPTIMIZE logs."""
+"""Compacts a Delta table without Spark, but with the paths, statistics and INT96 timestamps of Spark's OPTIMIZE."""
 
 from __future__ import annotations
 
@@ -43,8 +43,10 @@ def compact_like_spark(location: str, options: dict[str, str] | None = None) -> 
         partition, content = dict(values), io.BytesIO()
         schema = pa.schema([field for field in pa.schema(table.schema().to_arrow()) if field.name not in partition])
         sources = [pa.BufferReader(bytes(storage.get(unquote(path)).bytes())) for path in paths]
-        rows = pa.concat_tables(pq.read_table(source, schema=schema) for source in sources)
-        pq.write_table(rows, content)
+        rows = pa.concat_tables(
+            pq.read_table(source, schema=schema, coerce_int96_timestamp_unit="us") for source in sources
+        )
+        pq.write_table(rows, content, use_deprecated_int96_timestamps=True, store_schema=False)
         path = f"{directory_of(partition)}part-00000-{uuid4()}.c000.snappy.parquet"
         storage.put(path, content.getvalue())
         common = {"partitionValues": partition, "dataChange": False}

@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 from deltalake.transaction import AddAction
 
 from ratchet.destinations.delta_lake import log as delta_log
-from ratchet.destinations.delta_lake import paths
+from ratchet.destinations.delta_lake import relocation
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach, detach
@@ -24,7 +24,7 @@ from .keyed_places import Keyed, Place, row
 from .lakes import LakeOf, Where
 from .spark_log import compact_like_spark
 
-NAMES = ["Zoë", "東京 50%", "a+b/c=é~", "🙂", "plain", None]
+NAMES = ["Zoë", "𠮷田 50%", "a+b/c=é~", "🙂", "plain", None]
 in_directory = pytest.mark.parametrize("where", ["directory"], indirect=True)
 
 
@@ -74,7 +74,7 @@ def test_encode_agrees_with_delta_rs(tmp_path):
     table = DeltaTable.create(tmp_path, pa.schema([("a", pa.int64())]))
     path = "b=" + "".join(map(chr, range(1, 256))) + "🙂"
     table.create_write_transaction([AddAction(path, 1, {}, 0, True, "{}")], "append", table.schema())
-    assert pa.table(DeltaTable(tmp_path).get_add_actions())["path"].to_pylist() == [paths.encode(path)]
+    assert pa.table(DeltaTable(tmp_path).get_add_actions())["path"].to_pylist() == [relocation.encode(path)]
 
 
 def test_direct_replay(direct, where):

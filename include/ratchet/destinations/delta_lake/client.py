@@ -23,8 +23,9 @@ from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundErr
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.delta_lake import paths
+from ratchet.destinations.delta_lake import int96, relocation
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
+from ratchet.destinations.delta_lake.files import all_files, of_transaction, with_foreign_rows
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.partition_paths import NULL_PARTITION
@@ -42,6 +43,8 @@ PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 _UNTESTED_FEATURES = {"deletionVectors"}
 _ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
+_CONVERSIONS = 32
+"""The maximum number of files to convert in one commit, so that a task that times out has still made progress."""
 T = TypeVar("T")
 _WriteFunction = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
 """Writes rows as one table version. The flag states whether the table has exactly their columns."""
@@ -119,18 +122,16 @@ class DeltaLakeClient(Outside):
         with self._translating_errors():
             table = self._existing_table()
             statistics = corrected_stats_columns(table, pa.schema([])) is not None
-            files = len(paths.unremovable(table) | paths.uncompactable(table))
+            misnamed = relocation.unremovable(table) | relocation.uncompactable(table)
+            files = len(misnamed | self._overflowing(table, all_files(table)))
             while not dry_run and retry_conflicts(self._repair_once):
                 pass
             return statistics, files
 
     def _repair_once(self) -> bool:
-        """Make one correction, and return whether another may be needed."""
+        """Make one correction, and return whether there was any to make."""
         table = self._existing_table()
-        if self._correct_statistics(table, ()):
-            return True
-        self._relocate(table, paths.unremovable(table) | paths.uncompactable(table))
-        return False
+        return self._correct_statistics(table, ()) or self._relocate(table, all_files(table), tildes=True)
 
     def _start(self, mark: Mark) -> None:
         table = self._ensure_table()
@@ -143,11 +144,7 @@ class DeltaLakeClient(Outside):
             return False
         if isinstance(change, Puts):
             self._check_merge_support(table)
-        removes_files = isinstance(change, Puts) or change.replaces
-        if change.trial is None and (
-            self._correct_statistics(table, change.columns)
-            or (removes_files and self._relocate(table, paths.unremovable(table)))
-        ):
+        if change.trial is None and self._prepare_for(table, change):
             return self._apply(at, to, change)
         if isinstance(change, Puts):
             return self._write(table, at, to, change, self._merge) and self._ensure_mark(at, to)
@@ -160,10 +157,20 @@ class DeltaLakeClient(Outside):
             return False
         if content is None:
             return self._set_mark(table, at, to)
-        if self._correct_statistics(table, content.columns) or self._relocate(table, paths.unremovable(table)):
+        if self._correct_statistics(table, content.columns):
+            return self._restart(at, to, content)
+        if self._relocate(table, with_foreign_rows(all_files(table))):
             return self._restart(at, to, content)
         # Rows that users inserted have no txid, and are kept.
         return self._write(table, at, to, content, partial(_write_rows, predicate="_txid is not null"))
+
+    def _prepare_for(self, table: DeltaTable, change: Change | Puts) -> bool:
+        """Make one correction that the change needs, and return whether there was any to make."""
+        if self._correct_statistics(table, change.columns):
+            return True
+        if isinstance(change, Puts):
+            return self._relocate(table, all_files(table))
+        return change.replaces and self._relocate(table, of_transaction(all_files(table), change.txid))
 
     def _correct_statistics(
         self, table: DeltaTable, columns: tuple[Column, ...], new_statistics: Sequence[str] = ()
@@ -185,18 +192,26 @@ class DeltaLakeClient(Outside):
             self._handle_failed_commit(version, mark, error)
         return True
 
-    def _relocate(self, table: DeltaTable, logged_paths: set[str]) -> bool:
-        """Give the files names that delta-rs handles, and return whether that took a commit, which outdates `table`."""
-        if not logged_paths:
+    def _relocate(self, table: DeltaTable, rewritten: pa.Table | None = None, *, tildes: bool = False) -> bool:
+        """Replace files that delta-rs mishandles, and return whether that took a commit, which outdates `table`.
+
+        `rewritten` has the files whose rows delta-rs may copy. `tildes` includes those that only its OPTIMIZE fails on.
+        """
+        paths = relocation.unremovable(table) | (relocation.uncompactable(table) if tildes else set())
+        overflowing = set() if rewritten is None else set(sorted(self._overflowing(table, rewritten))[:_CONVERSIONS])
+        if not paths and not overflowing:
             return False
-        if unknown := sorted({*(table.protocol().writer_features or ())} - paths.FEATURES):
+        if unknown := sorted({*(table.protocol().writer_features or ())} - relocation.FEATURES):
             raise DestinationRefused(
                 f"{self._where} uses {', '.join(unknown)}, which ratchet does not support; no rows were changed. Drop "
                 "that feature from the table."
             )
-        if not paths.relocate(table, self._volume, logged_paths):
+        if not relocation.relocate(table, self._volume, paths, overflowing):
             raise ConcurrentChange(f"{self._where}: another writer changed the table concurrently. Try again.")
         return True
+
+    def _overflowing(self, table: DeltaTable, files: pa.Table) -> set[str]:
+        return int96.overflowing(files, pa.schema(table.schema().to_arrow()), self._volume)
 
     @cached_property
     def _volume(self) -> Directory | Bucket:

@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow.parquet as pq
 from deltalake import DeltaTable
 
+from ratchet.destinations.delta_lake.staging import to_json
 from ratchet.destinations.storage.volume import Bucket, Directory
 
 Action = dict[str, Any]
@@ -37,7 +38,7 @@ def checkpointed_adds(table: DeltaTable, volume: Directory | Bucket, paths: Coll
 
 def commit(volume: Directory | Bucket, version: int, actions: Sequence[Action]) -> bool:
     """Write a version. Return False if it exists, which after a repeated request may be through this very call."""
-    content = "".join(json.dumps(action, separators=(",", ":")) + "\n" for action in actions)
+    content = "".join(to_json(action) + "\n" for action in actions)
     return volume.put_if_absent(_path(version, "json"), content.encode())
 
 

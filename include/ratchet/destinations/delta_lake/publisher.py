@@ -26,9 +26,9 @@ from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, RemoveAction
 
 from ratchet.destinations import manifests
-from ratchet.destinations.delta_lake import paths
 from ratchet.destinations.delta_lake.client import ConcurrentChange, DeltaLakeClient, retry_conflicts
-from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, DeltaStaging, statistics_of
+from ratchet.destinations.delta_lake.files import all_files, of_transaction
+from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, DeltaStaging, statistics_of, to_json
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.manifests import TableLayout
 from ratchet.destinations.port import Mark
@@ -105,11 +105,11 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         if table is None or self._mark(table) != at:
             return False
         files, now = self._checked_files(table, staged), time.time_ns() // 1_000_000
-        if staged.replaces and self._relocate(table, paths.unremovable(table)):
+        if staged.replaces and self._relocate(table):
             return self._publish(at, to, staged)
         removed, rewritten = self._without(table, staged.txid, now) if staged.replaces else ([], [])
         added = [
-            AddAction(file.path, file.bytes, file.metadata["partition"], now, True, file.metadata["stats"])
+            AddAction(file.path, file.bytes, file.metadata["partition"], now, True, _statistics(file))
             for file in (*files, *rewritten)
         ]
         if self._correct_statistics(table, (), [action.stats for action in added]):
@@ -168,15 +168,16 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         """Return the removal of each current file with rows of the transaction, and files with their other rows."""
         removed, rewritten = list[RemoveAction](), list[DataFile]()
         schema = pa.schema(table.schema().to_arrow())
-        actions = pa.table(table.get_add_actions())
-        # The bounds of other columns can be outside the range of Python's types.
-        txids = _only(actions.flatten(), f"min.{TXID.name}", f"max.{TXID.name}", "path")
-        for action, bounds in zip(_only(actions, "path", "size_bytes", "partition"), txids, strict=True):
-            path, partition = unquote(action["path"]), _as_logged(action.get("partition") or {})
-            lowest, highest = (_bound(path, bounds, side) for side in ("min", "max"))
-            if lowest is not None and highest is not None and not lowest <= txid <= highest:
+        files, columns = of_transaction(all_files(table), txid), table.metadata().partition_columns
+        if not files.num_rows:
+            return [], []
+        for action in files.select(["path", "size_bytes", *(f"partition.{name}" for name in columns)]).to_pylist():
+            path = unquote(action["path"])
+            partition = _as_logged({name: action[f"partition.{name}"] for name in columns})
+            direct = WRITTEN_FOR.search(path)
+            if direct and int(direct[1]) != txid:
                 continue
-            if not WRITTEN_FOR.search(path):
+            if not direct:
                 has_rows, remainder = self._rewrite(path, partition, txid, schema)
                 if not has_rows:
                     continue
@@ -211,15 +212,9 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
                 return True, [target.finish()]
 
 
-def _only(actions: pa.Table, *names: str) -> list[dict[str, Any]]:
-    """Return the rows with those of the named columns that exist."""
-    return actions.select([name for name in names if name in actions.column_names]).to_pylist()
-
-
-def _bound(path: str, bounds: dict[str, Any], side: str) -> int | None:
-    """Return a file's lowest or highest txid, if its name or the log has it."""
-    direct = WRITTEN_FOR.search(path)
-    return int(direct[1]) if direct else bounds.get(f"{side}.{TXID.name}")
+def _statistics(file: DataFile) -> str:
+    # The manifest may come from an earlier release, which escaped non-ASCII characters.
+    return to_json(json.loads(file.metadata["stats"]))
 
 
 def _as_logged(partition: dict[str, Any]) -> dict[str, str | None]:

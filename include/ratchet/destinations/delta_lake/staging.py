@@ -53,6 +53,11 @@ def without_tildes(directory: str) -> str:
     return encoded if encoded == directory or len(encoded.encode()) <= NAME_BYTES else ""
 
 
+def to_json(value: object) -> str:
+    """Serialize for the log. delta-rs and DuckDB misread some escaped surrogate pairs, such as that of 𠮷."""
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+
+
 def _describe(directory: str, footer: pq.FileMetaData) -> dict[str, Any]:
     return {"partition": partition_values(directory), "stats": statistics_of(footer)}
 
@@ -70,7 +75,7 @@ def statistics_of(footer: pq.FileMetaData) -> str:
         filled = [chunk for chunk in chunks if chunk.num_values]
         if filled and all(chunk.has_min_max for chunk in filled) and (bounds := _bounds(types[name], filled)):
             lowest[name], highest[name] = bounds
-    return json.dumps({"numRecords": footer.num_rows, "minValues": lowest, "maxValues": highest, "nullCount": nulls})
+    return to_json({"numRecords": footer.num_rows, "minValues": lowest, "maxValues": highest, "nullCount": nulls})
 
 
 def _bounds(kind: pa.DataType, chunks: list[pq.Statistics]) -> tuple[object, object] | None:

@@ -18,9 +18,13 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from deltalake import DeltaTable
 
+from ratchet.destinations.delta_lake.files import all_files
+
 STATS_COLUMNS = "delta.dataSkippingStatsColumns"
 _INDEXED_COLUMNS, _INDEXED_BY_DEFAULT = "delta.dataSkippingNumIndexedCols", 32
 _ENTRY = re.compile(r"(?:`[^`]*`|[^,`])+")
+_MISREAD = "[\U00010000-\U0001efff\U000d0000-\U000dffff\U000f0000-\U000fffff]"
+"""Earlier direct writes escaped their bounds, and readers decode planes 2, 14 and 16 as these rare characters."""
 
 
 def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statistics: Iterable[str] = ()) -> str | None:
@@ -31,8 +35,9 @@ def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statisti
     metadata, schema = table.metadata(), pa.schema(table.schema().to_arrow())
     types = {field.name: field.type for field in (*schema, *incoming) if field.name not in metadata.partition_columns}
     bounded = {name for name, kind in types.items() if _has_usable_bounds(kind)}
-    files = pa.table(table.get_add_actions())
+    files = all_files(table)
     lacking = {*_lacking_in_table(files, bounded), *_lacking_in_new_files(new_statistics, bounded)}
+    lacking.update(name for name in bounded if types[name] == pa.string() and _may_be_misread(files, name))
     if files.num_rows:
         lacking |= bounded - {*schema.names}
     unsafe = {name.casefold() for name in lacking}
@@ -50,15 +55,18 @@ def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statisti
 
 def _lacking_in_table(files: pa.Table, columns: set[str]) -> Iterator[str]:
     """Yield the columns for which a file with statistics has no bounds, unless it is known to have only nulls."""
-    files = files.flatten()
     rows, available = files["num_records"], set(files.column_names)
     for name in columns:
         if {f"min.{name}", f"max.{name}", f"null_count.{name}"} <= available:
             has_values = pc.less(files[f"null_count.{name}"].fill_null(0), rows)
-            if pc.any(
-                pc.and_(has_values, pc.or_(files[f"min.{name}"].is_null(), files[f"max.{name}"].is_null()))
-            ).as_py():
+            lacks_bound = pc.or_(files[f"min.{name}"].is_null(), files[f"max.{name}"].is_null())
+            if pc.any(pc.and_(has_values, lacks_bound)).as_py():
                 yield name
+
+
+def _may_be_misread(files: pa.Table, name: str) -> bool:
+    bound = f"max.{name}"
+    return bound in files.column_names and bool(pc.any(pc.match_substring_regex(files[bound], _MISREAD)).as_py())
 
 
 def _lacking_in_new_files(statistics: Iterable[str], columns: set[str]) -> Iterator[str]:

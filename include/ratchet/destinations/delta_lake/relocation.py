@@ -1,4 +1,4 @@
-"""Gives new names to the data files whose paths delta-rs mishandles.
+"""Replaces the data files that delta-rs mishandles with copies.
 
 A removal takes effect only if its path is spelled exactly like that of the add. Spark logs `b=Zoë/` literally, while
 delta-rs logs its removal as `b=Zo%C3%AB/`, so the file would stay beside its replacement.
@@ -14,10 +14,10 @@ from functools import partial
 from secrets import token_hex
 from urllib.parse import quote, unquote
 
-import pyarrow as pa
 from deltalake import DeltaTable
 
-from ratchet.destinations.delta_lake import log
+from ratchet.destinations.delta_lake import int96, log
+from ratchet.destinations.delta_lake.files import all_files
 from ratchet.destinations.delta_lake.log import Action
 from ratchet.destinations.delta_lake.staging import without_tildes
 from ratchet.destinations.storage.volume import Bucket, Directory, concurrently
@@ -44,21 +44,24 @@ def uncompactable(table: DeltaTable) -> set[str]:
     return {path for path in _logged_paths(table) if "~" in path}
 
 
-def relocate(table: DeltaTable, volume: Directory | Bucket, paths: Collection[str]) -> bool:
+def relocate(table: DeltaTable, volume: Directory | Bucket, paths: set[str], overflowing: set[str]) -> bool:
     """Replace files with copies in one commit, and return False if the table has a newer version.
 
-    A file that delta-rs has already replaced is only removed. The copies of a failed commit are left to VACUUM.
+    The timestamps of the `overflowing` files are converted. A file that delta-rs has already replaced is only removed.
+    The copies of a failed commit are left to VACUUM.
     """
-    adds, replaced = _history(table, volume, paths)
+    adds, replaced = _history(table, volume, paths | overflowing)
     now = time.time_ns() // 1_000_000
-    copies = concurrently(partial(_copy, volume, now), [add for add in adds if add["path"] not in replaced], volume)
+    kept, copy = [add for add in adds if add["path"] not in replaced], partial(_copy, volume, now)
+    copies = concurrently(copy, [add for add in kept if add["path"] not in overflowing], volume)
+    copies += [copy(add, converts=True) for add in kept if add["path"] in overflowing]
     info = {"timestamp": now, "operation": "RELOCATE", "operationParameters": {}, "engineInfo": "ratchet"}
     actions = [{"commitInfo": info}, *({"remove": _removal(add, now)} for add in adds), *({"add": c} for c in copies)]
     return log.commit(volume, table.version() + 1, actions)
 
 
 def _logged_paths(table: DeltaTable) -> list[str]:
-    return pa.table(table.get_add_actions())["path"].to_pylist()
+    return all_files(table)["path"].to_pylist()
 
 
 def _history(table: DeltaTable, volume: Directory | Bucket, paths: Collection[str]) -> tuple[list[Action], set[str]]:
@@ -90,10 +93,13 @@ def _removed_by(actions: list[Action]) -> set[str]:
     return {removal["path"] for removal in removals if is_delivery or not removal["dataChange"]}
 
 
-def _copy(volume: Directory | Bucket, now: int, add: Action) -> Action:
+def _copy(volume: Directory | Bucket, now: int, add: Action, *, converts: bool = False) -> Action:
     source = unquote(add["path"])
     target = f"{without_tildes(source.rpartition('/')[0])}/part-{token_hex(16)}.parquet".lstrip("/")
-    volume.copy(source, target)
+    if converts:
+        add = {**add, "size": int96.convert(volume, source, target)}
+    else:
+        volume.copy(source, target)
     return {**add, "path": encode(target), "modificationTime": now, "dataChange": False}
 
 
