@@ -183,6 +183,6 @@ def started_spark(directory: Path) -> Iterator[Spark]:
         session.sparkContext().setLogLevel("WARN")
         yield Spark(session)
     finally:
-        gateway.close()
+        gateway.shutdown()
         process.kill()
         process.wait()

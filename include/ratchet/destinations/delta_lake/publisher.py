@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Iterator
 from contextlib import ExitStack
 from functools import partial
 from secrets import token_hex
@@ -21,7 +20,7 @@ from urllib.parse import unquote
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
-from deltalake import CommitProperties, DeltaTable, QueryBuilder, Schema
+from deltalake import CommitProperties, DeltaTable, Schema
 from deltalake.exceptions import CommitFailedError
 from deltalake.transaction import AddAction, RemoveAction
 
@@ -74,15 +73,6 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
     def publish(self, at: Mark, to: Mark, staged: Staged) -> bool:
         with self._translating_errors():
             return retry_conflicts(partial(self._publish, at, to, staged))
-
-    def scan(self, first: int) -> Iterator[pa.RecordBatch]:
-        with self._translating_errors():
-            query = f"select * from sink where _txid >= {first:d}"  # noqa: S608 (a number)
-            table = self._existing_table()
-            # The query engine returns string views, which few of Arrow's functions accept.
-            schema = pa.schema(table.schema().to_arrow())
-            for batch in QueryBuilder().register("sink", table).execute(query):
-                yield pa.record_batch(batch).select(schema.names).cast(schema)
 
     def _with_columns(self) -> DeltaTable:
         """Return the table, after a commit that adds the sink's missing columns if there are any."""

@@ -6,21 +6,17 @@ and the commit asserts that the schema and the spec have not changed since.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import suppress
 
-import pyarrow as pa
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.rest.auth import AUTH_MANAGER
 from pyiceberg.exceptions import CommitFailedException
-from pyiceberg.expressions import GreaterThanOrEqual
 from pyiceberg.table import Table
 from pyiceberg.table.metadata import TableMetadata
 
 from ratchet.destinations import manifests
 from ratchet.destinations.direct import Publisher, Staged
 from ratchet.destinations.iceberg.client import ATTEMPTS, IcebergClient, SingleAttempt
-from ratchet.destinations.iceberg.config import PARTITION
 from ratchet.destinations.iceberg.deletes import TransactionDeletion
 from ratchet.destinations.iceberg.login import CatalogLogin
 from ratchet.destinations.iceberg.marks import read_mark
@@ -31,7 +27,6 @@ from ratchet.destinations.port import Mark
 from ratchet.destinations.storage.writers import DataFile
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.staging import Staging
-from ratchet.sinks.types import TXID
 
 _CATALOG_SECRETS = "uri", "credential", "token"
 """Properties that workers need only if the catalog signs their requests."""
@@ -77,12 +72,6 @@ class IcebergPublisher(IcebergClient, Publisher):
                 manifests.after_publishing(volume, staged, files, self._where)
                 return True
             raise self._conflict()
-
-    def scan(self, first: int) -> Iterator[pa.RecordBatch]:
-        with self._translating_errors():
-            since = GreaterThanOrEqual(TXID.name, first)  # pyright: ignore[reportCallIssue]
-            for batch in self._existing_table().scan(since).to_arrow_batch_reader():
-                yield batch.rename_columns({PARTITION: "_partition"})
 
     def _existing_table(self) -> Table:
         table = self._table()
