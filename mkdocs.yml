@@ -63,6 +63,7 @@ nav:
       - operations/runbook.md
       - operations/replay.md
       - operations/retention.md
+      - operations/repair-delta.md
       - operations/upgrade.md
   - Reference:
       - reference/commands.md

@@ -207,7 +207,10 @@ class DeltaLakeClient(Outside):
                 "that feature from the table."
             )
         if not relocation.relocate(table, self._volume, paths, overflowing):
-            raise ConcurrentChange(f"{self._where}: another writer changed the table concurrently. Try again.")
+            raise ConcurrentChange(
+                f"{self._where}: another writer committed while data files were being copied. If this persists, pause "
+                f"the pipeline and the table's other writers, and run `ratchet repair {self._owner.pipeline}`."
+            )
         return True
 
     def _overflowing(self, table: DeltaTable, files: pa.Table) -> set[str]:
