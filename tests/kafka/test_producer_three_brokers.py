@@ -11,6 +11,7 @@ import pytest
 
 from ratchet.dev.stack import Stack
 from ratchet.source.kafka import Kafka
+from ratchet.source.wire import Connection
 from tests.source.topics import make_topic
 from tests.spark.test_three_brokers import BROKERS, state
 from tests.until import until
@@ -29,6 +30,30 @@ def cluster(scratch: Path) -> Iterator[Stack]:
 
 def wait_for_replicas(client: Kafka, topic: str) -> None:
     until("every replica is in sync", lambda: all(len(isr) == 3 for _, isr in state(client, topic).values()), 90)
+
+
+def test_a_frozen_leader_is_not_asked_for_metadata(cluster, monkeypatch):
+    monkeypatch.setattr("ratchet.destinations.kafka.producer.ANSWER_SECONDS", 90)
+    layout, asked = Connection.layout, []
+    with Kafka(cluster.kafka) as client:
+        until("all three brokers have joined", lambda: len(client.admin.describe_cluster()["brokers"]) == 3, 90)
+        topic = make_topic(cluster.kafka, 1, replicas=3)
+        wait_for_replicas(client, topic)
+        node, _ = state(client, topic)[0]
+        (leader,) = (each for each in client.admin.describe_cluster()["brokers"] if each["broker_id"] == node)
+        with transaction(cluster.kafka | {"bootstrap.servers": f"localhost:{leader['port']}"}, topic) as sender:
+            sender.put(topic, b"before", b"key")
+            monkeypatch.setattr(Connection, "layout", lambda c, names: asked.append(c.address.port) or layout(c, names))
+            pid = cluster.pids()[BROKERS[node]]
+            os.kill(pid, signal.SIGSTOP)
+            try:
+                sender.put(topic, b"after", b"key")
+                sender.commit()
+            finally:
+                os.kill(pid, signal.SIGCONT)
+        assert asked and leader["port"] not in asked
+        wait_for_replicas(client, topic)
+    until("the commit is visible", lambda: [r[2] for r in committed(cluster.kafka, topic)] == [b"before", b"after"], 60)
 
 
 @pytest.mark.invariant("I1")

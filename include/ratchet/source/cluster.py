@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from time import monotonic
 from typing import Any
 
 from ratchet.source.wire import Address, Connection, Layout, Lost
@@ -20,6 +21,7 @@ class Cluster:
         self._first = [_address(server) for server in settings["bootstrap_servers"]]
         self._brokers: dict[int, Address] = {}
         self._asked: Connection | None = None
+        self._failed_at: dict[Address, float] = {}
 
     @property
     def servers(self) -> str:
@@ -28,23 +30,32 @@ class Cluster:
 
     def layout(self, topics: Sequence[str]) -> Layout:
         """Leaders and topic ids of these topics, from the first broker that answers. Raises Lost if none does."""
-        try:
-            if self._asked is not None:
-                return self._remember(self._asked.layout(topics))
-        except Lost:
-            self.close()
+        if (asked := self._asked) is not None:
+            try:
+                return self._remember(asked.layout(topics))
+            except Lost:
+                self.report_failure(asked.address)
         # Any of the brokers may have died: the ones that are known from before may be there still.
-        addresses = list({*self._first, *self._brokers.values()})
-        random.shuffle(addresses)
         failures: list[str] = []
-        for address in addresses:
+        for address in self.by_preference({*self._first, *self._brokers.values()}):
             try:
                 self._asked = Connection(address, self._settings)
                 return self._remember(self._asked.layout(topics))
             except Lost as error:
-                self.close()
+                self.report_failure(address)
                 failures.append(str(error))
         raise Lost("; ".join(failures))
+
+    def report_failure(self, address: Address) -> None:
+        """Ask this broker last from now on, because a frozen one costs a whole timeout each time."""
+        self._failed_at[address] = monotonic()
+        # The open connection may lead to the same broker under its bootstrap name.
+        self.close()
+
+    def by_preference(self, addresses: Iterable[Address]) -> list[Address]:
+        """Order addresses: advertised ones, then bootstrap names, then failed ones with the latest failure last."""
+        advertised = set(self._brokers.values())
+        return sorted(addresses, key=lambda a: (self._failed_at.get(a, 0), a not in advertised, random.random()))
 
     def connect(self, node: int) -> Connection:
         """A new connection to a broker of the last layout. Raises Lost."""

@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import random
 from collections.abc import Mapping
 from typing import Any
 
@@ -48,7 +47,11 @@ class Brokers:
 
     def connect(self, address: Address) -> ProducerConnection:
         """Open a connection, which the caller closes."""
-        return ProducerConnection(address, self._settings)
+        try:
+            return ProducerConnection(address, self._settings)
+        except Lost:
+            self.report_failure(address)
+            raise
 
     def coordinator(self) -> ProducerConnection:
         """Return the connection to the transaction coordinator."""
@@ -56,26 +59,34 @@ class Brokers:
             addresses = list(self._metadata().brokers.values())
             if not addresses:
                 raise Lost("no broker has joined the cluster")
-            self._coordinator = self.connect(random.choice(addresses))
+            self._coordinator = self.connect(self._cluster.by_preference(addresses)[0])
             try:
                 address = self._coordinator.find_coordinator(self._id)
-            except BaseException:
-                self.forget_coordinator()
+            except BaseException as error:
+                self.forget_coordinator(failed=isinstance(error, Lost))
                 raise
             if address != self._coordinator.address:
                 self.forget_coordinator()
                 self._coordinator = self.connect(address)
         return self._coordinator
 
+    def report_failure(self, address: Address) -> None:
+        """Prefer other brokers for metadata, and stop assuming that this one is the coordinator."""
+        self._cluster.report_failure(address)
+        if self._coordinator is not None and self._coordinator.address == address:
+            self.forget_coordinator()
+
     def forget(self) -> None:
         """Read the metadata again when it is next needed."""
         self._layout = None
 
-    def forget_coordinator(self) -> None:
-        """Look for the coordinator again when it is next needed."""
+    def forget_coordinator(self, *, failed: bool = False) -> None:
+        """Look for the coordinator again when it is next needed. `failed` says that it did not respond."""
         coordinator, self._coordinator = self._coordinator, None
         if coordinator is not None:
             coordinator.close()
+            if failed:
+                self._cluster.report_failure(coordinator.address)
 
     def close(self) -> None:
         """Close the connections for metadata and to the coordinator."""

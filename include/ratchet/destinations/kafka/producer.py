@@ -144,10 +144,11 @@ class TransactionalProducer:
 
     def abort(self) -> None:
         """Abort the transaction. If that fails, a later producer or the brokers will abort it."""
-        # A batch that arrives after the abort would open a transaction that nobody ends. A new epoch rejects it.
-        if self._queue.settle():
-            with suppress(BrokerResponseError, RatchetError, _TimedOut):
-                self._end(commit=False)
+        # The heartbeat's own failure may be the reason for the abort.
+        self._heartbeat = None
+        with suppress(BrokerResponseError, RatchetError, _TimedOut):
+            self._resolve_batches_in_doubt()
+            self._end(commit=False)
         self._in_transaction.clear()
 
     def close(self) -> None:
@@ -166,6 +167,20 @@ class TransactionalProducer:
             partition = TopicPartition(topic, batch.partition)
             self._queue.add(partition, batch.seal(self._identity, self._sequences[partition]), batch.longest_value)
             self._sequences[partition] += batch.count
+
+    def _resolve_batches_in_doubt(self) -> None:
+        """Repeat each unanswered batch until its leader answers, after which a late copy is only a duplicate.
+
+        A batch that first arrived after the abort would open a transaction that nobody ends. Raising the epoch with
+        InitProducerId (KIP-360) is unsafe: the coordinator aborts an open transaction without comparing epochs, so a
+        stale producer would fence its successor.
+        """
+        self._queue.settle()
+        while self._queue.size:
+            try:
+                self._wait(0)
+            except BatchRejected:
+                self._queue.settle()
 
     def _end(self, *, commit: bool) -> None:
         if self._in_transaction:
@@ -191,7 +206,7 @@ class TransactionalProducer:
                     raise
                 if not isinstance(error, client_errors.ConcurrentTransactionsError):
                     self._brokers.forget()
-                    self._brokers.forget_coordinator()
+                    self._brokers.forget_coordinator(failed=isinstance(error, Lost))
                 self._keep_waiting(since, error)
             sleep(backoff)
             backoff = min(2 * backoff, _MAX_BACKOFF_SECONDS)

@@ -9,7 +9,7 @@ repeats the same bytes, so the leader recognizes a duplicate by its sequence num
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from dataclasses import dataclass
 from selectors import EVENT_READ, DefaultSelector
 from time import monotonic, sleep
@@ -54,8 +54,8 @@ class SendQueue:
         self._connections: dict[Address, ProducerConnection] = {}
         self._in_flight: dict[Address, _Request] = {}
         self._paused_until: dict[Address, float] = {}
-        self._in_doubt: set[TopicPartition] = set()
-        """The partitions whose first batch was sent without a response, so that a broker may still append it."""
+        self._in_doubt = Counter[TopicPartition]()
+        """The copies of each partition's first batch that got no response, and that a broker may still append."""
         self.size = 0
         """The bytes that have not been acknowledged."""
         self.progress_at = 0.0
@@ -79,16 +79,18 @@ class SendQueue:
             sleep(_BACKOFF_SECONDS)
         self._dispatch()
 
-    def settle(self) -> bool:
-        """Wait for the requests in flight, and drop all batches. Return whether no batch can still be appended."""
+    def settle(self) -> None:
+        """Wait for the requests in flight, and drop all batches except those that a broker may still append."""
         while self._in_flight:
             try:
                 self._collect(1)
             except BatchRejected:
                 continue
-        self._queues.clear()
-        self.size = 0
-        return not self._in_doubt
+        self._queues = {each: deque([queue[0]]) for each, queue in self._queues.items() if self._in_doubt[each]}
+        self.size = sum(len(queue[0].data) for queue in self._queues.values())
+        # An interrupt may have left a connection in the middle of a request.
+        self.close()
+        self._connections.clear()
 
     def close(self) -> None:
         """Close the connections to the leaders."""
@@ -107,7 +109,7 @@ class SendQueue:
             try:
                 if address not in self._connections:
                     self._connections[address] = self._brokers.connect(address)
-                self._in_doubt.update(batches)
+                self._in_doubt.update(batches.keys())
                 self._connections[address].produce(self._id, batches)
                 self._in_flight[address] = _Request(list(batches), monotonic())
             except Lost as error:
@@ -149,7 +151,7 @@ class SendQueue:
         except Lost as error:
             self._disconnect(address, error)
             return
-        self._in_doubt.difference_update(request.partitions)
+        self._in_doubt.subtract(request.partitions)
         if response.throttled:
             self._paused_until[address] = monotonic() + response.throttled
             self.progress_at = max(self.progress_at, self._paused_until[address])
@@ -160,9 +162,11 @@ class SendQueue:
             elif is_transient(error):
                 self._retry_later(error, address)
             else:
+                del self._in_doubt[partition]
                 raise BatchRejected(error, self._queues[partition][0].longest_value)
 
     def _acknowledge(self, partition: TopicPartition) -> None:
+        del self._in_doubt[partition]
         # Moving the partition to the end gives the others their turn in the next request.
         queue = self._queues.pop(partition)
         self.size -= len(queue.popleft().data)
@@ -174,6 +178,7 @@ class SendQueue:
         self._in_flight.pop(address, None)
         if connection := self._connections.pop(address, None):
             connection.close()
+        self._brokers.report_failure(address)
         self._retry_later(error, address)
 
     def _retry_later(self, error: Exception, address: Address | None = None) -> None:
