@@ -15,7 +15,9 @@ from pydantic import Field, field_validator
 from ratchet.destinations.compatibility import unfit_for_json
 from ratchet.destinations.connections import ConnectionFields, Connections, ConnectionType
 from ratchet.destinations.port import Destination
+from ratchet.destinations.sql_table.row_size import table_problem
 from ratchet.errors import SettingsError
+from ratchet.sinks.types import POSITION, SENT, TXID
 from ratchet.spec.columns import TABLE, Column
 
 MARKS = "ratchet_marks"
@@ -127,4 +129,5 @@ class SqlTableConfig(Destination, ABC, frozen=True):
         for column in fields:
             if unfit := unfit_for_json(column.type):
                 return f"{self.address}: column {column.name!r}: {unfit}"
-        return None
+        problem = table_problem(fields, key, (*POSITION, TXID) if key else SENT)
+        return problem and f"{self.address}: {problem}"

@@ -1,0 +1,60 @@
+"""The space that a row takes within an InnoDB page, in the DYNAMIC row format."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from ratchet.spec import types
+from ratchet.spec.columns import Column
+
+DEFAULT_PAGE_BYTES = 16 << 10
+MAX_INLINE_BYTES = 40
+"""A text or binary value of up to this size cannot be moved out of the row."""
+POINTER_BYTES = 22
+"""The space that a longer value takes once it has been moved."""
+_HEADER_BYTES = 18
+_MAX_COLUMNS, _MAX_KEY_COLUMNS = 1017, 32
+_DECLARED_TEXT_BYTES, _DECLARED_UUID_BYTES = 21, 145
+"""The sizes that CREATE TABLE assumes."""
+_MAX_DEFINITION_BYTES, _DEFINITION_BYTES_PER_COLUMN = 65_245, 18
+_FIXED_BYTES: dict[type, int] = {types.Boolean: 1, types.Date: 3, types.Time: 6, types.Timestamp: 8, types.Uuid: 37}
+
+
+def max_row_bytes(page_bytes: int) -> int:
+    """Return the largest row size. A page must hold two rows, and no row reaches 16 KiB."""
+    return min(page_bytes // 2 - 67, 16_382)
+
+
+def overhead(nullable_columns: int, hidden: Sequence[Column]) -> int:
+    """Return the size of a row's header, null bitmap and hidden columns."""
+    return _HEADER_BYTES + (nullable_columns + 7) // 8 + sum(fixed_bytes(column.type) or 0 for column in hidden)
+
+
+def fixed_bytes(kind: types.Type) -> int | None:
+    """Return the size of a value that is not null, or None if it varies."""
+    match kind:
+        case types.Integer(bits) | types.Floating(bits):
+            return bits // 8
+        case types.Decimal(precision, scale):
+            return sum(digits // 9 * 4 + (digits % 9 + 1) // 2 for digits in (precision - scale, scale))
+        case _:
+            return _FIXED_BYTES.get(type(kind))
+
+
+def table_problem(fields: Sequence[Column], key: Sequence[Column], hidden: Sequence[Column]) -> str | None:
+    """Return the reason why a server with default settings cannot create the table, with a remedy."""
+    remedy = "Combine columns in a struct or json column, or split them between two sinks"
+    if len(key) > _MAX_KEY_COLUMNS:
+        return f"the key has {len(key)} columns, but MariaDB allows {_MAX_KEY_COLUMNS}. Combine some in a transform"
+    if len(fields) > (allowed := _MAX_COLUMNS - len(hidden)):
+        return f"the sink has {len(fields):,} columns, but MariaDB has room for {allowed:,}. {remedy}"
+    if sum(len(column.name) + _DEFINITION_BYTES_PER_COLUMN for column in (*fields, *hidden)) > _MAX_DEFINITION_BYTES:
+        return "the column names together are too long for a MariaDB table definition. Shorten them"
+    size = overhead(len(fields) - len(key), hidden) + sum(_declared_bytes(column.type) for column in fields)
+    if size > (limit := max_row_bytes(DEFAULT_PAGE_BYTES)):
+        return f"the columns need {size:,} bytes in each row, but InnoDB allows {limit:,}. {remedy}"
+    return None
+
+
+def _declared_bytes(kind: types.Type) -> int:
+    return _DECLARED_UUID_BYTES if kind == types.UUID else fixed_bytes(kind) or _DECLARED_TEXT_BYTES

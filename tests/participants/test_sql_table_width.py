@@ -1,0 +1,86 @@
+"""The limits on wide tables and rows, compared with MariaDB's own verdicts."""
+
+from bisect import bisect_left
+from contextlib import suppress
+
+import pymysql
+import pytest
+import sqlalchemy as sa
+
+from ratchet import Append, First, Json, Pipeline, Topic, Upsert
+from ratchet.destinations.port import Owner
+from ratchet.destinations.sql_table.catalog import rows_table
+from ratchet.errors import SpecError
+
+from .readers import in_mariadb, tuples
+from .test_sql_table import TO, VALUES
+
+
+def repeated(kind, count, prefix="c"):
+    return ", ".join(f"{prefix}{n} {kind}" for n in range(count))
+
+
+def test_a_table_that_mariadb_cannot_create_is_refused():
+    with pytest.raises(SpecError, match="need 8,494 bytes in each row, but InnoDB allows 8,125. Combine"):
+        Append("rows", columns=repeated("string", 400), to=TO)
+
+
+SINKS = {
+    kind: lambda n, kind=kind, **to: Append("t", columns=repeated(kind, n), **to)
+    for kind in ("string", "binary", "uuid", "boolean", "timestamp", "decimal(38,9)", "decimal(20,1)")
+} | {
+    "names": lambda n, **to: Append("t", columns=repeated("int", n, "c" * 55), **to),
+    "bytes": lambda n, **to: Append("t", columns=f"{repeated('json', 380)}, {repeated('boolean', n, 'b')}", **to),
+    "text key": lambda n, **to: First("t", key="k string not null", columns=repeated("string", n), **to),
+    "long key": lambda n, **to: First("t", key=repeated("int not null", n), columns="v int", **to),
+}
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("name", SINKS)
+def test_the_widest_spec_is_the_widest_table(shop, name):
+    def is_refused(count):
+        with suppress(SpecError):
+            SINKS[name](count, to=TO)
+            return False
+        return True
+
+    def create(count):
+        sink = SINKS[name](count)
+        owner = Owner("p", "t", sink.declared, added=sink.sent, key=sink.key_columns)
+        table = rows_table((shop.schema, f"t{count}"), owner, owner.columns)
+        in_mariadb(shop, str(sa.schema.CreateTable(table).compile(sa.create_engine("mariadb+pymysql://"))))
+
+    first_refused = bisect_left(range(1100), True, lo=1, key=is_refused)
+    create(first_refused - 1)
+    with pytest.raises(pymysql.MySQLError, match="(?i)too (large|many)"):
+        create(first_refused)
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("key", [None, "é" * 300], ids=["append", "upsert"])
+def test_rows_beyond_the_inline_size_are_dead_letters(sandbox, shop, key):
+    typed = ", ".join(f"t{n} {kind}" for n, kind in enumerate(VALUES))
+    columns = f"size int, {typed}, moved string, pad string, {repeated('string', 200)}"
+    if key:
+        sink = Upsert("rows", key="k string not null", columns=columns, order="size", to=TO)
+    else:
+        sink = Append("rows", columns=columns, to=TO)
+    topic = Topic("t", value=Json(f"k string not null, {columns}"))
+    spec = Pipeline(name="shop", source=topic, sinks=[sink], on_bad_row="dead_letter")
+    box = sandbox(spec, deliver=True, endpoints={"shop": shop})
+    common = {f"t{n}": sent for n, (sent, _) in enumerate(VALUES.values())} | {"moved": "x" * 41, "pad": ""}
+
+    def row(size):
+        texts = {f"c{n}": "x" * ((size + n) // 199) for n in range(199)}
+        return {"k": f"{key}{size}", "size": size, **common, **texts}
+
+    sizes = range(7_000, 7_200) if key else range(7_600, 7_800)
+    box.commit([row(size) for size in sizes])
+    stored = [size for (size,) in in_mariadb(shop, "select size from sent order by size")]
+    errors = [error for (error,) in tuples(box, "select error from ratchet.dead_letters")]
+    assert stored == list(sizes[: -len(errors)]) and all("an InnoDB row holds" in error for error in errors)
+    # The rule reserves two bytes for a table to which columns are added.
+    in_mariadb(shop, "update sent set pad = 'xx'")
+    with pytest.raises(pymysql.MySQLError, match="Row size too large"):
+        in_mariadb(shop, "update sent set pad = 'xxx'")
