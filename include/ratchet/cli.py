@@ -134,27 +134,9 @@ def migrate(
 @app.command()
 def validate() -> None:
     """Check every spec, and that its transform and what it names besides can be imported, without any server."""
-    from ratchet.extras import check_spec
-    from ratchet.operate.spec_warnings import warnings_of
-    from ratchet.operate.user_code import check_user_code
-    from ratchet.spec.loading import load_pipelines, none_found
-    from ratchet.spec.project import folders_of, spec_package
-    from ratchet.spec.reference import load
-    from ratchet.transforms.kinds import kind_of
+    from ratchet.commands.validate import validate_specs
 
-    specs = load_pipelines()
-    if not folders_of(spec_package()):
-        raise SpecError(none_found())
-    for spec in specs.values():
-        check_spec(spec)
-        for field, reference in spec.references:
-            load(reference, field)
-        check_user_code(spec)
-        kind = kind_of(spec)
-        by = f"{spec.transform} over {kind}" if isinstance(spec.transform, str) else str(kind)
-        typer.echo(f"{spec.name}: {spec.source.title} → {by} → {', '.join(s.name for s in spec.sinks)}")
-        for warning in warnings_of(spec):
-            typer.echo(f"warning: {warning}", err=True)
+    validate_specs()
 
 
 @app.command()

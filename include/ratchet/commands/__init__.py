@@ -2,10 +2,10 @@
 
 These commands each have a module of the same name here, with `_` for `-`: archive, attach, columns, demo, detach,
 dlq, doctor, drop, erase, exporter, init, lag, origin, pause-at, plan, preview, prune, release, resume, show, skip-row,
-verify, where.
+validate, verify, where.
 
 `ratchet.cli` registers them, and itself defines abort, accept-loss, explain, history, migrate, repartitioned, replay,
-retry, status, validate and void. The `stack` commands are in `ratchet.dev.stack.cli`.
+retry, status and void. The `stack` commands are in `ratchet.dev.stack.cli`.
 
 The other modules are shared: `context` (connections and general options), `options`, `output`, `progress` and
 `json_schemas` (JSON output and exit statuses).

@@ -42,7 +42,7 @@ class Layout:
             SettingsError: The spec package is an installed one, which the next installation would overwrite.
         """
         package, dags = project.spec_package(), project.dags_folder()
-        if package == project.CHECKOUT_SPECS and _is_unrelated(package):
+        if package == project.CHECKOUT_SPECS and (_is_unrelated(package) or _is_another_project(dags)):
             return cls.in_folder(dags)
         parts = package.split(".")
         specs = next(iter(project.folders_of(package)), dags.joinpath(*parts))
@@ -66,9 +66,22 @@ class Layout:
             if not folder.exists():
                 files[folder / "__init__.py"] = f'"""{description}"""\n'
                 files[folder / ".airflowignore"] = "*.py\n"
-        if self.dags is not None and not project.mentions([self.dags], rb"\bratchet\.airflow\.(dags|factory)\b"):
+        if self.dags is not None and not _has_dag_file(self.dags):
             files[self.dags / DAG_FILE] = _DAG_SOURCE
         return files
+
+
+def _has_dag_file(dags: Path) -> bool:
+    return project.mentions([dags], rb"\bratchet\.airflow\.(dags|factory)\b")
+
+
+def _is_another_project(dags: Path) -> bool:
+    """Whether the specs belong to the checkout that ratchet runs from, and this DAGs folder does not load them."""
+    beside = Path(__file__).resolve().parents[2] / project.CHECKOUT_SPECS
+    is_checkout = not project.is_installed(beside) and any(
+        folder.resolve() == beside for folder in project.folders_of(project.CHECKOUT_SPECS)
+    )
+    return is_checkout and not (os.environ.get(project.VARIABLE) or _has_dag_file(dags))
 
 
 def _is_unrelated(package: str) -> bool:

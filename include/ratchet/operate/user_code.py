@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
 from sqlalchemy import Connection, select
 
@@ -24,22 +25,33 @@ def check_user_code(spec: Pipeline) -> list[str]:
     Raises:
         SpecError: One cannot be imported, or ratchet could not call it.
     """
-    references = [committer.function for committer in spec.committers]
-    for reference in references:
-        _check_callable(load(reference, "committers"), f"{spec.name}: committer {reference}", ("batch",))
+    checks = list(user_code_checks(spec))
+    for _, check in checks:
+        check()
+    return [reference for reference, _ in checks]
+
+
+def user_code_checks(spec: Pipeline) -> Iterator[tuple[str, Callable[[], None]]]:
+    """Yield the reference of each committer and destination class, with a check that raises SpecError."""
+    for committer in spec.committers:
+        yield committer.function, partial(_check_committer, spec.name, committer.function)
     for destination in (each for sink in spec.sinks for each in sink.destinations):
-        if (reference := destination.user_class) is None:
-            continue
-        references.append(reference)
-        kind, where = load(reference, "sinks"), f"{spec.name}: class {reference}"
-        _check_callable(kind, where, ("context",))
-        methods = destination.user_methods
-        if missing := [f"{name}({', '.join(methods[name])})" for name in methods if not hasattr(kind, name)]:
-            raise SpecError(f"{where} has no method {' or '.join(missing)}. Define each in the class.")
-        for method, parameters in methods.items():
-            if inspect.isfunction(function := inspect.getattr_static(kind, method)):
-                _check_callable(function, f"{where}.{method}", ("self", *parameters))
-    return references
+        if reference := destination.user_class:
+            yield reference, partial(_check_class, spec.name, reference, destination.user_methods)
+
+
+def _check_committer(pipeline: str, reference: str) -> None:
+    _check_callable(load(reference, "committers"), f"{pipeline}: committer {reference}", ("batch",))
+
+
+def _check_class(pipeline: str, reference: str, methods: Mapping[str, Sequence[str]]) -> None:
+    kind, where = load(reference, "sinks"), f"{pipeline}: class {reference}"
+    _check_callable(kind, where, ("context",))
+    if missing := [f"{name}({', '.join(methods[name])})" for name in methods if not hasattr(kind, name)]:
+        raise SpecError(f"{where} has no method {' or '.join(missing)}. Define each in the class.")
+    for method, parameters in methods.items():
+        if inspect.isfunction(function := inspect.getattr_static(kind, method)):
+            _check_callable(function, f"{where}.{method}", ("self", *parameters))
 
 
 def _check_callable(function: object, where: str, parameters: tuple[str, ...]) -> None:

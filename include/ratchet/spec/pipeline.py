@@ -121,66 +121,71 @@ class Pipeline(Declaration, frozen=True):
 
     @model_validator(mode="after")
     def _sinks_fit(self) -> Pipeline:
+        if problems := dict.fromkeys(self._problems()):
+            # `Declaration` puts the same prefix before the first one.
+            raise ValueError(f"; {type(self).__name__}.spec: ".join(problems))
+        return self
+
+    def _problems(self) -> Iterator[str]:
         if self.name == "maintenance":
-            raise ValueError("name: maintenance is the name of a DAG that ratchet has already")
+            yield "name: maintenance is the name of a DAG that ratchet has already"
         if self.source.compacted:
-            self._check_compacted()
+            yield from self._check_compacted()
         tables = [sink.table for sink in self.sinks]
         for sink in self.sinks:
             if tables.count(sink.table) > 1:
-                raise ValueError(f"sinks: {sink.name!r} is declared twice")
+                yield f"sinks: {sink.name!r} is declared twice"
             if sink.name == DEAD_LETTERS or sink.table[0].startswith("ratchet") or sink.table[0].startswith("pg_"):
-                raise ValueError(f"sinks: {sink.name!r} is a name that ratchet or PostgreSQL keeps for itself")
+                yield f"sinks: {sink.name!r} is a name that ratchet or PostgreSQL keeps for itself"
             if self.source.is_several and sink.needs_key:
-                raise ValueError(
+                yield (
                     f"sinks: {sink.name!r} keeps the last record of a key by its place in its partition, and among "
                     "several topics a key has no such order; give it an order column"
                 )
             misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
             if misfit:
-                raise ValueError(f"sinks: {misfit}")
+                yield f"sinks: {misfit}"
         addresses = [address for sink in self.sinks for each in sink.destinations for address in each.addresses]
         for address in addresses:
             if addresses.count(address) > 1:
-                raise ValueError(f"sinks: destination {address!r} is declared twice")
+                yield f"sinks: destination {address!r} is declared twice"
         if isinstance(self.transform, Sql):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
-                raise ValueError(f"transform: {misfit}")
+                yield f"transform: {misfit}"
         for gate in self.gates:
             misfit = gate.misfit(self.sinks)
             if misfit:
-                raise ValueError(f"gates: {misfit}")
+                yield f"gates: {misfit}"
         if len({gate.title for gate in self.gates}) < len(self.gates):
-            raise ValueError("gates: two gates have one name")
+            yield "gates: two gates have one name"
         if len({committer.function for committer in self.committers}) < len(self.committers):
-            raise ValueError("committers: a function is listed twice, so it would apply each batch twice")
+            yield "committers: a function is listed twice, so it would apply each batch twice"
         if self.runs is not None and self.schedule is not None:
-            raise ValueError("runs: either a schedule decides when runs start, or records do; leave one out")
+            yield "runs: either a schedule decides when runs start, or records do; leave one out"
         if self.runs is not None and self.runs.min_records > self.max_records:
-            raise ValueError("runs: min_records is more than max_records, which is all that a run takes")
+            yield "runs: min_records is more than max_records, which is all that a run takes"
         if self.plan == "interval" and self.schedule is None:
-            raise ValueError('plan: "interval" needs a schedule, whose intervals the runs take')
+            yield 'plan: "interval" needs a schedule, whose intervals the runs take'
         if self.plan != "interval" and self.max_future != MAX_FUTURE:
-            raise ValueError('max_future: only plan="interval" goes by the times of records; leave it out')
+            yield 'max_future: only plan="interval" goes by the times of records; leave it out'
         if self.max_records > self.slice_records * 1000:
-            raise ValueError("slice_records: more than 1,000 slices in a transaction; make slices larger")
-        return self
+            yield "slice_records: more than 1,000 slices in a transaction; make slices larger"
 
-    def _check_compacted(self) -> None:
+    def _check_compacted(self) -> Iterator[str]:
         """Only what does not depend on when Kafka compacts the topic: the last value of each Kafka key."""
         if self.transform is not None:
-            raise ValueError(
+            yield (
                 "transform: topic is compacted, and what a transform makes of the records that are left may depend on "
                 "when Kafka compacts; leave it out, and transform what the sink has"
             )
         for sink in self.sinks:
             if not (sink.needs_key and sink.takes_deletions):
-                raise ValueError(
+                yield (
                     f"sinks: {sink.name!r} of a compacted topic would depend on when Kafka compacts; only an Upsert "
                     "without order, whose key is the Kafka key, has the last value of each key whenever that is"
                 )
         if self.plan == "interval":
-            raise ValueError(
+            yield (
                 "plan: topic is compacted, and which record ends an interval depends on when Kafka compacts; leave "
                 "plan out"
             )

@@ -1,0 +1,71 @@
+"""`ratchet validate`: check every spec and the code that it names, and report all errors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+
+import typer
+from rich.text import Text
+
+from ratchet.commands.output import print_lines
+from ratchet.errors import RatchetError, SettingsError, SpecError
+from ratchet.extras import check_spec
+from ratchet.operate.spec_warnings import warnings_of
+from ratchet.operate.user_code import user_code_checks
+from ratchet.spec.diagnosis import diagnose
+from ratchet.spec.loading import none_found, read_specs
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.project import folders_of, spec_package
+from ratchet.spec.reference import load
+from ratchet.transforms.kinds import kind_of
+
+
+def validate_specs() -> None:
+    """Print a line for each valid pipeline and each error. The last error is raised, for the caller to print."""
+    specs, faults = read_specs()
+    if not folders_of(spec_package()):
+        raise SpecError(none_found())
+    errors: list[RatchetError] = []
+    for module, _, fault in (each.partition(": ") for each in faults):
+        errors += [SpecError(_line(module, problem)) for problem in diagnose(module, fault)]
+    for spec in specs.values():
+        if failures := list(_code_errors(spec)):
+            errors += failures
+            continue
+        kind = kind_of(spec)
+        transform = f"{spec.transform} over {kind}" if isinstance(spec.transform, str) else str(kind)
+        typer.echo(f"{spec.name}: {spec.source.title} → {transform} → {', '.join(s.name for s in spec.sinks)}")
+        for warning in warnings_of(spec):
+            typer.echo(f"warning: {warning}", err=True)
+    if errors:
+        print_lines((Text.assemble((f"error {each.code}:", "red"), f" {each}") for each in errors[:-1]), err=True)
+        raise errors[-1]
+
+
+def _code_errors(spec: Pipeline) -> Iterator[RatchetError]:
+    try:
+        check_spec(spec)
+    except SettingsError as error:
+        yield error
+    checks: list[Callable[[], object]] = [
+        *(partial(load, reference, field) for field, reference in spec.references),
+        *(check for _, check in user_code_checks(spec)),
+        partial(_check_transform, spec),
+    ]
+    for check in checks:
+        try:
+            check()
+        except SpecError as error:
+            error.args = (_line(spec.name, str(error)),)
+            yield error
+
+
+def _check_transform(spec: Pipeline) -> None:
+    if isinstance(spec.transform, str) and not callable(load(spec.transform, "transform")):
+        raise SpecError(f"Pipeline.transform: {spec.transform!r} cannot be called. Name a function.")
+    kind_of(spec)
+
+
+def _line(subject: str, problem: str) -> str:
+    return f"{subject}: {' '.join(problem.removeprefix(f'{subject}: ').splitlines())}"

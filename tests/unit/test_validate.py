@@ -1,0 +1,63 @@
+"""`ratchet validate` reports every error on its own line."""
+
+import sys
+
+import pytest
+
+from ratchet import cli
+from ratchet.dev.stack import CHECKOUT
+from ratchet.operate.layout import Layout
+
+from . import test_project
+from .test_project import spec
+
+write = test_project.write
+
+
+def test_every_error_has_its_own_line(write, capsys):
+    imports = 'transform="acme:run", on_halt="no:halt", committers=[Committer("no:one"), Committer("no:two")]'
+    modules = {
+        "a": spec("a", 'Json("id bigin")', "max_records=0, tag=1").replace('columns="id bigint"', 'columns="1d int"'),
+        "b": spec("b", 'Json("other int")', 'plan="interval"'),
+        "c": "raise ValueError('two\\nlines')",
+        "d": spec("d", more=imports),
+        "e": spec("e", more='transform="os:sep"'),
+        "good": spec("good"),
+    }
+    write({f"dags/ratchet_pipelines/{name}.py": text for name, text in modules.items()} | {"dags/acme.py": "def ("})
+    with pytest.raises(SystemExit, match="1"):
+        cli.main(cli.validate)
+    output = capsys.readouterr()
+    expected = [
+        ".a: Json.columns: column 'id' has the unknown type 'bigin'; known are",
+        ".a: Append.columns: '1d'",
+        ".a: Pipeline.max_records",
+        ".a: Pipeline.tag",
+        ".b: Pipeline.spec: sinks: 'b' needs column 'id'",
+        ".b: Pipeline.spec: plan",
+        ".c: cannot be imported: ValueError: two lines",
+        " d: Pipeline.on_halt: 'no:halt'",
+        " d: Pipeline.committers: 'no:one'",
+        " d: Pipeline.committers: 'no:two'",
+        " d: Pipeline.transform: 'acme:run' cannot be imported: SyntaxError",
+        " e: Pipeline.transform: 'os:sep' cannot be called",
+    ]
+    for line, part in zip(output.err.splitlines(), expected, strict=True):
+        assert line.startswith("error RAT-101: ") and part in line
+    assert [line.partition(":")[0] for line in output.out.splitlines()] == ["good"]
+
+
+@pytest.mark.parametrize("files", [{}, {"dags/.keep": ""}, {"dags/nightly.py": ""}])
+def test_a_checkouts_python_writes_and_validates_the_current_project(write, tmp_path, capsys, files):
+    write(files)
+    sys.path += [str(CHECKOUT), str(CHECKOUT / "include")]
+    assert Layout.current().specs == tmp_path / "dags/ratchet_pipelines"
+    test_project.init("orders")
+    cli.validate()
+    assert capsys.readouterr().out.startswith("orders: orders → ratchet_jobs.orders:transform")
+
+
+def test_the_checkout_is_its_own_project(write, monkeypatch):
+    sys.path.append(str(CHECKOUT / "include"))
+    monkeypatch.chdir(CHECKOUT)
+    assert Layout.current().specs == CHECKOUT / "include/pipelines"
