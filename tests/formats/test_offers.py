@@ -57,8 +57,6 @@ LEFT_OUT = {
         "it is a union of string and long, and no column type holds all of them; declare it as json ",
     ),
     "nil": ("null", "it is always null"),
-    "ID": ("int", "its name collides with id; declare a column as: name type from"),
-    "_": ("int", "its name is not a valid column name; declare a column as: name type from"),
 }
 
 

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
-from ratchet.operate.scaffold import infer_columns
+from ratchet.operate.sampling import suggest
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [
@@ -62,10 +62,9 @@ def topic(make_topic, kafka_properties):
 
 
 def test_columns_are_suggested_by_the_first_records():
-    assert infer_columns(VALUES) == COLUMNS
-    assert infer_columns([b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}', None]) == "a string, b bigint"
-    with pytest.raises(SpecError, match="Specify the columns with --columns"):
-        infer_columns([b"[1]", b"x", None, b'{"\\u00e4": 1}'])
+    assert suggest([], VALUES, None, None).columns == COLUMNS
+    assert suggest([], [b'{"a": "x", "b": 1}', b'{"a": 1, "b": null}'], None, None).columns == "a string, b bigint"
+    assert suggest([], [b"[1]", b"x", b"{}"], None, None).columns is None
 
 
 @pytest.mark.parametrize(
@@ -81,6 +80,7 @@ def test_all_by_options_gives_a_pipeline_that_previews(init, topic, more):
     done = run("drafted", "--topic", topic, "--yes", *more)
     assert done.exit_code == 0, (done.output, done.exception)
     assert f"wrote {folder / 'drafted.py'}" in done.stdout and f"topic {topic} has 2 partitions" in done.stdout
+    assert "the spec decodes 2 of 3 sampled records\n  1 dead letter: the value: " in done.stdout
     assert "ratchet migrate drafted would do this:\n  sink drafted: created " in done.stdout
     assert done.stdout.endswith("next: ratchet validate; ratchet migrate drafted; ratchet preview drafted\n")
     before = (folder / "drafted.py").read_text()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sys
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -10,11 +11,12 @@ import typer
 
 from ratchet.commands.context import REGISTRY, endpoint, kafka_properties, ledger_url
 from ratchet.commands.output import print_lines
-from ratchet.errors import RatchetError, SettingsError, SpecError
+from ratchet.errors import RatchetError, SettingsError
 from ratchet.ledger.work import counted
 
 if TYPE_CHECKING:
-    from ratchet.operate.sampling import Suggestion
+    import pyarrow as pa
+
     from ratchet.spec.pipeline import Pipeline
 
 
@@ -59,10 +61,15 @@ def init(
 
     Prompts for missing values and never overwrites a file. The spec goes into the current project's spec package. A
     project without one gets `dags/ratchet_pipelines`, and the DAG file `dags/ratchet_dags.py`.
+
+    Decodes the topic's first records with the new spec, and reports the fields it omits and the records it rejects.
     """
+    from ratchet.formats.port import Use
+    from ratchet.operate.drafts.registered import suggest_from_registry
+    from ratchet.operate.drafts.review import checked_key, omissions, trial
     from ratchet.operate.layout import Layout
     from ratchet.operate.sampling import suggest
-    from ratchet.operate.scaffold import SINKS, Draft, write
+    from ratchet.operate.scaffold import SINKS, Draft, printable, write
 
     layout = Layout.current()
 
@@ -77,23 +84,32 @@ def init(
         raise SettingsError(
             "--subject and --message require a schema registry. Specify its connection with --registry."
         )
-    summary, keys, values = _sample(topic)
+    summary, sample = _sample(topic)
+    keys, values = (sample.column(part).drop_null().to_pylist() for part in ("_key", "_value"))
+    endpoints = {} if registry is None else {registry: endpoint(registry, "a new spec", REGISTRY)}
     if registry is None:
         inferred = suggest(keys, values, columns, sink)
-        for note in inferred.notes:
-            typer.echo(note, err=True)
-        if inferred.columns is None:
-            reason = "none of the sampled values is a JSON object with fields" if values else summary
-            typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     else:
-        inferred = _suggest_from_registry(registry, subject or f"{topic}-value", message, columns)
+        use = Use("value", endpoints, topic)
+        inferred = suggest_from_registry(registry, use, subject or f"{topic}-value", message, columns, sample)
+    print_lines(map(printable, inferred.notes), err=True)
+    if inferred.columns is None:
+        reason = "none of the sampled values is a JSON object with fields" if values else summary
+        typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     columns = ask("Columns", "--columns", columns, inferred.columns)
     is_cdc = inferred.format == "Debezium"
     sink = "upsert" if is_cdc else ask(f"Sink ({', '.join(SINKS)})", "--sink", sink, SINKS[0])
     if sink not in SINKS:
         raise SettingsError(f"--sink {sink} is not a sink type. Use one of {', '.join(SINKS)}.")
+    if is_cdc and not keys and not order:
+        raise SettingsError(
+            "The sampled change events have no Kafka key, so Kafka does not keep a row's changes in order. Pass --key "
+            "and --order with a column that grows with each change, or set the connector's message.key.columns."
+        )
     if sink != "append":
         key = ask("Key, such as 'id bigint'", "--key", key, inferred.key)
+        if is_cdc and not order:
+            key = checked_key(key, inferred)
     if sink == "upsert" and not is_cdc:
         order = ask("Column that determines a key's latest row", "--order", order, None)
     draft = Draft(
@@ -109,8 +125,13 @@ def init(
         inferred.arguments,
         inferred.notes,
         layout.transforms.name,
+        has_kafka_key=key == inferred.key,
     )
     spec = draft.check()
+    omitted = tuple(omissions(spec, inferred, sample))
+    print_lines(map(printable, omitted), err=True)
+    draft = replace(draft, notes=draft.notes + omitted)
+    result = trial(spec, sample, endpoints)
     files = layout.missing_files(with_transforms=transform) | {layout.specs / f"{name}.py": draft.spec()}
     if transform:
         files[layout.transforms / f"{name}.py"] = draft.transform()
@@ -120,63 +141,37 @@ def init(
     next_steps = "; ".join(
         f"{_program_name()} {command}" for command in ("validate", f"migrate {name}", f"preview {name}")
     )
-    print_lines([summary, *_describe_migration(spec), f"next: {next_steps}"])
+    print_lines([summary, *map(printable, result), *_describe_migration(spec), f"next: {next_steps}"])
 
 
-def _suggest_from_registry(connection: str, subject: str, message: str | None, columns: str | None) -> Suggestion:
-    """Infer the format from a subject's latest schema, and the columns too unless they are given."""
-    from ratchet.formats.registry.client import Registry
-    from ratchet.operate.columns import format_of, messages_of, offer_of
-    from ratchet.operate.sampling import Suggestion
+def _sample(topic: str) -> tuple[str, pa.RecordBatch]:
+    """Return a line about the topic, and its first records if it can be read."""
+    import pyarrow as pa
 
-    newest = Registry(connection, endpoint(connection, "a new spec", REGISTRY)).version(subject)
-    messages = messages_of(newest)
-    if message is not None and message not in messages:
-        raise SettingsError(f"--message {message}: {newest} has {', '.join(messages) or 'no message types'}")
-    chosen = message or (messages[0] if len(messages) > 1 else None)
-    arguments = {"registry": connection, **({"message": chosen} if chosen else {})}
-    kind = format_of(newest)
-    if columns:
-        return Suggestion(columns, kind, arguments)
-    offer = offer_of(newest, message)
-    columns = ", ".join(map(str, offer.columns))
-    if not columns:
-        raise SpecError(
-            f"cannot infer columns from {newest}: {'; '.join(map(str, offer.remarks)) or 'it has no fields'}"
-        )
-    for remark in offer.remarks:
-        typer.echo(str(remark), err=True)
-    return Suggestion(columns, kind, arguments, (f"columns: {newest}", *map(str, offer.remarks)))
-
-
-def _sample(topic: str) -> tuple[str, list[bytes], list[bytes]]:
-    """Return a line about the topic, and the keys and values of its first records if it can be read."""
     from ratchet.ledger.work import OffsetRange
     from ratchet.operate.scaffold import SAMPLE_SIZE
     from ratchet.source.columnar import ColumnarSource
     from ratchet.source.kafka import Kafka
+    from ratchet.source.port import SCHEMA
 
+    batches = [pa.RecordBatch.from_pylist([], SCHEMA)]
     try:
         kafka = kafka_properties()
         with Kafka(kafka) as brokers:
             offsets = brokers.offsets(topic)
     except RatchetError as error:
-        return f"could not read topic {topic}: {error}", [], []
+        return f"could not read topic {topic}: {error}", batches[0]
     summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
     ranges = [
         OffsetRange(topic, p, at, min(at + SAMPLE_SIZE, offsets.stable[p]))
         for p, at in sorted(offsets.beginning.items())
     ]
-    keys: list[bytes] = []
-    values: list[bytes] = []
     try:
         with ColumnarSource(kafka).read(ranges) as reading:
-            for batch in reading:
-                keys += batch.column("_key").drop_null().to_pylist()
-                values += batch.column("_value").drop_null().to_pylist()
+            batches.extend(reading)
     except RatchetError as error:
         summary += f", but its records could not be sampled: {error}"
-    return summary, keys, values
+    return summary, pa.concat_batches(batches)
 
 
 def _describe_migration(spec: Pipeline) -> list[str]:

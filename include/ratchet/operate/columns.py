@@ -210,9 +210,10 @@ def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
     """A column for a field, of a name that no other column has."""
     member = offer.at(path)
     assert member is not None, "the schema has it"
-    name = column_name(path[-1]) or "column"
+    name = column_name(path[-1])
     while name in names:
         name += "_"
+    names.add(name)
     return Column(name, member.type, member.nullable, None if path == (name,) else FieldPath(path))
 
 

@@ -1,4 +1,4 @@
-"""Generates spec and transform modules for `ratchet init`, and infers columns from sample JSON records."""
+"""Generates spec and transform modules for `ratchet init`."""
 
 from __future__ import annotations
 
@@ -6,16 +6,12 @@ import importlib
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from datetime import datetime
-from decimal import Decimal
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
-from ratchet.errors import SettingsError, SpecError
-from ratchet.formats.registry.inference import column_name
+from ratchet.errors import SettingsError
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
-from ratchet.spec.types import quoted
 
 SAMPLE_SIZE = 100
 """The number of offsets to sample per partition."""
@@ -44,26 +40,31 @@ class Draft:
     """Notes about the columns, written into the spec as comments."""
     jobs: str = "jobs"
     """The package of the transform."""
+    has_kafka_key: bool = False
+    """Whether `key` was inferred from the Kafka key."""
 
     def spec(self) -> str:
         """Return the source code of the spec module."""
         kind = self.sink.capitalize()
         transform = [f'    transform="{self.jobs}.{self.name}:transform",'] if self.has_transform else []
-        arguments = "".join(f", {name}={_literal(value)}" for name, value in self.format_arguments.items())
         imports, columns, key = {self.format, "Pipeline", "Topic", kind}, self.columns, ""
-        if self.format == "Debezium" and self.key and not self.order:
-            # Change events are ordered by Kafka, so the key's columns come from the Kafka key.
-            names = {column.name for column in parse_columns(self.key)}
-            columns = ", ".join(str(column) for column in parse_columns(columns) if column.name not in names)
-            key = f", key=KafkaConnect({_literal(self.key)})"
-            imports.add("KafkaConnect")
+        if self.format == "Debezium" and self.key:
+            fields, keys = parse_columns(columns), parse_columns(self.key)
+            # Without an order column, Kafka orders the events of each Kafka key. That key may also have its own fields.
+            if not self.order or (self.has_kafka_key and not _is_subset(keys, fields)):
+                names = {column.name for column in keys}
+                columns = ", ".join(str(column) for column in fields if column.name not in names)
+                key = f", key=KafkaConnect({_literal(self.key)})"
+                imports.add("KafkaConnect")
+        arguments = [_literal(columns)] if columns else []
+        arguments += [f"{name}={_literal(value)}" for name, value in self.format_arguments.items()]
         lines = [
             f"from ratchet import {', '.join(sorted(imports))}",
             "",
-            *(f"# {_printable(note)}" for note in self.notes),
+            *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             f"    name={_literal(self.name)},",
-            f"    source=Topic({_literal(self.topic)}{key}, value={self.format}({_literal(columns)}{arguments})),",
+            f"    source=Topic({_literal(self.topic)}{key}, value={self.format}({', '.join(arguments)})),",
             *transform,
             f"    sinks=[{kind}({_literal(self.name)}, {self._sink_arguments()})],",
             '    on_bad_row="dead_letter",',
@@ -84,7 +85,8 @@ class Draft:
             return f'{key}, {total}count="records"'
         names = {column.name for column in parse_columns(self.key)}
         rest = _sink_columns(c for c in columns if c.name not in names)
-        return f"{key}, columns={_literal(rest)}" + (f", order={_literal(self.order)}" if self.order else "")
+        optional = {"columns": rest, "order": self.order}
+        return key + "".join(f", {name}={_literal(value)}" for name, value in optional.items() if value)
 
     def transform(self) -> str:
         """Return the source code of a pass-through transform."""
@@ -119,47 +121,8 @@ def write(files: Mapping[Path, str]) -> None:
     importlib.invalidate_caches()
 
 
-def infer_columns(values: Iterable[bytes | None]) -> str:
-    """Infer columns from JSON objects, in field order. Raises SpecError if no value has a usable field."""
-    seen: dict[str, list[object]] = {}
-    for value in values:
-        try:
-            document = json.loads(value or b"", parse_float=Decimal)
-        except (ValueError, RecursionError):
-            continue
-        if isinstance(document, dict):
-            for field_name, sample in cast("dict[str, object]", document).items():
-                seen.setdefault(field_name, []).append(sample)
-    columns: dict[str, str] = {}
-    for field_name, sample in seen.items():
-        name = column_name(field_name)
-        origin = "" if name == field_name else f" from {quoted(field_name)}"
-        if name is not None:
-            columns.setdefault(name, f"{name} {_infer_type([item for item in sample if item is not None])}{origin}")
-    if not columns:
-        raise SpecError("none of the sampled values is a JSON object with fields. Specify the columns with --columns.")
-    return ", ".join(columns.values())
-
-
-def _infer_type(values: list[object]) -> str:
-    if values and all(isinstance(value, bool) for value in values):
-        return "boolean"
-    if values and all(isinstance(value, int) and not isinstance(value, bool) for value in values):
-        return "bigint"
-    if values and all(isinstance(value, int | Decimal) and not isinstance(value, bool) for value in values):
-        scales = [-int(value.as_tuple().exponent) for value in values if isinstance(value, Decimal)]
-        # Later records may have more decimals than the sample, and a column cannot be widened.
-        return f"decimal(38,{min(max([*scales, 9]), 18)})"
-    if values and all(isinstance(value, str) for value in values):
-        return "timestamp" if all(_is_timestamp(str(value)) for value in values) else "string"
-    return "json" if any(isinstance(value, dict | list) for value in values) else "string"
-
-
-def _is_timestamp(text: str) -> bool:
-    try:
-        return "T" in text and datetime.fromisoformat(text).tzinfo is not None
-    except ValueError:
-        return False
+def _is_subset(columns: Iterable[Column], others: Iterable[Column]) -> bool:
+    return {(column.name, column.type) for column in columns} <= {(column.name, column.type) for column in others}
 
 
 def _sink_columns(columns: Iterable[Column]) -> str:
@@ -172,6 +135,6 @@ def _literal(value: object) -> str:
     return json.dumps(value, ensure_ascii=False)
 
 
-def _printable(text: str) -> str:
+def printable(text: str) -> str:
     """Escape control characters, so that a name from a schema cannot break out of a one-line comment."""
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

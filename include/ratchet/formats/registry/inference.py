@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Mapping
+import unicodedata
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from ratchet.spec.columns import DEEPEST, IDENTIFIER, Column, FieldPath
+from ratchet.spec.columns import DEEPEST, Column, FieldPath
 from ratchet.spec.types import (
     Array,
     Binary,
@@ -34,6 +35,9 @@ ELEMENT = "[]"
 """The path step for an array element or a map value."""
 _INSTEAD = 'declare a column as: name type from "…"'
 RECURSIVE_TYPE = "its type is recursive; declare it as json"
+_SYSTEM_COLUMNS = frozenset({"tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"})
+"""PostgreSQL has these columns in every table."""
+_MAX_NAME = 63
 _DIGITS = {16: 5, 32: 10, 64: 19}
 """Maximum decimal digits by integer width."""
 
@@ -76,11 +80,10 @@ class InferredSchema:
     @property
     def columns(self) -> tuple[Column, ...]:
         """The columns for a new spec, in field order."""
-        named = {member.name: column_name(member.name) for member in self.members}
+        names = column_names([(member.name,) for member in self.members]).values()
         return tuple(
             Column(name, member.type, member.nullable, None if name == member.name else FieldPath((member.name,)))
-            for member in self.members
-            if (name := named[member.name]) is not None
+            for member, name in zip(self.members, names, strict=True)
         )
 
     def at(self, path: Path) -> Member | None:
@@ -143,9 +146,8 @@ class SchemaBuilder:
                     raise UnsupportedType(
                         f"it is nested more than {DEEPEST} levels deep; declare an enclosing field as json"
                     )
-                key = name.lower() if path else column_name(name)
-                if key is None:
-                    raise UnsupportedType(f"its name is not a valid column name; {_INSTEAD}")
+                # A column can be renamed, but a member of a struct cannot.
+                key = name.lower() if path else name
                 if key in result:
                     raise UnsupportedType(f"its name collides with {quoted(result[key].name)}; {_INSTEAD}")
                 kind, nullable = inferred(at)
@@ -175,10 +177,25 @@ class SchemaBuilder:
         return InferredSchema(members, tuple(self._remarks), self._also, frozenset(self._later), is_whole)
 
 
-def column_name(name: str) -> str | None:
-    """Convert a field name to snake case. Returns None if the result is not a valid column name."""
-    snake_case = re.sub(r"\W", "_", re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name)).lower()
-    return snake_case if IDENTIFIER.fullmatch(snake_case) else None
+def column_name(name: str) -> str:
+    """Convert any field name to a valid column name in snake case."""
+    words = unicodedata.normalize("NFKD", re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name)).casefold()
+    result = re.sub(r"[^a-z0-9]", "_", "".join(c for c in words if not unicodedata.combining(c))).lstrip("_")
+    if not result[:1].isalpha() or result in _SYSTEM_COLUMNS:
+        result = f"field_{result}".rstrip("_")
+    return result[:_MAX_NAME]
+
+
+def column_names(paths: Sequence[Path], taken: Iterable[str] = ()) -> dict[Path, str]:
+    """Give each field a different column name. A field whose own name is valid has the first claim to it."""
+    names, used = {path: column_name("_".join(path)) for path in paths}, {name.lower() for name in taken}
+    for path in sorted(paths, key=lambda path: path != (names[path],)):
+        stem, number = names[path], 1
+        while names[path] in used:
+            number += 1
+            names[path] = f"{stem[: _MAX_NAME - len(str(number)) - 1]}_{number}"
+        used.add(names[path])
+    return names
 
 
 def holds(kind: Type, inferred: Type) -> bool:

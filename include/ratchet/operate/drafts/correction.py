@@ -1,0 +1,78 @@
+"""Replaces inferred column types that fail to decode the sample."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from decimal import Decimal
+
+import pyarrow as pa
+
+from ratchet.formats.port import Decoded
+from ratchet.operate.drafts.inference import decimal_type
+from ratchet.spec import types
+from ratchet.spec.columns import Column
+
+Decode = Callable[[Sequence[Column]], Decoded]
+"""Decodes the sample into the given columns."""
+
+_COLUMN = re.compile(r"(?:\w+ \d+, )*column (\w+)")
+_SPARE_SCALE = 18
+
+
+def correct(columns: Sequence[Column], decode: Decode) -> tuple[list[Column], list[str]]:
+    """Give each failing column the type that rejects the fewest records. Also return a note for each change."""
+    result = {column.name: column for column in columns}
+    untried = set(result)
+    notes: list[str] = []
+    # A record reports only its first error, so a correction can reveal more.
+    while untried and (failing := untried & _failures(decode(list(result.values()))).keys()):
+        untried -= failing
+        for column in (each for each in columns if each.name in failing):
+            best = min(_candidates(column, decode), key=lambda each: _failures(decode([each])).total())
+            if best.type != column.type:
+                notes.append(f"{column.name} is {best.type}, because {column.type} does not hold every sampled value.")
+            if best.nullable != column.nullable:
+                notes.append(f"{column.name} is nullable, because a sampled record has no value for it.")
+            result[column.name] = best
+    return list(result.values()), notes
+
+
+def _failures(decoded: Decoded) -> Counter[str]:
+    return Counter(match[1] for error in decoded.errors.to_pylist() if (match := _COLUMN.match(error or "")))
+
+
+def _candidates(column: Column, decode: Decode) -> Iterator[Column]:
+    """Yield the column and its alternatives, in order of preference."""
+
+    def read_as(kind: types.Type) -> pa.Array:
+        return decode([replace(column, type=kind)]).columns.column(0)
+
+    for kind in dict.fromkeys([column.type, *_alternatives(column.type, read_as), types.JSON]):
+        yield replace(column, type=kind)
+        if not column.nullable:
+            yield replace(column, type=kind, nullable=True)
+
+
+def _alternatives(kind: types.Type, read_as: Callable[[types.Type], pa.Array]) -> Iterator[types.Type]:
+    yield from types.WIDER.get(kind, ())
+    match kind:
+        case types.Array(element):
+            yield from map(types.Array, _alternatives(element, lambda each: read_as(types.Array(each)).flatten()))
+        case types.Decimal() | types.Integer():
+            scale = min(kind.scale, _SPARE_SCALE) if isinstance(kind, types.Decimal) else 0
+            with suppress(ArithmeticError):
+                numbers = [Decimal(text) for text in read_as(types.STRING).drop_null().to_pylist()]
+                if all(number.is_finite() for number in numbers) and (wider := decimal_type(numbers, scale)):
+                    yield wider
+        case types.Date() | types.Time() | types.Timestamp():
+            yield types.BIGINT
+        case _:
+            if not types.is_scalar(kind):
+                yield types.JSON
+    yield types.STRING
+    if isinstance(kind, types.Timestamp):
+        yield replace(kind, strict=False)

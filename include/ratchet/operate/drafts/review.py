@@ -1,0 +1,77 @@
+"""Compares a finished draft with its sample."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from dataclasses import replace
+
+import pyarrow as pa
+
+from ratchet.errors import RatchetError, SettingsError
+from ratchet.formats.envelope import Envelope
+from ratchet.ledger.work import counted
+from ratchet.operate.drafts.omissions import omitted_fields
+from ratchet.operate.sampling import Suggestion
+from ratchet.spec.columns import RecordPart, parse_columns
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.endpoint import Endpoint
+
+_MAX_REASONS = 10
+
+
+def checked_key(key: str, inferred: Suggestion) -> str:
+    """Match the user's key columns with the Kafka key's fields. Raises SettingsError if rows would be merged."""
+    origins = {column.name: column.origin for column in parse_columns(inferred.key)} if inferred.key else {}
+    columns = [replace(column, origin=column.origin or origins.get(column.name)) for column in parse_columns(key)]
+    if omitted := omitted_fields(inferred.sampled_keys, columns):
+        raise SettingsError(
+            f"The key omits these fields of the Kafka key, so different rows would be merged: {', '.join(omitted)}. "
+            f"Use --key {inferred.key!r}."
+        )
+    return ", ".join(map(str, columns))
+
+
+def omissions(spec: Pipeline, inferred: Suggestion, sample: pa.RecordBatch) -> Iterator[str]:
+    """Yield a note for each part of the sampled records that the spec does not read."""
+    columns = spec.source.columns
+    parts = [column.source for column in columns if isinstance(column.source, RecordPart)]
+    if fields := omitted_fields(inferred.sampled_rows, columns):
+        yield f"These sampled fields are left out: {', '.join(fields)}."
+    if inferred.format == "Debezium":
+        yield "The events' metadata, such as op and source, is left out. To keep it, set Debezium(envelope=…)."
+    if spec.source.key is None and RecordPart("_key") not in parts and len(sample.column("_key").drop_null()):
+        names = ", ".join(omitted_fields(inferred.sampled_keys, ()))
+        yield f"The Kafka key{f' ({names})' if names else ''} is left out. To keep it, set Topic(key=…)."
+    headers = dict.fromkeys(header["key"] for each in sample.column("_headers").to_pylist() for header in each or ())
+    unread = [name for name in headers if RecordPart("_headers", name) not in parts]
+    if unread and RecordPart("_headers") not in parts:
+        yield f"These headers are left out: {', '.join(unread)}. To keep one, declare a column from _headers.NAME."
+
+
+def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoint]) -> list[str]:
+    """Decode the sample as a run would, and describe the result."""
+    if not sample.num_rows:
+        return ["the spec was not checked against records, because none were sampled"]
+    needs_key = any(sink.needs_key for sink in spec.sinks)
+    try:
+        envelope = Envelope(
+            spec.source,
+            key_required=needs_key,
+            endpoints=endpoints,
+            deletions=spec.deletion_columns,
+            repeat_value=False,
+        )
+        opened = envelope.open(sample)
+    except RatchetError as error:
+        return [f"the spec could not decode the sample: {error}"]
+    reasons = Counter[str](opened.dead.column("error").to_pylist())
+    lines = [f"the spec decodes {sample.num_rows - reasons.total():,} of {counted(sample.num_rows, 'sampled record')}"]
+    lines += [f"  {counted(count, 'dead letter')}: {reason}" for reason, count in reasons.most_common(_MAX_REASONS)]
+    if len(reasons) > _MAX_REASONS:
+        lines.append(f"  and {counted(len(reasons) - _MAX_REASONS, 'other reason')}")
+    if opened.rows.num_rows and (absent := [c.name for c in spec.source.columns if c.name not in opened.found]):
+        lines.append(f"  no decoded record has a field for {', '.join(absent)}")
+    if opened.cut:
+        lines.append(f"  {counted(opened.cut, 'value')} would be truncated to microseconds")
+    return lines
