@@ -90,7 +90,7 @@ def test_every_field_name_reaches_postgresql(init, postgres):
     record = {name: n for n, name in enumerate(NAMES)}
     with Sandbox(init([record]).spec, postgres.ledger_url) as box:
         box.commit([record])
-        (row,) = box.rows("t")
+        (row,) = box.query("select * from t")
     assert {field: row[column] for field, column in NAMES.items()} == record
 
 
@@ -133,6 +133,27 @@ def test_connect_types_are_corrected(init, schema, sent, kind, stored):
     assert f"# y is {kind}, because" in draft.text
 
 
+@pytest.mark.parametrize(
+    ("length", "kind", "stored"), [(63, "bigint", 0x1234), (64, "decimal(38,0)", 0x1234), (127, "binary", b"\x34\x12")]
+)
+def test_bit_strings_are_numbers_if_they_fit(init, length, kind, stored):
+    bits = {"type": "bytes", "name": "io.debezium.data.Bits", "parameters": {"length": str(length)}}
+    draft = init([event({"x": "NBI="}, x=bits)], keys=[{"id": 1}])
+    assert (draft.types["x"], draft.rows[0]["x"]) == (kind, stored)
+
+
+def test_no_type_is_changed_to_admit_a_toast_placeholder(init):
+    placeholder = [unscaled(byte * 100) for byte in b"__debezium_unavailable_value"]
+    draft = init([event({"x": placeholder}, x=array(decimal(2)))], keys=[{"id": 1}])
+    assert draft.types["x"] == "array<decimal(38,2)>" and "REPLICA IDENTITY" in draft.output
+
+
+def test_a_link_table_has_only_its_key(init):
+    row = {"a": 1, "B": 2}
+    draft = init([change(row)], "--key", "a int, b int", keys=[row])
+    assert draft.rows == [{"a": 1, "b": 2}] and 'Upsert("t", key="a int, b int")' in draft.text
+
+
 def test_a_stray_record_does_not_decide_the_format(init):
     values = [change({"id": 1, "a": 5}), {"test": 1}, change({"id": 2, "a": "", "old": 7}, "d")]
     draft = init(values, keys=[{"id": 1}, None, {"id": 2}])
@@ -157,7 +178,7 @@ def test_every_key_field_separates_rows(init, postgres, field, parts, options):
     keys, values = [{"id": 1, field: part} for part in parts], [change({"id": 1, "v": v}) for v in (8, 9)]
     with Sandbox(init(values, *options, keys=keys).spec, postgres.ledger_url) as box:
         box.commit([Record(encoded(value), encoded(key)) for key, value in zip(keys, values, strict=True)])
-        assert sorted(row["v"] for row in box.rows("t")) == [8, 9]
+        assert sorted(row["v"] for row in box.query("select * from t")) == [8, 9]
     with pytest.raises(SettingsError, match=f"would be merged: .?{field}"):
         init(values, "--key", "id bigint", keys=keys)
 

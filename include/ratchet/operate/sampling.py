@@ -1,5 +1,9 @@
 """Detection of a topic's format and columns from sample records, for `ratchet init`."""
 
+# pyarrow has no type annotations.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false, reportUnknownLambdaType=false
+
 from __future__ import annotations
 
 from collections import Counter

@@ -14,6 +14,8 @@ _TYPES: dict[str, types.Type] = {
     **types.NAMED,
 }
 _VARIABLE_SCALE = 18
+_DECIMAL_BITS = 126
+"""The longest bit string that 38 digits hold."""
 
 
 def column_type(schema: Schema) -> types.Type:
@@ -21,6 +23,8 @@ def column_type(schema: Schema) -> types.Type:
     if schema.logical == "decimal":
         scale = str(schema.scale)
         return types.Decimal(38, int(scale) if scale in map(str, range(39)) else _VARIABLE_SCALE)
+    if schema.logical == "bits" and str(schema.length) in map(str, range(_DECIMAL_BITS + 1)):
+        return types.BIGINT if int(str(schema.length)) < types.BIGINT.bits else types.Decimal(38, 0)
     if schema.name == "io.debezium.data.Uuid":
         return types.UUID
     if schema.type == "array" and schema.element is not None:

@@ -1,5 +1,9 @@
 """Replaces inferred column types that fail to decode the sample."""
 
+# pyarrow has no type annotations.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false, reportUnknownLambdaType=false
+
 from __future__ import annotations
 
 import re

@@ -1,5 +1,9 @@
 """A suggestion from a schema registry, corrected by sample records, which may have older schemas."""
 
+# pyarrow has no type annotations.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false, reportUnknownLambdaType=false
+
 from __future__ import annotations
 
 from collections.abc import Iterator

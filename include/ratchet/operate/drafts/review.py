@@ -1,5 +1,9 @@
 """Compares a finished draft with its sample."""
 
+# pyarrow has no type annotations.
+# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false, reportUnknownLambdaType=false
+
 from __future__ import annotations
 
 from collections import Counter
@@ -9,7 +13,7 @@ from dataclasses import replace
 import pyarrow as pa
 
 from ratchet.errors import RatchetError, SettingsError
-from ratchet.formats.envelope import Envelope
+from ratchet.formats.envelope import Envelope, needs_whole_key
 from ratchet.ledger.work import counted
 from ratchet.operate.drafts.omissions import omitted_fields
 from ratchet.operate.sampling import Suggestion
@@ -58,6 +62,7 @@ def trial(spec: Pipeline, sample: pa.RecordBatch, endpoints: Mapping[str, Endpoi
         envelope = Envelope(
             spec.source,
             key_required=needs_key,
+            whole_key=needs_whole_key(spec),
             endpoints=endpoints,
             deletions=spec.deletion_columns,
             repeat_value=False,
