@@ -32,6 +32,7 @@ from ratchet.commands.context import (
     ledger_of_environment,
     ledger_url,
     moment_given,
+    opener,
     print_done,
     print_json,
     print_json_each,
@@ -59,6 +60,7 @@ from ratchet.commands.preview import preview
 from ratchet.commands.progress import progress
 from ratchet.commands.prune import prune
 from ratchet.commands.release import release
+from ratchet.commands.repair import repair
 from ratchet.commands.resume import resume
 from ratchet.commands.show import show
 from ratchet.commands.skip_row import skip_row
@@ -80,7 +82,7 @@ app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kaf
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, skip_row, files, erase, prune, drop, exporter, archive, demo,
+    attach, skip_row, repair, files, erase, prune, drop, exporter, archive, demo,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)
@@ -120,6 +122,7 @@ def migrate(
                 who=who(),
                 dry_run=dry_run,
                 no_upgrade=no_upgrade,
+                opener=opener,
             )
     except PartlyMigrated as error:
         done, refused = error.done, error

@@ -14,6 +14,7 @@ from ratchet.ledger.faults import Faults
 from ratchet.ledger.schema import events
 from ratchet.ledger.work import name_of
 from ratchet.protocol.committers import DETAIL
+from ratchet.protocol.repair import is_repair_event
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.reference import load
@@ -71,7 +72,7 @@ def verify_committers(conn: Connection, spec: Pipeline, since: int) -> Iterator[
     commits = c.pipeline == spec.name, history.IS_COMMIT, c.txid >= since, c.detail.has_key("applied")
     for committer in spec.committers:
         called = c.detail.contains({DETAIL: [{"function": committer.function}]})
-        query = select(c.txid, c.revision, called).where(*commits).order_by(c.id)
+        query = select(c.txid, c.revision, called).where(*commits, ~is_repair_event()).order_by(c.id)
         faults, calls = Faults(), 0
         for txid, revision, was_called in conn.execute(query, execution_options={"yield_per": 2_000}):
             calls += was_called
