@@ -33,7 +33,7 @@ class SqlTable(SqlTableConfig, frozen=True):
         from ratchet.destinations.sql_table.limits import rules_of
 
         with closing(SqlTableClient(self, owner, Server.from_json(by))) as client:
-            return rules_of(owner, client.packet_bytes())
+            return rules_of(owner, client.packet_bytes(), client.page_bytes())
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:
