@@ -161,6 +161,17 @@ def test_a_stray_record_does_not_decide_the_format(init):
     assert "decodes 2 of 3 sampled records\n  1 dead letter: " in draft.output
 
 
+def test_a_guessed_type_is_noted(init):
+    draft = init([{"at": "2024-05-01 10:00:00+02:00", "Due": None}])
+    assert draft.types == {"at": "timestamp", "due": "string"} and "check their types: due." in draft.text
+
+
+def test_invalid_json_is_explained(init):
+    with pytest.raises(SettingsError, match="--columns"):
+        init([b'{"a": 1,}'])
+    assert "trailing comma" in CliRunner().invoke(cli.app, ["init", "t", "--yes"]).stderr
+
+
 def test_arrays_become_rows(init):
     assert init([[{"a": 1}, {"b": 2}], []]).rows == [{"a": 1, "b": None}, {"a": None, "b": 2}]
 

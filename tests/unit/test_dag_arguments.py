@@ -202,7 +202,7 @@ def test_a_name_that_cannot_be_imported_is_found_and_hides_no_other_pipeline(tmp
 @pytest.mark.parametrize("reference", [f"{HERE}:page", "nowhere:page"])
 def test_validate_imports_what_a_spec_names(monkeypatch, reference):
     spec = spec_of(airflow={"default_args": {"on_retry_callback": reference}})
-    monkeypatch.setattr("ratchet.spec.loading.load_pipelines", lambda: {"orders": spec})
+    monkeypatch.setattr("ratchet.commands.validate.read_specs", lambda: ({"orders": spec}, []))
     said = "airflow.default_args.on_retry_callback: 'nowhere:page' cannot be imported"
     with pytest.raises(SpecError, match=said) if reference.startswith("nowhere") else nullcontext():
         validate()

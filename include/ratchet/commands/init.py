@@ -64,7 +64,8 @@ def init(
 
     Decodes the topic's first records with the new spec, and reports the fields it omits and the records it rejects.
     """
-    from ratchet.formats.port import Use
+    from ratchet.formats.connect.records import json_record
+    from ratchet.formats.port import NoRow, Use
     from ratchet.operate.drafts.registered import suggest_from_registry
     from ratchet.operate.drafts.review import checked_key, omissions, trial
     from ratchet.operate.layout import Layout
@@ -95,6 +96,8 @@ def init(
     print_lines(map(printable, inferred.notes), err=True)
     if inferred.columns is None:
         reason = "none of the sampled values is a JSON object with fields" if values else summary
+        if values and isinstance(first := json_record(values[0], "a JSON object"), NoRow):
+            reason += f" (in the first record, {first})"
         typer.echo(f"could not infer columns: {reason.removesuffix('.')}. Specify them with --columns.", err=True)
     columns = ask("Columns", "--columns", columns, inferred.columns)
     is_cdc = inferred.format == "Debezium"

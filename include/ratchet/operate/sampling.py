@@ -22,6 +22,7 @@ from ratchet.formats.connect.records import json_record
 from ratchet.formats.connect.schema import UNKNOWN
 from ratchet.formats.debezium import Debezium
 from ratchet.formats.json import Json
+from ratchet.formats.json.paths import path_of
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.wrappers import detect, unwrap
@@ -72,7 +73,7 @@ def suggest(keys: Sequence[bytes], values: Sequence[bytes], columns: str | None,
         # An old row may have fillers in place of its values, so it decides only the types of its own fields.
         fields |= {path: each for path, each in field_types(old_rows).items() if path not in fields}
         declared, corrections = correct(columns_of(fields), decoding(kind, options, Use(), _binary(values)))
-        notes += corrections
+        notes += corrections + _guesses(declared, rows + old_rows)
     key_records = json_objects(keys)
     key = columns_of(field_types(key_records, flatten=True), declared) if kind == "Debezium" else []
     key, corrections = correct(key, decoding("KafkaConnect", {}, Use(), _binary(keys)))
@@ -124,6 +125,13 @@ def _format_notes(kind: str, records: Sequence[Record], chosen: set[str]) -> lis
     if all("__deleted" in record.payload for record in records) and "__deleted" not in chosen:
         notes.append('These are flattened change events. To apply deletions, use KafkaConnect(…, deleted="__deleted").')
     return notes
+
+
+def _guesses(columns: Sequence[Column], rows: Sequence[Record]) -> list[str]:
+    """Return a note about the columns whose type follows from neither a value nor a schema."""
+    known = {name for row in rows for name, value in (row.payload | row.schema.fields).items() if value is not None}
+    names = ", ".join(column.name for column in columns if path_of(column)[0] not in known)
+    return [f"These columns are null throughout the sample, so check their types: {names}."] if names else []
 
 
 def _images(records: Sequence[Record], side: str) -> list[Record]:

@@ -97,5 +97,5 @@ def _is_timestamp(text: str) -> bool:
     """Return whether the decoders read the text as a timestamp, and it names its time zone."""
     with suppress(ValueError, OverflowError):
         moments.moment(text)
-        return any(sign in text.upper().partition("T")[2] for sign in "Z+-")
+        return any(sign in text.upper()[len("2000-01-01") :] for sign in "Z+-")
     return False
