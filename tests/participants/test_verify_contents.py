@@ -10,6 +10,7 @@ from unittest.mock import patch
 
 import pyarrow as pa
 import pytest
+from deltalake import DeltaTable, TableFeatures
 
 from examples import renamed_files
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, TwoPhase, Upsert
@@ -25,6 +26,7 @@ from ratchet.protocol.expire import expire
 from ratchet.spec.columns import parse_columns
 from ratchet.values.arrow import arrow_schema
 from tests.ledger.destinations import typed
+from tests.ledger.destinations.spark_log import compact_like_spark
 from tests.ledger.running import here
 
 from . import near_values
@@ -301,6 +303,19 @@ def test_partition_values_are_read_back(store, deploy):
     )
     box.commit([{"id": 1, "who": "Zoë /=%20", "paid": True, "due": "2024-02-29"}, {"id": 2}])
     assert [(check.checked, check.faults) for check in compared(box)] == [(2, ())]
+
+
+@stores("delta")
+@pytest.mark.parametrize("year", [9999, 2024], ids=["compacted by Spark", "deletion vectors"])
+def test_a_delta_table_is_read_after_its_owners_maintenance(store, deploy, year):
+    columns, to = "who string, at timestamp, ats array<timestamp>", store.destination("sent", partition_by="who")
+    box, at = deploy(Append("sent", columns=f"{ID}, {columns}", to=to), columns=columns), f"{year}-12-31T00:00:00Z"
+    box.commit([{"id": n, "who": who, "at": at, "ats": [at]} for n, who in enumerate(["Zoë", "a %20/~+", None])])
+    if year == 9999:
+        compact_like_spark(to.name)
+    else:
+        DeltaTable(to.name).alter.add_feature(TableFeatures.DeletionVectors, allow_protocol_versions_increase=True)
+    assert [(check.checked, check.faults) for check in compared(box)] == [(3, ())]
 
 
 @stores("parquet", "json", quick=["parquet"])

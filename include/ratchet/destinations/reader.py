@@ -40,6 +40,6 @@ class Reader(ABC):
 
 def count_batches(batches: Iterable[pa.RecordBatch]) -> Generator[tuple[int, int]]:
     """Yield the (txid, count) pairs of each batch."""
-    for batch in batches:
+    for batch in (each for each in batches if TXID.name in each.schema.names):
         for count in batch.column(TXID.name).drop_null().value_counts().to_pylist():
             yield count["values"], count["counts"]

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import numpy as np
 import pyarrow as pa
@@ -40,7 +40,7 @@ class Exclusion:
     hashes: Collection[int] = ()
 
 
-@dataclass
+@dataclass(frozen=True)
 class Sums:
     """The result of a scan, by txid."""
 
@@ -58,10 +58,13 @@ def sums_by_txid(
     excluded: Exclusion | None = None,
 ) -> Sums:
     """Sum all rows, or those from transaction `first` on. A missing column counts as null."""
-    sums = Sums()
+    sums, without_txid = Sums(), 0
     for batch in batches:
+        if TXID.name not in batch.schema.names:
+            without_txid += len(batch)
+            continue
         column = batch.column(TXID.name)
-        sums.without_txid += column.null_count
+        without_txid += column.null_count
         if first is not None or column.null_count:
             batch = batch.filter(column.is_valid() if first is None else pc.greater_equal(column, first))
         txids = batch.column(TXID.name).to_numpy()
@@ -70,7 +73,7 @@ def sums_by_txid(
             groups.setdefault(layout_of(txid), []).append(txid)
         for layout, members in groups.items():
             _add(sums, batch if len(groups) == 1 else batch.filter(np.isin(txids, members)), layout, excluded)
-    return sums
+    return replace(sums, without_txid=without_txid)
 
 
 def row_hashes(columns: Sequence[Column], batch: pa.RecordBatch) -> NDArray[np.uint64]:

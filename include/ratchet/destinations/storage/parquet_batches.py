@@ -14,7 +14,7 @@ _MAX_ROWS = 16_384
 
 def open_parquet(source: object) -> pq.ParquetFile:
     """Open a file object without reading ahead."""
-    return pq.ParquetFile(source, buffer_size=1 << 20, pre_buffer=False)
+    return pq.ParquetFile(source, buffer_size=1 << 20, pre_buffer=False, coerce_int96_timestamp_unit="us")
 
 
 def read_batches(file: pq.ParquetFile, names: Sequence[str]) -> Iterator[pa.RecordBatch]:
