@@ -1,0 +1,1 @@
+"""A stateful test of operator commands on the real ledger and stores."""

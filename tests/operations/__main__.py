@@ -1,0 +1,76 @@
+"""Run random sequences of operator commands, and compare all data with the oracle after each step."""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import sys
+import time
+from collections import Counter
+from concurrent.futures import ProcessPoolExecutor
+from functools import partial
+from multiprocessing import get_context
+
+from .choices import STEPS
+from .deployment import label
+from .machine import APPLIED, OUTCOMES, Result, run_sequence
+from .servers import Servers, started
+from .specs import COMMITTERS, DESTINATIONS, DIRECT, SINKS
+
+FULL_RUN = 3000
+"""A run of at least this many steps must exercise every step and store."""
+
+
+def report(results: list[Result], servers: Servers) -> list[str]:
+    """Print the statistics, and return the steps that never took effect and the stores that never had rows."""
+    outcomes = sum((result.outcomes for result in results), Counter())
+    compared = sum((result.compared for result in results), Counter())
+    print(f"\n{'step':34}" + "".join(f"{outcome:>13}" for outcome in OUTCOMES))
+    for step in STEPS:
+        print(f"{step:34}" + "".join(f"{outcomes[step, outcome]:13,}" for outcome in OUTCOMES))
+    available = {name: kind for name, kind in DESTINATIONS.items() if getattr(servers, kind.store.server)}
+    uses = sorted({label(sink, name) for name, kind in available.items() for sink in kind.sinks})
+    stores = [*(kind for kind in SINKS if kind != DIRECT), "dead letters", *COMMITTERS, *uses]
+    print(f"\n{'sink or destination':26}comparisons with rows")
+    for store in stores:
+        print(f"{store:34}{compared[store]:13,}")
+    return [step for step in STEPS if not outcomes[step, APPLIED]] + [store for store in stores if not compared[store]]
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.operations", description=__doc__)
+    parser.add_argument("--sequences", type=int, default=300)
+    parser.add_argument("--steps", type=int, default=30)
+    parser.add_argument("--seed", type=int, default=1, help="the first sequence's seed; the others count up from it")
+    parser.add_argument("--jobs", type=int, default=2)
+    parser.add_argument("--without", nargs="+", choices=("mariadb", "kafka"), default=[], help="servers to leave out")
+    parser.add_argument("--exit-first", action="store_true", help="stop at the first failing sequence")
+    parser.add_argument("--verbose", action="store_true", help="also print the sequences that pass")
+    options = parser.parse_args()
+    seeds, results, start = range(options.seed, options.seed + options.sequences), [], time.monotonic()
+    without = f" --without {' '.join(options.without)}" if options.without else ""
+    with (
+        started(mariadb="mariadb" not in options.without, kafka="kafka" not in options.without) as servers,
+        ProcessPoolExecutor(options.jobs, get_context("spawn"), gc.set_threshold, (50_000,)) as pool,
+    ):
+        for result in pool.map(partial(run_sequence, servers, options.steps), seeds):
+            results.append(result)
+            if result.failure:
+                command = f"{parser.prog} --sequences 1 --steps {options.steps} --seed {result.seed}{without}"
+                print(f"{result}Repeat it with: {command}\n", flush=True)
+                if options.exit_first:
+                    pool.shutdown(cancel_futures=True)
+                    return 1
+            elif options.verbose:
+                print(f"{result}\n", flush=True)
+            if len(results) % 10 == 0:
+                print(f"{len(results)} sequences in {time.monotonic() - start:.0f} s", flush=True)
+    if unused := report(results, servers):
+        print(f"\nNever exercised: {'; '.join(unused)}")
+    failed, steps = [result.seed for result in results if result.failure], sum(r.outcomes.total() for r in results)
+    print(f"\n{len(results)} sequences, {steps:,} steps, {time.monotonic() - start:.0f} s; failed: {failed or 'none'}")
+    return int(bool(failed or (unused and steps >= FULL_RUN)))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

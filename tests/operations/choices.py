@@ -1,0 +1,180 @@
+"""The steps that are possible in a state, and their weights.
+
+Faults need several steps on the same object, which uniform choices rarely produce. A step therefore weighs more in the
+states where it interacts with earlier ones, such as retention while a destination is behind.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import product
+
+from .oracle import KEYED
+from .specs import DESTINATIONS, DIRECT, EXPIRING, SINKS
+from .steps import Operator
+
+COUNTS = ((1, 1, 1), (2, 0, 1), (0, 3, 1), (2, 2, 2), (1, 0, 0))
+"""Records per partition."""
+AFTER_REQUEST = ("run",) * 5 + ("die", "prepare", "wait")
+MAX_SINKS, MAX_STORES = 3, 3
+
+Options = Iterable[tuple[float, tuple]]
+"""The weight and the arguments of each possible call. The greatest weight is that of the step."""
+
+
+def destinations_for(op: Operator, sink_kind: str) -> list[str | None]:
+    kinds = [
+        name
+        for name, kind in DESTINATIONS.items()
+        if sink_kind in kind.sinks
+        and getattr(op.servers, kind.store.server)
+        and not (name == "KafkaTopics" and name in op.kinds.values())
+    ]
+    return kinds if sink_kind == DIRECT else [*kinds, None]
+
+
+def _when(weight: float, *arguments: Iterable[object]) -> Options:
+    return [(weight, each) for each in product(*arguments)]
+
+
+def _runs(op: Operator, weight: float, *arguments: Iterable[object]) -> Options:
+    is_blocked = op.suspects or op.progress.paused_behind is not None
+    return _when(weight * (0.3 if is_blocked else 4 if op.progress.head < 2 else 1), COUNTS, *arguments)
+
+
+def _stores(op: Operator, weight: Callable[[str], float]) -> Options:
+    return [(weight(store), (store,)) for store in op.declared_stores()]
+
+
+def _sinks(op: Operator, kinds: Iterable[str] = SINKS) -> list[str]:
+    return [name for name, sink in op.oracle.declared_sinks().items() if sink.kind in kinds]
+
+
+def _detached(op: Operator) -> list[str]:
+    return [store for store, link in op.db.links.items() if not link.attached]
+
+
+def _retention(op: Operator) -> float:
+    return 16 if any(map(op.oracle.backlog, _detached(op))) else 2
+
+
+def _unpublished(op: Operator, store: str) -> bool:
+    return op.is_direct(store) and any(change.rows for change in op.oracle.backlog(store))
+
+
+def _attach(op: Operator, store: str) -> float:
+    if store in op.suspects:
+        return 8
+    return 0.5 if op.db.links[store].attached else 3 if op.is_behind(store) else 1
+
+
+def _removal(op: Operator, sink: str) -> float:
+    unpublished = any(link.sink == sink and _unpublished(op, store) for store, link in op.db.links.items())
+    return 8 if unpublished or op.db.sinks[sink].removed else 1
+
+
+def _replays(op: Operator) -> Options:
+    retired = {row.txid for sink in op.db.sinks.values() if not sink.declared for row in sink.removed}
+    for txid in range(1, op.progress.head + 1):
+        weight = (20 if _detached(op) else 7) if op.can_revise(txid) else 6 if txid in retired else 1
+        yield from _when(weight, [txid], AFTER_REQUEST)
+
+
+def _erasures(op: Operator) -> Options:
+    for name, sink in op.db.sinks.items():
+        if sink.kind not in (DIRECT, *KEYED):
+            yield from _when(4, [name], sorted({row.customer for row in sink.rows()}))
+
+
+def _letter_erasures(op: Operator) -> Options:
+    undelivered = {change.txid for store in op.awaited() for change in op.oracle.backlog(store)}
+    return [(10 if letter.txid in undelivered else 1, (letter[1:3],)) for letter in sorted(op.db.letters)]
+
+
+def _new_sinks(op: Operator) -> Options:
+    for kind in SINKS if len(_sinks(op)) < MAX_SINKS else ():
+        yield from _when(1.5, [kind], destinations_for(op, kind))
+
+
+def _foreign_tables(op: Operator, sink_kind: str) -> list[str]:
+    """Return one destination kind for each kind of store that can exist before the sink."""
+    kinds = {DESTINATIONS[name].store: name for name in destinations_for(op, sink_kind) if name}
+    # The foreign tables have no key, which only the lakes can do without.
+    needed = "compact" if sink_kind in KEYED else "create_foreign"
+    return [name for store, name in kinds.items() if hasattr(store, needed)]
+
+
+def _new_destinations(op: Operator) -> Options:
+    for sink in _sinks(op, SINKS.keys() - {DIRECT}) if len(op.declared_stores()) < MAX_STORES else ():
+        yield from _when(2, [sink], filter(None, destinations_for(op, op.db.sinks[sink].kind)), [False])
+        yield from _when(2, [sink], _foreign_tables(op, op.db.sinks[sink].kind), [True])
+
+
+def _renames(op: Operator) -> Options:
+    for sink in _sinks(op):
+        yield from _when(_removal(op, sink), [sink], destinations_for(op, op.db.sinks[sink].kind))
+
+
+def _prunable(op: Operator) -> bool:
+    last = min(op.progress.head - 1, op.progress.compacted if _sinks(op, KEYED) else op.progress.head)
+    return last > op.progress.pruned
+
+
+def _is_lake(op: Operator, store: str) -> bool:
+    return hasattr(op.stores[store], "compact") and bool(op.oracle.stores[store].rows)
+
+
+STEPS: dict[str, Callable[[Operator], Options]] = {
+    "commit_records": lambda op: _runs(op, 5),
+    "group_commit": lambda op: _runs(op, 2),
+    "die_before_commit": lambda op: _runs(op, 2),
+    "die_before_delivery": lambda op: _runs(op, 5 * bool(op.db.links), (0, 0, 1)),
+    "maintain": lambda op: _when(2 if op.awaited() else 0.5),
+    "void": lambda op: _when(10, op.oracle.unfinished()),
+    "abort": lambda op: _when(3, op.oracle.unfinished()),
+    "retry": lambda op: _when(2, op.oracle.unfinished()),
+    "pause_at": lambda op: _when(bool(op.db.plans), (op.progress.head, op.progress.head + 1)),
+    "resume": lambda op: _when(6 * (op.progress.paused_behind is not None)),
+    "replay": _replays,
+    "release": lambda op: [
+        (4 if op.can_revise(txid) else 1, (txid, then))
+        for txid in sorted({letter.txid for letter in op.db.letters})
+        for then in AFTER_REQUEST
+    ],
+    "erase": _erasures,
+    "erase_dead_letter": _letter_erasures,
+    "compact": lambda op: _when(_retention(op) * bool(_sinks(op, KEYED) and op.progress.compacted < op.progress.head)),
+    "expire": lambda op: _when(2 * _retention(op) * any(op.db.sinks[sink].rows() for sink in _sinks(op, [EXPIRING]))),
+    "prune": lambda op: _when(1.5 * _retention(op) * _prunable(op)),
+    "detach": lambda op: [
+        (6 if op.oracle.sink_of(store).declared else 20, (store,))
+        for store, link in op.db.links.items()
+        if link.attached
+    ],
+    "attach": lambda op: _stores(op, lambda store: _attach(op, store) * (3 if op.progress.pruned else 1)),
+    "attach_anew": lambda op: _stores(op, lambda store: 0.3 if op.is_direct(store) else _attach(op, store)),
+    "attach_from_here": lambda op: _stores(op, lambda store: _attach(op, store)),
+    "repair": lambda op: _when(2 * any(op.kinds[store] == "DeltaLake" for store in op.declared_stores())),
+    "skip_row": lambda op: _stores(op, lambda store: 3 * bool(op.skippable(store))),
+    "add_sink": _new_sinks,
+    "add_sink_on_foreign_table": lambda op: [
+        (len(_sinks(op)) < MAX_SINKS, (kind, table))
+        for kind in ("Append", DIRECT)
+        for table in _foreign_tables(op, kind)
+    ],
+    "add_destination": _new_destinations,
+    "rename_sink": _renames,
+    "retire_sink": lambda op: [(_removal(op, sink), (sink,)) for sink in _sinks(op) if len(_sinks(op)) > 1],
+    "redeclare_sink": lambda op: _when(1.5, [name for name, sink in op.db.sinks.items() if not sink.declared]),
+    "add_column": lambda op: _when(
+        2, [sink for sink in _sinks(op, SINKS.keys() - {"Accumulate"}) if not op.db.sinks[sink].has_note]
+    ),
+    "drop_and_recreate": lambda op: _when(1.2 * bool(op.db.plans)),
+    "back_up_ledger": lambda op: _when(2.5 * (op.backup is None)),
+    "restore_ledger": lambda op: _when(3 * bool(op.backup and op.backup[1] != op.db)),
+    "compact_store": lambda op: _stores(op, lambda store: 4 * _is_lake(op, store)),
+    "vacuum_store": lambda op: _stores(op, lambda store: 3 * _is_lake(op, store)),
+    "lose_unpublished_files": lambda op: _stores(op, lambda s: 20 * (_unpublished(op, s) and s not in op.suspects)),
+    "recover": lambda op: _when(10 if op.suspects else bool(_detached(op))),
+}
+"""By the name of the Operator's method."""

@@ -1,0 +1,257 @@
+"""One sequence's ledger and stores, its DAG runs, and their comparison with the oracle."""
+
+# SQL here contains only names that the test generates.
+# ruff: noqa: S608
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from contextlib import ExitStack, suppress
+from functools import partial
+from itertools import count
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any, NamedTuple
+from unittest.mock import patch
+from uuid import uuid4
+
+import psycopg
+from psycopg.rows import dict_row
+from sqlalchemy import make_url
+
+from ratchet.dev.stack.ports import HOST
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.topics import Topics
+from ratchet.ledger.work import Claim, Run, SliceWork
+from ratchet.operate.migrate import migrate
+from ratchet.operate.tally import tally
+from ratchet.operate.verify import verify
+from ratchet.protocol.begin import begin
+from ratchet.protocol.begun import Begun
+from ratchet.protocol.claims import settle
+from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from ratchet.source.offsets import TopicOffsets
+from ratchet.spark.servers import Servers as Connections
+from ratchet.values.endpoint import Endpoint
+from tests.mariadb import PASSWORD
+
+from . import specs, user_code
+from .job import run_job
+from .oracle import KEYED, Oracle
+from .records import Row
+from .servers import Servers
+from .specs import DESTINATIONS, DIRECT, NAME
+from .stores import Site, Store
+
+
+class Death(BaseException):
+    """Ends a commit task between the decision and a delivery."""
+
+
+class Progress(NamedTuple):
+    """The pipeline's row in the ledger."""
+
+    head: int = 0
+    compacted: int = 0
+    pruned: int = 0
+    expired: int = 0
+    paused_behind: int | None = None
+
+
+class Deployment(ExitStack):
+    """Closing it removes its databases, directories and topics."""
+
+    def __init__(self, servers: Servers, salt: int = 0):
+        super().__init__()
+        self.servers, self.oracle, self.progress = servers, Oracle(salt), Progress()
+        self.stores: dict[str, Store] = {}
+        self.kinds: dict[str, str] = {}
+        self.destinations: dict[str, Any] = {}
+        self.compared: Counter[str] = Counter()
+        """The number of comparisons that involved rows, by kind of sink or destination."""
+        self._runs = count(1)
+        self.enter_context(patch("ratchet.operate.prune.KEPT", 1))
+        self._admin = self.enter_context(psycopg.connect(servers.postgres, autocommit=True))
+        name = self._create_database()
+        directory = Path(self.enter_context(TemporaryDirectory(dir=servers.directory)))
+        login = {"host": HOST, "port": servers.mariadb, "user": "debezium", "password": PASSWORD}
+        self.site = Site(name, directory, self._url(name), login, servers.kafka, self)
+        endpoints = {
+            "warehouse": Endpoint(self.site.warehouse_url),
+            "shop": Endpoint(HOST, login["user"], PASSWORD, port=servers.mariadb, schema=name),
+            "lakehouse": Endpoint("", extra=self.site.catalog_properties),
+        }
+        self.open = Connections({"bootstrap.servers": servers.kafka}, endpoints).open
+        self._sessions = ExitStack()
+        self._connect(self._create_database(servers.template))
+        self.query(user_code.SETUP)
+
+    def _url(self, database: str) -> str:
+        return make_url(self.servers.postgres).set(database=database).render_as_string(hide_password=False)
+
+    def _create_database(self, template: str = "template1") -> str:
+        name = f"operations_{uuid4().hex[:12]}"
+        self._admin.execute(f"create database {name} template {template} strategy file_copy")
+        self.callback(self._admin.execute, f"drop database {name} with (force)")
+        return name
+
+    def _connect(self, database: str) -> None:
+        self._sessions.close()
+        self.callback(self._sessions.close)
+        self._database, url = database, self._url(database)
+        self.ledger = self._sessions.enter_context(Ledger(url))
+        self._reader = self._sessions.enter_context(
+            psycopg.connect(url, autocommit=True, row_factory=dict_row, prepare_threshold=None)
+        )
+
+    def back_up(self) -> str:
+        self._sessions.close()
+        self._admin.execute("select pg_terminate_backend(pid) from pg_stat_activity where datname=%s", [self._database])
+        backup = self._create_database(self._database)
+        self._connect(self._database)
+        return backup
+
+    def restore(self, backup: str) -> None:
+        self._connect(backup)
+        self.spec = specs.pipeline(self.oracle.db, self.destinations)
+
+    def query(self, statement: str, *parameters: object) -> list[dict[str, Any]]:
+        cursor = self._reader.execute(statement, parameters or None)
+        return cursor.fetchall() if cursor.description else []
+
+    def create_store(self, kind: str) -> str:
+        name = f"store_{len(self.stores):02}"
+        self.kinds[name], self.stores[name] = kind, DESTINATIONS[kind].store(self.site, name)
+        self.destinations[name] = DESTINATIONS[kind].declare(self.stores[name])
+        return name
+
+    def address(self, store: str) -> str:
+        return self.destinations[store].address
+
+    def migrate(self) -> None:
+        """Deploy the spec that the oracle describes."""
+        spec = specs.pipeline(self.oracle.db, self.destinations)
+        migrate(self.ledger.url, [spec])
+        self.spec = spec
+
+    def prepare(self, runs: ExitStack) -> Claim | None:
+        """Start a DAG run, which ends with `runs`, and process its slices. Returns None if it has no work."""
+        run = Run(NAME, f"run_{next(self._runs)}")
+        ends = dict(enumerate(self.oracle.db.produced))
+        offsets = TopicOffsets(Topics.one(NAME, "id"), dict.fromkeys(ends, 0), ends)
+        begun = begin(self.ledger, self.spec, run, lambda *_: offsets, lambda *_: True)
+        if not isinstance(begun, Begun):
+            return None
+
+        @runs.push
+        def end(error: object, *_: object) -> None:
+            settle(self.ledger, self.spec, run, succeeded=error is None, reason="the run ended")
+
+        if begun.how == "allocated":
+            self.oracle.plan()
+        for part in begun.slices:
+            work = take_try(self.ledger, self.spec, begun.claim, part.number)
+            if isinstance(work, SliceWork):
+                job = partial(run_job, self.ledger, self.spec, work, self.open, self.site, self.oracle)
+                process_slice(self.ledger, self.spec, work, job)
+        return begun.claim
+
+    def commit(self, claim: Claim, deliveries: int | None = None) -> bool:
+        """Run the commit task, which dies after that many `deliveries`. Returns whether it committed and survived."""
+        opened = count()
+
+        def open_or_die(*arguments: Any) -> Any:
+            if (claim.txid, claim.revision) in self._commits() and next(opened) >= deliveries:
+                raise Death
+            return self.open(*arguments)
+
+        try:
+            with suppress(Death):
+                opens = self.open if deliveries is None else open_or_die
+                return isinstance(commit(self.ledger, self.spec, claim, opens), Committed)
+            return False
+        finally:
+            self.observe()
+
+    def run_all(self, deliveries: int | None = None) -> None:
+        """Start runs until one has no work, has to wait or dies."""
+        while self.oracle.unplanned() or self.oracle.unfinished() or self.oracle.db.requests:
+            with ExitStack() as runs:
+                claim = self.prepare(runs)
+                if claim is None or not self.commit(claim, deliveries):
+                    return
+
+    def _commits(self) -> dict[tuple[int, int], bool]:
+        rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by committed_at, txid")
+        return {(row["txid"], row["revision"]): row["releases"] is not None for row in rows}
+
+    def observe(self) -> None:
+        """Tell the oracle about new commits and deliveries."""
+        db = self.oracle.db
+        steps = {row["destination"]: row["step"] for row in self.query("select * from ratchet.destinations")}
+
+        def deliver() -> None:
+            for store, link in db.links.items():
+                if link.attached:
+                    self.oracle.deliver(store, min(steps[self.address(store)], len(db.log)))
+
+        deliver()
+        for (txid, revision), is_release in self._commits().items():
+            # The replay of a voided transaction also marks the original as committed.
+            if (txid, revision) not in db.commits and (revision or txid not in db.voided):
+                self.oracle.commit(txid, revision, is_release)
+        deliver()
+        rows = self.query(
+            "select coalesce((select txid from ratchet.heads), 0) as head, compacted, pruned, paused_behind, "
+            "(select coalesce(max(until_txid), 0) from ratchet.expired) as expired from ratchet.pipelines"
+        )
+        self.progress = Progress(**rows[0]) if rows else Progress()
+
+    def ledger_state(self) -> dict[str, Any]:
+        """Return the parts of the ledger that a refused command or a dry run must not change."""
+        tables = ("pipelines", "transactions", "destinations", "replays", "erasures", "expired", "prunes", "targets")
+        columns = (f"(select array_agg(t::text order by t::text) from ratchet.{name} t) as {name}" for name in tables)
+        return self.query(f"select {', '.join(columns)}")[0]
+
+    def compare(self) -> None:
+        """Assert that every sink and store has exactly the oracle's rows, also the retired and detached ones."""
+        db = self.oracle.db
+        for name, sink in db.sinks.items():
+            if sink.kind != DIRECT:
+                self._compare(sink.kind, name, map(Row.of, self.query(f"select * from {name}")), sink.rows())
+        letters = self.query('select txid, partition, "offset" from ratchet.dead_letters')
+        self._compare("dead letters", "", (Row(**letter) for letter in letters), db.letters)
+        balances = [Row(city=city, amount=amount) for city, amount in db.balances.items() if amount]
+        stored = map(Row.of, self.query("select * from balances where amount <> 0"))
+        self._compare(db.committer or "removed committer", "balances", stored, balances)
+        for name, store in self.oracle.stores.items():
+            self._compare(self._label(name), name, self.stores[name].rows(), map(self.stores[name].shown, store.rows))
+
+    def _label(self, store: str) -> str:
+        if store not in self.oracle.db.links:
+            return "abandoned store"
+        return label(self.oracle.sink_of(store).kind, self.kinds[store])
+
+    def _compare(self, kind: str, name: str, stored: Iterable[Row], expected: Iterable[Row]) -> None:
+        stored, expected = Counter(stored), Counter(expected)
+        differences = [f"  missing {row}" for row in (expected - stored).elements()]
+        differences += [f"  unexpected {row}" for row in (stored - expected).elements()]
+        assert not differences, "\n".join([f"{name} ({kind}) differs from the oracle:", *differences])
+        self.compared[kind] += any(row.customer != "owner" for row in expected)
+
+    def verify(self, excused: Iterable[str]) -> list[str]:
+        """Return the faults that `verify --contents` reports, apart from those of the `excused` stores."""
+        checks = [
+            *verify(self.ledger, self.spec, opens=self.open),
+            *tally(self.ledger, self.spec, self.open, contents=True),
+        ]
+        faults = [f"{check.what}: {fault}" for check in checks for fault in check.faults]
+        return [fault for fault in faults if not any(self.address(store) in fault for store in excused)]
+
+
+def label(sink_kind: str, destination_kind: str) -> str:
+    """Name a use of a destination in the statistics."""
+    return f"{'into' if sink_kind == DIRECT else 'keyed to' if sink_kind in KEYED else 'Append to'} {destination_kind}"

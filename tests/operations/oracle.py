@@ -1,0 +1,288 @@
+"""The rows that each sink and store must have, computed without product code.
+
+The oracle is told which commits were decided and how far each destination has advanced. It asserts that those events
+were allowed, and derives all rows from the input records.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from copy import deepcopy
+from dataclasses import dataclass, field
+
+from .records import CUSTOMERS, Position, Row, is_deletion, record
+
+
+def _unless_deleted(row: Row) -> Row | None:
+    return None if is_deletion(row) else row
+
+
+def _total(rows: list[Row]) -> Row:
+    return Row(max(row.txid for row in rows), city=rows[0].city, amount=sum(row.amount for row in rows), n=len(rows))
+
+
+KEYED: dict[str, tuple[Callable[[Row], object], Callable[[list[Row]], Row | None]]] = {
+    "Upsert": (lambda row: row.customer, lambda rows: _unless_deleted(max(rows))),
+    "Upsert by order": (
+        lambda row: row.customer,
+        lambda rows: _unless_deleted(max(rows, key=lambda row: (row.amount, row))),
+    ),
+    "First": (lambda row: (row.customer, row.city), min),
+    "Accumulate": (lambda row: row.city, _total),
+}
+"""For each keyed kind of sink: a row's key, and the state that the rows of one key produce."""
+
+
+@dataclass
+class Sink:
+    kind: str
+    declared: bool = True
+    has_note: bool = False
+    txids: set[int] = field(default_factory=set)
+    inputs: list[Row] = field(default_factory=list)
+    removed: set[Row] = field(default_factory=set)
+    """Erased and expired rows."""
+
+    def key(self, row: Row) -> object:
+        return KEYED[self.kind][0](row)
+
+    def delivered(self) -> list[Row]:
+        """Return the rows of a destination that has received every commit."""
+        return self.rows() if self.kind in KEYED else self.inputs
+
+    def rows(self) -> list[Row]:
+        if self.kind not in KEYED:
+            return [row for row in self.inputs if row not in self.removed]
+        groups: dict[object, list[Row]] = {}
+        for row in self.inputs:
+            groups.setdefault(self.key(row), []).append(row)
+        return [state for rows in groups.values() if (state := KEYED[self.kind][1](rows))]
+
+
+@dataclass
+class Change:
+    """The effect of one commit on the destinations of one sink."""
+
+    txid: int
+    replaces: bool
+    rows: list[Row]
+    keys: set[object] | None
+    duplicates: list[Row] = field(default_factory=list)
+    """The unchanged rows of a First whose keys arrived again."""
+
+
+@dataclass
+class Link:
+    """The ledger's record of a destination."""
+
+    sink: str
+    step: int
+    revisable: bool
+    attached: bool = True
+    skipped: set[Row] = field(default_factory=set)
+
+
+@dataclass
+class Store:
+    """A destination's contents, which survive a drop or a restore of the ledger."""
+
+    step: int
+    rows: list[Row] = field(default_factory=list)
+    diverged: bool = False
+    """It has commits that this ledger does not know."""
+    reused: set[Row] = field(default_factory=set)
+    """Rows whose txids this ledger gives to other records."""
+    unaudited: bool = False
+    """The ledger may have forgotten why the store differs from its sink."""
+
+
+@dataclass
+class Database:
+    """Everything that a backup of the ledger's database contains."""
+
+    salt: int
+    sinks: dict[str, Sink] = field(default_factory=dict)
+    links: dict[str, Link] = field(default_factory=dict)
+    produced: list[int] = field(default_factory=lambda: [0] * len(CUSTOMERS))
+    plans: dict[int, list[Position]] = field(default_factory=dict)
+    commits: set[tuple[int, int]] = field(default_factory=set)
+    processed: dict[tuple[int, Position], Row | None] = field(default_factory=dict)
+    """The values that jobs were given, by revision and position."""
+    committed: dict[Position, Row | None] = field(default_factory=dict)
+    voided: set[int] = field(default_factory=set)
+    letters: set[Row] = field(default_factory=set)
+    requests: list[tuple[int, bool]] = field(default_factory=list)
+    """The txid of each requested revision that has not committed, and whether it is a release."""
+    frozen: set[int] = field(default_factory=set)
+    """Transactions with erased or expired rows, which must never be revised."""
+    log: list[dict[str, Change]] = field(default_factory=list)
+    """The changes by sink, for each commit sequence number."""
+    pause: int | None = None
+    committer: str | None = None
+    balances: Counter[str] = field(default_factory=Counter)
+
+
+DIRECT = "Append into"
+COMMITTERS = {"Committer": True, "Committer, not revisable": False}
+"""Whether each kind is revisable."""
+AUDITED = "sink_0"
+"""The sink that the committer reads."""
+
+
+class Oracle:
+    def __init__(self, salt: int):
+        self.db = Database(salt)
+        self.stores: dict[str, Store] = {}
+
+    def declared_sinks(self) -> dict[str, Sink]:
+        return {name: sink for name, sink in self.db.sinks.items() if sink.declared}
+
+    def sink_of(self, store: str) -> Sink:
+        return self.db.sinks[self.db.links[store].sink]
+
+    def unfinished(self) -> list[int]:
+        return [txid for txid in self.db.plans if (txid, 0) not in self.db.commits and txid not in self.db.voided]
+
+    def unplanned(self) -> list[Position]:
+        produced = {(partition, offset) for partition, end in enumerate(self.db.produced) for offset in range(end)}
+        return sorted(produced.difference(*self.db.plans.values()))
+
+    def backlog(self, store: str) -> list[Change]:
+        link = self.db.links[store]
+        return [changes[link.sink] for changes in self.db.log[link.step :] if link.sink in changes]
+
+    def link(self, store: str, sink: str, revisable: bool) -> None:
+        self.db.links[store] = Link(sink, len(self.db.log), revisable or self.db.sinks[sink].kind in KEYED)
+        self.stores.setdefault(store, Store(len(self.db.log)))
+
+    def plan(self) -> None:
+        self.db.plans[len(self.db.plans) + 1] = self.unplanned()
+
+    def _is_direct(self, link: Link) -> bool:
+        return self.db.sinks[link.sink].kind == DIRECT and self.db.sinks[link.sink].declared
+
+    def is_revisable(self) -> bool:
+        """Whether every participant can take a result back."""
+        links = [link for link in self.db.links.values() if link.attached or self._is_direct(link)]
+        return COMMITTERS.get(self.db.committer, True) and all(link.revisable for link in links)
+
+    def repairs(self, txid: int) -> list[str]:
+        """Return the sinks to which a replay is limited, because it may only rewrite their files."""
+        links = [link for link in self.db.links.values() if self._is_direct(link) and not link.attached]
+        sinks = [link.sink for link in links if link.revisable and txid in self.db.sinks[link.sink].txids]
+        return [] if self.is_revisable() else sinks
+
+    def process(self, txid: int, revision: int, is_release: bool, position: Position) -> Row | None:
+        """Return a record's values for a job. A repair uses the code that was committed."""
+        is_repair = not is_release and self.repairs(txid)
+        row = self.db.committed[position] if is_repair else record(self.db.salt, revision, position)
+        self.db.processed[revision, position] = row
+        return row
+
+    def commit(self, txid: int, revision: int, is_release: bool) -> None:
+        db = self.db
+        if revision:
+            assert txid not in db.frozen, f"transaction {txid} was revised, which restores erased or expired rows"
+            assert (txid, is_release) in db.requests, f"nobody requested this revision of transaction {txid}"
+            db.requests.remove((txid, is_release))
+        else:
+            assert txid == self.unfinished()[0], f"transaction {txid} was committed out of order"
+            assert db.pause is None or txid <= db.pause, f"transaction {txid} was committed during a pause"
+        db.commits.add((txid, revision))
+        if not is_release and (repaired := self.repairs(txid)):
+            same = {name: [row for row in db.sinks[name].inputs if row.txid == txid] for name in repaired}
+            db.log.append({name: self._apply(name, txid, True, rows) for name, rows in same.items()})
+            return
+        letters = {letter for letter in db.letters if letter.txid == txid}
+        positions = sorted(letter[1:3] for letter in letters) if is_release else db.plans[txid]
+        records = {position: db.processed[revision, position] for position in positions}
+        db.committed |= records
+        db.letters = db.letters - letters | {Row(txid, *position) for position, row in records.items() if not row}
+        rows = [row._replace(txid=txid) for row in records.values() if row]
+        self._audit(-1)
+        replaces = revision > 0 and not is_release
+        changes = {name: self._apply(name, txid, replaces, rows) for name in self.declared_sinks()}
+        self._audit(+1)
+        if db.links:
+            db.log.append(changes)
+
+    def _audit(self, sign: int) -> None:
+        for row in self.db.sinks[AUDITED].rows() if self.db.committer else ():
+            self.db.balances[row.city] += sign * row.amount
+
+    def _apply(self, name: str, txid: int, replaces: bool, rows: list[Row]) -> Change:
+        sink = self.db.sinks[name]
+        new = [row if sink.has_note else row._replace(note=None) for row in rows]
+        old = [row for row in sink.inputs if replaces and row.txid == txid]
+        before = sink.rows()
+        sink.txids.add(txid)
+        sink.inputs = [row for row in sink.inputs if row not in old] + new
+        if sink.kind in KEYED:
+            keys, duplicates = set(map(sink.key, old + new)), []
+            if sink.kind == "First" and not any(revision for each, revision in self.db.commits if each == txid):
+                duplicates = [row for row in before if sink.key(row) in keys]
+                keys -= set(map(sink.key, duplicates))
+            return Change(txid, False, [row for row in sink.rows() if sink.key(row) in keys], keys, duplicates)
+        for changes in self.db.log:
+            if replaces and name in changes and changes[name].txid == txid:
+                # A destination that is behind never receives the replaced rows.
+                changes[name].rows = []
+        return Change(txid, replaces, new, None)
+
+    def deliver(self, name: str, step: int) -> None:
+        """Advance a destination to a commit sequence number."""
+        link, store, sink = self.db.links[name], self.stores[name], self.sink_of(name)
+        if step <= link.step:
+            return
+        assert not store.diverged, f"{name} received a delivery although it has commits of another ledger"
+        due = [changes[link.sink] for changes in self.db.log[store.step : step] if link.sink in changes]
+        for change in due:
+            if change.keys is not None:
+                # A First omits only the rows that are older than every transaction of the delivery.
+                resent = [row for row in change.duplicates if any(row.txid >= each.txid for each in due)]
+                keys = change.keys.union(map(sink.key, resent))
+                store.rows = [row for row in store.rows if sink.key(row) not in keys] + resent
+            elif change.replaces:
+                store.rows = [row for row in store.rows if row.txid != change.txid]
+            sent = [row for row in change.rows if row not in link.skipped]
+            assert sink.removed.isdisjoint(sent), f"{name} passed a commit whose rows were erased or have expired"
+            store.rows += sent
+        link.step, store.step = step, max(step, store.step)
+
+    def restart(self, name: str, *, rebuild: bool) -> None:
+        """Apply `attach --anew` or `attach --from-here`."""
+        link, store = self.db.links[name], self.stores[name]
+        if rebuild:
+            foreign = [row for row in store.rows if row.txid is None]
+            store.rows = foreign + [row for row in self.sink_of(name).rows() if row not in link.skipped]
+            store.unaudited = False
+        link.step = store.step = len(self.db.log)
+        store.diverged, store.reused = False, set()
+
+    def remove(self, sink: str, matches: Callable[[Row], bool]) -> int:
+        """Erase or expire rows, and return their number."""
+        if sink == "dead_letters":
+            rows = set(filter(matches, self.db.letters))
+            self.db.letters -= rows
+        else:
+            rows = set(filter(matches, self.db.sinks[sink].rows()))
+            self.db.sinks[sink].removed |= rows
+        self.db.frozen |= {row.txid for row in rows}
+        return len(rows)
+
+    def recreate(self) -> None:
+        """Drop the pipeline, and migrate the same spec again."""
+        sinks = {name: Sink(sink.kind, has_note=sink.has_note) for name, sink in self.declared_sinks().items()}
+        links = {name: Link(link.sink, 0, link.revisable) for name, link in self.db.links.items() if link.sink in sinks}
+        self.restore(Database(self.db.salt + 1, sinks, links, committer=self.db.committer))
+
+    def restore(self, backup: Database) -> None:
+        self.db = deepcopy(backup)
+        known = {None, *self.db.plans}.difference(self.unfinished())
+        for name, link in self.db.links.items():
+            store = self.stores[name]
+            store.unaudited = True
+            store.reused |= {row for row in store.rows if row.txid not in known}
+            if store.step > len(self.db.log):
+                store.diverged, store.step = bool(store.rows), link.step

@@ -1,0 +1,107 @@
+"""The kinds of sink and destination from which a sequence draws its pipeline."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any
+
+import ratchet
+from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, Upsert
+
+from . import stores, user_code
+from .oracle import COMMITTERS, DIRECT, KEYED, Database
+
+NAME = "orders"
+CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "amount decimal(12,2)"
+COLUMNS = f"customer string, city string, {AMOUNT}"
+EXISTING_TABLE = (
+    "create table {} (customer text, city text, amount numeric(12,2), note text, route text, "
+    "_topic text, _partition integer, _offset bigint, _n integer, _txid bigint)"
+)
+
+EXPIRING, EXISTING = "Append with keep", "Append to existing"
+SINKS: dict[str, Callable[[str, str, list[Any]], Any]] = {
+    "Append": lambda name, more, to: Append(name, columns=COLUMNS + more, to=to),
+    EXPIRING: lambda name, more, to: Append(name, columns=COLUMNS + more, to=to, keep=timedelta(microseconds=1)),
+    EXISTING: lambda name, more, to: Append(name, columns=COLUMNS + more, existing=True),
+    DIRECT: lambda name, more, to: Append(name, columns=COLUMNS + more, into=to[0]),
+    "Upsert": lambda name, more, to: Upsert(name, key=CUSTOMER, columns=f"city string, {AMOUNT}{more}", to=to),
+    "Upsert by order": lambda name, more, to: Upsert(
+        name, key=CUSTOMER, columns=f"city string, {AMOUNT}{more}", order="amount", to=to
+    ),
+    "First": lambda name, more, to: First(name, key=f"{CUSTOMER}, {CITY}", columns=AMOUNT + more, to=to),
+    "Accumulate": lambda name, more, to: Accumulate(name, key=CITY, sum=AMOUNT, count="n", to=to),
+}
+"""Each takes a name, added columns and destinations. A keyed kind also needs an entry in `oracle.KEYED`."""
+
+APPENDS = ("Append", EXPIRING)
+COPIED = (*APPENDS, *KEYED)
+
+
+@dataclass(frozen=True)
+class Kind:
+    """A kind of destination, and the kinds of sink that can have it."""
+
+    store: type[stores.Store]
+    sinks: tuple[str, ...]
+    declare: Callable[[Any], Any]
+    revisable: bool = True
+    """Whether it can replace the rows of an Append."""
+
+
+_CUSTOM, _TWO_PHASE = f"{user_code.__name__}:JsonLines", "examples.renamed_files:RenamedFiles"
+DESTINATIONS = {
+    "Table": Kind(stores.PostgresTable, COPIED, lambda store: ratchet.Table(store.name, database="warehouse")),
+    "SqlTable": Kind(stores.MariaDbTable, COPIED, lambda store: ratchet.SqlTable(store.name, database="shop")),
+    "Parquet files": Kind(
+        stores.FileTree, (*APPENDS, DIRECT), lambda store: ratchet.Files(str(store.path), partition_by="city")
+    ),
+    "CSV files": Kind(stores.FileTree, APPENDS, lambda store: ratchet.Files(str(store.path), format="csv")),
+    "JSON files": Kind(stores.FileTree, APPENDS, lambda store: ratchet.Files(str(store.path), format="json")),
+    "DeltaLake": Kind(
+        stores.DeltaLakeTable, (*COPIED, DIRECT), lambda store: ratchet.DeltaLake(str(store.path), partition_by="city")
+    ),
+    "Iceberg": Kind(
+        stores.IcebergTable,
+        (*COPIED, DIRECT),
+        lambda store: ratchet.Iceberg(store.identifier, catalog="lakehouse", partition_by="city"),
+    ),
+    "KafkaTopic": Kind(stores.Topic, COPIED, lambda store: ratchet.KafkaTopic(store.topics[0]), revisable=False),
+    "KafkaTopics": Kind(
+        stores.RoutedTopics, APPENDS, lambda store: ratchet.KafkaTopics(store.topics, by="route"), revisable=False
+    ),
+    "Custom": Kind(stores.UserFiles, COPIED, lambda store: ratchet.Custom(_CUSTOM, str(store.path), revisable=True)),
+    "Custom, not revisable": Kind(
+        stores.UserFiles, APPENDS, lambda store: ratchet.Custom(_CUSTOM, str(store.path)), revisable=False
+    ),
+    "TwoPhase": Kind(
+        stores.UserFiles, (DIRECT,), lambda store: ratchet.TwoPhase(_TWO_PHASE, str(store.path), revisable=True)
+    ),
+    "TwoPhase, not revisable": Kind(
+        stores.UserFiles, (DIRECT,), lambda store: ratchet.TwoPhase(_TWO_PHASE, str(store.path)), revisable=False
+    ),
+}
+
+
+def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
+    """Build the spec that declares the oracle's sinks, with `destinations` by store name."""
+    sinks = []
+    for name, sink in db.sinks.items():
+        if sink.declared:
+            to = [destinations[store] for store, link in db.links.items() if link.sink == name]
+            more = ", route string" * (sink.kind in APPENDS) + ", note string" * sink.has_note
+            sinks.append(SINKS[sink.kind](name, more, to))
+    function = f"{user_code.__name__}:update_balances"
+    return Pipeline(
+        name=NAME,
+        source=Topic(NAME, key="customer string", value=Json(f"city string, {AMOUNT}, note string, route string")),
+        sinks=sinks,
+        committers=[Committer(function, revisable=COMMITTERS[db.committer])] if db.committer else [],
+        on_bad_row="dead_letter",
+        keep_deltas=timedelta(0),
+        max_records=1000,
+        slice_records=4,
+        max_in_flight=8,
+    )

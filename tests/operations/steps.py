@@ -1,0 +1,435 @@
+"""The steps of a sequence. Each acts on the deployment and tells the oracle what must follow from it.
+
+A step returns False if it had no effect, and raises the product's error if it was refused.
+"""
+
+# SQL here contains only names that the test generates.
+# ruff: noqa: S608
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from copy import deepcopy
+from itertools import count
+from typing import Any
+
+from ratchet.errors import Halted, RatchetError
+from ratchet.operate import actions, destinations, drop, erase, pauses, prune, release, repair, replay, skip_row
+from ratchet.operate.destinations import How
+from ratchet.operate.upkeep import upkeep
+from ratchet.protocol.compact import compact
+from ratchet.protocol.expire import expire
+
+from .advice import follow_advice
+from .deployment import Deployment
+from .oracle import AUDITED, Database, Sink
+from .records import Row
+from .servers import Servers
+from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME
+from .stores import FOREIGN, PostgresTable
+
+AUDIT = ("a test", "operator")
+"""The reason and the user of every command."""
+
+
+class Operator(Deployment):
+    def __init__(self, servers: Servers, salt: int = 0, dry_runs: bool = False):
+        super().__init__(servers, salt)
+        self.dry_runs = dry_runs
+        self.suspects: set[str] = set()
+        """Stores that may refuse deliveries until `recover`. Without one, every run must succeed."""
+        self.backup: tuple[str, Database] | None = None
+        self.trace: list[str] = []
+        self._sink_numbers = count()
+
+    @property
+    def db(self) -> Database:
+        return self.oracle.db
+
+    def declared_stores(self) -> list[str]:
+        return [store for store in self.db.links if self.oracle.sink_of(store).declared]
+
+    def is_direct(self, store: str) -> bool:
+        return self.oracle.sink_of(store).kind == DIRECT
+
+    def is_behind(self, store: str) -> bool:
+        return self.db.links[store].step < len(self.db.log)
+
+    def is_foreign(self, store: str) -> bool:
+        return any(row.txid is None for row in self.oracle.stores[store].rows)
+
+    def awaited(self) -> list[str]:
+        """Return the stores whose undelivered commits may delay retention."""
+        direct = [store for store in self.db.links if self.is_direct(store)]
+        if self.progress.paused_behind is None:
+            direct = [store for store in direct if store in self.declared_stores()]
+        return [
+            name for name, link in self.db.links.items() if self.is_behind(name) and (link.attached or name in direct)
+        ]
+
+    def check_verify(self) -> None:
+        """Assert that `verify` reports nothing about correct sinks and stores."""
+        excused = self.suspects | {store for store in self.db.links if self.is_behind(store) or self._is_wrong(store)}
+        faults = self.verify(excused)
+        assert not faults, f"verify reports faults in correct data: {faults}"
+
+    def _is_wrong(self, name: str) -> bool:
+        store = self.oracle.stores[name]
+        return store.unaudited and Counter(store.rows) != Counter(self.oracle.sink_of(name).delivered())
+
+    @contextmanager
+    def _refusal(self, allowed: object) -> Iterator[None]:
+        try:
+            yield
+        except RatchetError as error:
+            assert allowed or isinstance(error, Halted), f"refused without cause: {error.code}: {error}"
+            raise
+
+    def _command(self, function: Callable[..., Any], *arguments: Any, may_refuse: object, **options: Any) -> Any:
+        """Run a command, which must leave the ledger unchanged in a dry run and when it refuses."""
+        before = self.ledger_state()
+        try:
+            with self._refusal(may_refuse):
+                if self.dry_runs:
+                    function(self.ledger, *arguments, **options, dry_run=True)
+                    assert self.ledger_state() == before, "the dry run changed the ledger"
+                    self.compare()
+                return function(self.ledger, *arguments, **options)
+        except RatchetError:
+            # A plain attach records how far it has come.
+            assert How.ON in arguments or self.ledger_state() == before, "the refused command changed the ledger"
+            raise
+
+    # Runs
+
+    def _produce(self, counts: tuple[int, ...]) -> None:
+        self.db.produced = [end + more for end, more in zip(self.db.produced, counts, strict=True)]
+
+    def _run_may_fail(self) -> bool:
+        return bool(self.suspects) or any(
+            is_release or not self.can_revise(txid) for txid, is_release in self.db.requests
+        )
+
+    def run(self, deliveries: int | None = None) -> bool:
+        before = len(self.db.commits)
+        with self._refusal(self._run_may_fail()):
+            self.run_all(deliveries)
+        if deliveries is None and self.progress.paused_behind is None:
+            assert not self.oracle.unfinished() + self.oracle.unplanned(), "the runs left records uncommitted"
+        return len(self.db.commits) > before
+
+    def commit_records(self, counts: tuple[int, ...]) -> bool:
+        """Produce that many records in each partition, and run the pipeline."""
+        self._produce(counts)
+        return self.run()
+
+    def group_commit(self, counts: tuple[int, ...]) -> bool:
+        before = len(self.db.commits)
+        with self._refusal(self._run_may_fail()), ExitStack() as runs:
+            claims = []
+            for each in (counts, counts[::-1]):
+                self._produce(each)
+                claims += filter(None, [self.prepare(runs)])
+            for claim in claims[:1]:
+                self.commit(claim)
+        return len(self.db.commits) > before + 1
+
+    def die_before_commit(self, counts: tuple[int, ...]) -> bool:
+        self._produce(counts)
+        with self._refusal(self._run_may_fail()), ExitStack() as runs:
+            return self.prepare(runs) is not None
+
+    def die_before_delivery(self, counts: tuple[int, ...], deliveries: int) -> bool:
+        self._produce(counts)
+        return self.run(deliveries) and bool(self.awaited())
+
+    def maintain(self) -> bool:
+        last = len(self.db.log)
+        with self._refusal(self.suspects):
+            messages = list(upkeep(self.ledger, self.spec, lambda *_: False, self.open))
+        self.observe()
+        assert all(link.step >= last for link in self.db.links.values() if link.attached), "a delivery was left out"
+        return bool(messages)
+
+    def void(self, txid: int) -> None:
+        self._command(actions.void, self.spec, txid, *AUDIT, may_refuse=False)
+        self.db.voided.add(txid)
+
+    def abort(self, txid: int) -> None:
+        self._command(actions.abort, self.spec, txid, *AUDIT, may_refuse=True)
+
+    def retry(self, txid: int | None) -> None:
+        self._command(actions.retry, self.spec, txid, AUDIT[1], may_refuse=False)
+
+    def pause_at(self, txid: int) -> None:
+        self._command(pauses.pause_at, self.spec, txid, *AUDIT, may_refuse=self._detached_direct())
+        self.db.pause = txid
+
+    def resume(self) -> None:
+        self._command(pauses.resume, self.spec, *AUDIT, may_refuse=self._detached_direct())
+        self.db.pause = None
+
+    def _detached_direct(self) -> list[str]:
+        return [store for store, link in self.db.links.items() if self.is_direct(store) and not link.attached]
+
+    # Revisions
+
+    def can_revise(self, txid: int) -> bool:
+        """Whether none of the documented replay limits applies."""
+        return (
+            txid > max(self.progress.compacted, self.progress.expired)
+            and txid not in self.db.frozen
+            and self.oracle.is_revisable()
+        )
+
+    def replay(self, txid: int, then: str = "run", voided: bool = True) -> bool:
+        self._command(replay.ask, self.spec, txid, txid, *AUDIT, voided=voided, may_refuse=not self.can_revise(txid))
+        return self._revise(txid, False, then)
+
+    def release(self, txid: int, then: str = "run") -> bool:
+        self._command(release.ask, self.spec, txid, txid, "", *AUDIT, may_refuse=True)
+        return self._revise(txid, True, then)
+
+    def _revise(self, txid: int, is_release: bool, then: str) -> bool:
+        self.db.requests.append((txid, is_release))
+        before = set(self.db.commits)
+        if then == "prepare":
+            self.die_before_commit((0, 0, 0))
+        elif then != "wait":
+            self.run(0 if then == "die" else None)
+        is_revised = any(each == txid for each, _ in self.db.commits - before)
+        is_due = then == "run" and not self.oracle.unfinished() and not self.suspects
+        assert is_revised or not is_due, "the accepted revision was never committed"
+        return is_revised
+
+    # Retention
+
+    def erase(self, sink: str, customer: str) -> bool:
+        return self._erase(sink, {"customer": customer}, lambda row: row.customer == customer)
+
+    def erase_dead_letter(self, position: tuple[int, int]) -> bool:
+        key = {"_partition": str(position[0]), "_offset": str(position[1])}
+        return self._erase("dead_letters", key, lambda row: (row.partition, row.offset) == position)
+
+    def _erase(self, sink: str, key: dict[str, str], matches: Callable[[Row], bool]) -> bool:
+        result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=self.awaited())
+        assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
+        return bool(result.rows)
+
+    def compact(self) -> bool:
+        with self._refusal(False):
+            message = compact(self.ledger, self.spec)
+        self.observe()
+        assert self.awaited() or self.progress.compacted == self.progress.head, "retention is stuck: deltas remain"
+        return message is not None
+
+    def expire(self) -> bool:
+        with self._refusal(False):
+            list(expire(self.ledger, self.spec))
+        bounds = self.query("select name, max(until_txid) as txid from ratchet.expired group by name")
+        removed = sum(self.oracle.remove(b["name"], lambda row, b=b: row.txid <= b["txid"]) for b in bounds)
+        kept = [sink for sink in self.oracle.declared_sinks().values() if sink.kind == EXPIRING and sink.rows()]
+        assert self.awaited() or not kept, "retention is stuck: expired rows remain"
+        return removed > 0
+
+    def prune(self) -> None:
+        self._command(prune.prune, self.spec, *AUDIT, may_refuse=True)
+
+    # Destinations
+
+    def detach(self, store: str) -> None:
+        link = self.db.links[store]
+        self._command(destinations.detach, NAME, self.address(store), *AUDIT, may_refuse=not link.attached)
+        link.attached = False
+        if not self.oracle.sink_of(store).declared:
+            self.suspects.discard(store)
+
+    def _attach(self, store: str, how: How, may_refuse: object) -> str:
+        arguments = self.spec, self.address(store), how, *AUDIT, self.open
+        result = self._command(destinations.attach, *arguments, may_refuse=may_refuse or store in self.suspects)
+        self.db.links[store].attached = True
+        # A PostgreSQL table may have rows of its owner, which the comparison requires to survive.
+        assert not self.is_foreign(store) or isinstance(self.stores[store], PostgresTable), (
+            f"attach accepted {store}, whose rows belong to someone else"
+        )
+        return result.said
+
+    def attach(self, store: str) -> None:
+        backlog = self.oracle.backlog(store)
+        has_gaps = any(change.txid <= self.progress.compacted or change.txid in self.db.frozen for change in backlog)
+        try:
+            self._attach(store, How.ON, has_gaps or self.progress.pruned or not self.db.links[store].revisable)
+        except RatchetError:
+            # It may have delivered some whole commits, and then detached the destination.
+            (row,) = self.query("select * from ratchet.destinations where destination = %s", self.address(store))
+            self.oracle.deliver(store, row["step"])
+            self.db.links[store].attached = row["detached_at"] is None
+            raise
+        self.observe()
+        assert not self.is_behind(store), "attach succeeded without delivering the missed commits"
+
+    def attach_anew(self, store: str) -> None:
+        self._attach(store, How.ANEW, self.is_direct(store) or self.stores[store].opaque)
+        assert not self.is_direct(store), "--anew accepted the only copy of a sink's rows"
+        self.oracle.restart(store, rebuild=True)
+        self.suspects.discard(store)
+
+    def attach_from_here(self, store: str) -> None:
+        message = self._attach(store, How.FROM_HERE, False)
+        expected = self.oracle.stores[store]
+        if reused := sorted({row.txid for row in expected.reused.intersection(expected.rows)}):
+            assert self.stores[store].opaque, f"--from-here accepted rows of txids {reused}, which the ledger reuses"
+            assert "WARNING" in message, f"--from-here does not warn of reused txids: {message}"
+            if hasattr(self.stores[store], "delete"):
+                self.delete_rows(store, reused)
+        self.oracle.restart(store, rebuild=False)
+
+    def repair(self) -> bool:
+        return bool(self._command(repair.repair, self.spec, self.open, may_refuse=self.suspects).tables)
+
+    def skip_row(self, store: str) -> None:
+        row = self.skippable(store)[0]
+        selector = {"_partition": str(row.partition), "_offset": str(row.offset)}
+        self._command(skip_row.skip_row, self.spec, self.address(store), selector, *AUDIT, self.open, may_refuse=True)
+        self.db.links[store].skipped.add(row)
+
+    def skippable(self, store: str) -> list[Row]:
+        changes = [] if self.is_direct(store) else self.oracle.backlog(store)
+        return [row for change in changes if change.keys is None for row in change.rows]
+
+    # Spec changes
+
+    @contextmanager
+    def _migration(self, may_refuse: object = False) -> Iterator[None]:
+        """Deploy the changes that the block makes to the oracle, or undo them if `migrate` refuses."""
+        before = deepcopy(self.db)
+        yield
+        try:
+            with self._refusal(may_refuse):
+                self.migrate()
+        except RatchetError:
+            self.oracle.db = before
+            raise
+
+    def _declare_sink(self, kind: str, destination: str | None, foreign: bool = False) -> None:
+        name = f"sink_{next(self._sink_numbers)}"
+        self.db.sinks[name] = Sink(kind)
+        if kind == EXISTING:
+            self.query(EXISTING_TABLE.format(name))
+        if destination:
+            self._declare_store(name, destination, foreign)
+
+    def _declare_store(self, sink: str, kind: str, foreign: bool) -> None:
+        store = self.create_store(kind)
+        self.oracle.link(store, sink, DESTINATIONS[kind].revisable)
+        if foreign:
+            self.stores[store].create_foreign()
+            self.oracle.stores[store].rows.append(Row.of(FOREIGN))
+            self.suspects.add(store)
+
+    def _undeclare(self, sink: str) -> None:
+        self.db.sinks[sink].declared = False
+        self.suspects |= {store for store, link in self.db.links.items() if link.sink == sink and link.attached}
+        if sink == AUDITED:
+            self.db.committer = None
+
+    def deploy(self, sinks: list[tuple[str, str | None]], committer: str | None = None) -> None:
+        """Create the pipeline from pairs of a sink kind and a destination kind."""
+        with self._migration():
+            self.db.committer = committer
+            for kinds in sinks:
+                self._declare_sink(*kinds)
+
+    def add_sink(self, kind: str, destination: str | None) -> None:
+        with self._migration():
+            self._declare_sink(kind, destination)
+
+    def add_sink_on_foreign_table(self, kind: str, destination: str) -> None:
+        with self._migration():
+            self._declare_sink(kind, destination, foreign=True)
+
+    def add_destination(self, sink: str, kind: str, foreign: bool = False) -> None:
+        with self._migration():
+            self._declare_store(sink, kind, foreign)
+
+    def rename_sink(self, sink: str, destination: str | None) -> None:
+        """Replace a sink by an empty one of the same kind, which is what a new name means."""
+        with self._migration(self.awaited()):
+            self._undeclare(sink)
+            self._declare_sink(self.db.sinks[sink].kind, destination)
+
+    def retire_sink(self, sink: str) -> None:
+        with self._migration(self.awaited()):
+            self._undeclare(sink)
+
+    def redeclare_sink(self, sink: str) -> None:
+        with self._migration():
+            self.db.sinks[sink].declared = True
+        self.suspects |= {store for store, link in self.db.links.items() if link.sink == sink}
+
+    def add_column(self, sink: str) -> None:
+        with self._migration():
+            self.db.sinks[sink].has_note = True
+
+    # Loss of the ledger
+
+    def drop_and_recreate(self) -> None:
+        self._command(drop.drop, NAME, *AUDIT, may_refuse=any(map(self.is_direct, self.db.links)))
+        for table in ("balances", *(name for name, sink in self.db.sinks.items() if sink.kind == EXISTING)):
+            self.query(f"delete from {table}")
+        with self._migration():
+            self.oracle.recreate()
+        self.backup, self.suspects = None, set(self.db.links)
+
+    def back_up_ledger(self) -> None:
+        self.backup = self.back_up(), deepcopy(self.db)
+
+    def restore_ledger(self) -> None:
+        """Return to the backup, and to the spec of that time."""
+        database, expected = self.backup
+        self.oracle.restore(expected)
+        self.restore(database)
+        self.backup, self.suspects = None, set(self.db.links)
+
+    # Other writers
+
+    def compact_store(self, store: str) -> None:
+        self.stores[store].compact()
+
+    def vacuum_store(self, store: str) -> None:
+        """Delete every file that the store does not show, without a retention period."""
+        self.stores[store].vacuum()
+        if self.is_direct(store) and (self.is_behind(store) or self.oracle.unfinished() or self.db.requests):
+            self.suspects.add(store)
+
+    lose_unpublished_files = vacuum_store
+
+    def delete_rows(self, store: str, txids: list[int]) -> None:
+        self.stores[store].delete(txids)
+        expected = self.oracle.stores[store]
+        expected.rows = [row for row in expected.rows if row.txid not in txids]
+
+    def clear_store(self, store: str) -> None:
+        self.stores[store].clear()
+        expected = self.oracle.stores[store]
+        expected.rows, expected.diverged, expected.unaudited = [], False, True
+        self.suspects.add(store)
+
+    def recover(self) -> None:
+        """Do what the errors advise, until every destination is attached and a new commit reaches all of them."""
+
+        def proceed() -> None:
+            for store in self.declared_stores():
+                if not self.db.links[store].attached:
+                    self.attach(store)
+            self.observe()
+            if self.progress.paused_behind is not None:
+                self.resume()
+            self.maintain()
+            assert self.commit_records((0, 1, 0))
+
+        follow_advice(self, proceed)
+        assert not self.awaited()
+        self.suspects.clear()
