@@ -54,7 +54,7 @@ def record_deletion(
         raise SettingsError(
             f"{spec.name}: the spec has no direct sink {name!r}. Use --deleted only for a sink with into."
         )
-    if key.keys() != {TXID.name} or not re.fullmatch(r"[1-9][0-9]{0,17}(,[1-9][0-9]{0,17})*", key[TXID.name]):
+    if set(key) != {TXID.name} or not re.fullmatch(r"[1-9][0-9]{0,17}(,[1-9][0-9]{0,17})*", key[TXID.name]):
         raise SettingsError("--deleted takes only the transactions of the deleted rows. List them as _txid=3,902.")
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
