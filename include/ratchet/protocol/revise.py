@@ -164,11 +164,19 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
             "in which no single one can be replaced; the old result stays"
         )
     expired = retention.in_any_sink(conn, spec.name)
+    if expired >= txid and _is_in_every_sink(conn, spec, txid):
+        # The rows of a removed sink can come back only through a sink that does not have the transaction yet.
+        expired = retention.until(conn, spec.name, [sink.table for sink in sinks_of(spec)])
     if txid <= expired:
         raise NotRevisable(
             f"{where} is older than an Append keeps its rows: those up to transaction {expired} are deleted, and would "
             "come back; the old result stays"
         )
+
+
+def _is_in_every_sink(conn: Connection, spec: Pipeline, txid: int) -> bool:
+    results = (voted_of(conn, spec.name, sink, txid) for sink in sinks_of(spec))
+    return all(result and result.applied for result in results)
 
 
 def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[int, str]:
