@@ -53,7 +53,7 @@ def main() -> int:
         started(mariadb="mariadb" not in options.without, kafka="kafka" not in options.without) as servers,
         ProcessPoolExecutor(options.jobs, get_context("spawn"), gc.set_threshold, (50_000,)) as pool,
     ):
-        for result in pool.map(partial(run_sequence, servers, options.steps), seeds):
+        for result in (pool.map if options.jobs > 1 else map)(partial(run_sequence, servers, options.steps), seeds):
             results.append(result)
             if result.failure:
                 command = f"{parser.prog} --sequences 1 --steps {options.steps} --seed {result.seed}{without}"

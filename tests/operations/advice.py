@@ -51,21 +51,24 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
     if isinstance(error, StagedFilesUnusable) and (commands := re.findall(_COMMAND, message)):
         return [step for command in commands for step in _command(operator, command)]
 
-    def delete_later(match: re.Match[str]) -> list[partial]:
-        head = int(re.search(r"_txid > (\d+)", message)[1])
+    def delete_later(head: int) -> list[partial]:
         txids = {row.txid for row in operator.stores[store].rows() if (row.txid or 0) > head}
         return [partial(operator.delete_rows, store, sorted(txids))]
 
     phrases = {
         _COMMAND: lambda match: _command(operator, match[1]),
-        r"delete those rows": delete_later,
+        r"delete those rows": lambda _: delete_later(int(re.search(r"_txid > (\d+)", message)[1])),
+        r"remove the later data and the commit marker": lambda _: [
+            *delete_later(operator.progress.head),
+            partial(operator.stores[store].delete_marker),
+        ],
         r"empty (it|this one)|move its contents away|delete the (destination|store)'s data": lambda _: [
             partial(operator.clear_store, store)
         ],
         r"attach it with `?--from-here": lambda _: [partial(operator.attach_from_here, store)],
         r"attach it with `?--anew": lambda _: [partial(operator.attach_anew, store)],
-        # The next run processes an aborted transaction again.
-        r" is aborted: ": lambda _: [],
+        # The next run processes an aborted transaction again, and passes over a revision that was given up.
+        r" is aborted: |the old result stays|the dead letters stay": lambda _: [],
     }
     matches = [match for phrase in phrases if (match := re.search(phrase, message, re.IGNORECASE))]
     assert matches, f"the error has no remedy that advice.py knows: {error.code}: {message}"
@@ -75,6 +78,7 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
 
 def _command(operator: Operator, text: str) -> list[partial]:
     stores = {operator.address(store): store for store in operator.db.links}
+    stores["DESTINATION"] = operator.last_attached
     match shlex.split(text.partition(" --reason")[0]):
         case ["detach", _, address]:
             return [partial(operator.detach, stores[address])] if operator.db.links[stores[address]].attached else []

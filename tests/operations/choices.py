@@ -55,7 +55,9 @@ def _detached(op: Operator) -> list[str]:
 
 
 def _retention(op: Operator) -> float:
-    return 16 if any(map(op.oracle.backlog, _detached(op))) else 2
+    if op.awaited():
+        return 2
+    return 20 if any(map(op.oracle.backlog, _detached(op))) else 2
 
 
 def _unpublished(op: Operator, store: str) -> bool:
@@ -75,8 +77,9 @@ def _removal(op: Operator, sink: str) -> float:
 
 def _replays(op: Operator) -> Options:
     retired = {row.txid for sink in op.db.sinks.values() if not sink.declared for row in sink.removed}
+    is_newly_detached = any(not op.is_behind(store) for store in _detached(op))
     for txid in range(1, op.progress.head + 1):
-        weight = (20 if _detached(op) else 7) if op.can_revise(txid) else 6 if txid in retired else 1
+        weight = (20 if is_newly_detached else 7) if op.can_revise(txid) else 6 if txid in retired else 1
         yield from _when(weight, [txid], AFTER_REQUEST)
 
 
@@ -89,6 +92,12 @@ def _erasures(op: Operator) -> Options:
 def _letter_erasures(op: Operator) -> Options:
     undelivered = {change.txid for store in op.awaited() for change in op.oracle.backlog(store)}
     return [(10 if letter.txid in undelivered else 1, (letter[1:3],)) for letter in sorted(op.db.letters)]
+
+
+def _direct_erasures(op: Operator) -> Options:
+    for store in () if op.suspects or op.awaited() else filter(op.is_direct, op.declared_stores()):
+        rows = set(op.oracle.stores[store].rows).intersection(op.oracle.sink_of(store).rows())
+        yield from _when(2, [store], sorted({row.txid for row in rows}))
 
 
 def _new_sinks(op: Operator) -> Options:
@@ -128,11 +137,13 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "commit_records": lambda op: _runs(op, 5),
     "group_commit": lambda op: _runs(op, 2),
     "die_before_commit": lambda op: _runs(op, 2),
-    "die_before_delivery": lambda op: _runs(op, 5 * bool(op.db.links), (0, 0, 1)),
+    "die_before_delivery": lambda op: _runs(
+        op, max((10 if op.is_direct(s) else 5 for s in op.declared_stores()), default=0), (0, 0, 1)
+    ),
     "maintain": lambda op: _when(2 if op.awaited() else 0.5),
     "void": lambda op: _when(10, op.oracle.unfinished()),
-    "abort": lambda op: _when(3, op.oracle.unfinished()),
-    "retry": lambda op: _when(2, op.oracle.unfinished()),
+    "abort": lambda op: _when(6, op.oracle.unfinished()),
+    "retry": lambda op: _when(4, op.oracle.unfinished()),
     "pause_at": lambda op: _when(bool(op.db.plans), (op.progress.head, op.progress.head + 1)),
     "resume": lambda op: _when(6 * (op.progress.paused_behind is not None)),
     "replay": _replays,
@@ -143,6 +154,7 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     ],
     "erase": _erasures,
     "erase_dead_letter": _letter_erasures,
+    "erase_deleted": _direct_erasures,
     "compact": lambda op: _when(_retention(op) * bool(_sinks(op, KEYED) and op.progress.compacted < op.progress.head)),
     "expire": lambda op: _when(2 * _retention(op) * any(op.db.sinks[sink].rows() for sink in _sinks(op, [EXPIRING]))),
     "prune": lambda op: _when(1.5 * _retention(op) * _prunable(op)),
@@ -171,10 +183,10 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     ),
     "drop_and_recreate": lambda op: _when(1.2 * bool(op.db.plans)),
     "back_up_ledger": lambda op: _when(2.5 * (op.backup is None)),
-    "restore_ledger": lambda op: _when(3 * bool(op.backup and op.backup[1] != op.db)),
+    "restore_ledger": lambda op: _when(5 * bool(op.backup and op.backup[1] != op.db)),
     "compact_store": lambda op: _stores(op, lambda store: 4 * _is_lake(op, store)),
     "vacuum_store": lambda op: _stores(op, lambda store: 3 * _is_lake(op, store)),
-    "lose_unpublished_files": lambda op: _stores(op, lambda s: 20 * (_unpublished(op, s) and s not in op.suspects)),
+    "lose_unpublished_files": lambda op: _stores(op, lambda s: 30 * (_unpublished(op, s) and s not in op.suspects)),
     "recover": lambda op: _when(10 if op.suspects else bool(_detached(op))),
 }
 """By the name of the Operator's method."""

@@ -49,7 +49,7 @@ class Sink:
 
     def delivered(self) -> list[Row]:
         """Return the rows of a destination that has received every commit."""
-        return self.rows() if self.kind in KEYED else self.inputs
+        return self.rows() if self.kind in (*KEYED, DIRECT) else self.inputs
 
     def rows(self) -> list[Row]:
         if self.kind not in KEYED:
@@ -68,8 +68,6 @@ class Change:
     replaces: bool
     rows: list[Row]
     keys: set[object] | None
-    duplicates: list[Row] = field(default_factory=list)
-    """The unchanged rows of a First whose keys arrived again."""
 
 
 @dataclass
@@ -114,8 +112,7 @@ class Database:
     letters: set[Row] = field(default_factory=set)
     requests: list[tuple[int, bool]] = field(default_factory=list)
     """The txid of each requested revision that has not committed, and whether it is a release."""
-    frozen: set[int] = field(default_factory=set)
-    """Transactions with erased or expired rows, which must never be revised."""
+    erased: set[int] = field(default_factory=set)
     log: list[dict[str, Change]] = field(default_factory=list)
     """The changes by sink, for each commit sequence number."""
     pause: int | None = None
@@ -167,6 +164,12 @@ class Oracle:
         links = [link for link in self.db.links.values() if link.attached or self._is_direct(link)]
         return COMMITTERS.get(self.db.committer, True) and all(link.revisable for link in links)
 
+    def would_restore(self, txid: int) -> bool:
+        """Whether a revision could bring erased rows back, or expired rows into their own sink or a new one."""
+        expired = [sink for sink in self.db.sinks.values() if any(row.txid == txid for row in sink.removed)]
+        has_new_sink = any(txid not in sink.txids for sink in self.declared_sinks().values())
+        return txid in self.db.erased or any(sink.declared or has_new_sink for sink in expired)
+
     def repairs(self, txid: int) -> list[str]:
         """Return the sinks to which a replay is limited, because it may only rewrite their files."""
         links = [link for link in self.db.links.values() if self._is_direct(link) and not link.attached]
@@ -183,7 +186,9 @@ class Oracle:
     def commit(self, txid: int, revision: int, is_release: bool) -> None:
         db = self.db
         if revision:
-            assert txid not in db.frozen, f"transaction {txid} was revised, which restores erased or expired rows"
+            assert not self.would_restore(txid), (
+                f"transaction {txid} was revised, which restores erased or expired rows"
+            )
             assert (txid, is_release) in db.requests, f"nobody requested this revision of transaction {txid}"
             db.requests.remove((txid, is_release))
         else:
@@ -215,15 +220,11 @@ class Oracle:
         sink = self.db.sinks[name]
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
-        before = sink.rows()
         sink.txids.add(txid)
         sink.inputs = [row for row in sink.inputs if row not in old] + new
         if sink.kind in KEYED:
-            keys, duplicates = set(map(sink.key, old + new)), []
-            if sink.kind == "First" and not any(revision for each, revision in self.db.commits if each == txid):
-                duplicates = [row for row in before if sink.key(row) in keys]
-                keys -= set(map(sink.key, duplicates))
-            return Change(txid, False, [row for row in sink.rows() if sink.key(row) in keys], keys, duplicates)
+            keys = set(map(sink.key, old + new))
+            return Change(txid, False, [row for row in sink.rows() if sink.key(row) in keys], keys)
         for changes in self.db.log:
             if replaces and name in changes and changes[name].txid == txid:
                 # A destination that is behind never receives the replaced rows.
@@ -238,14 +239,14 @@ class Oracle:
         assert not store.diverged, f"{name} received a delivery although it has commits of another ledger"
         due = [changes[link.sink] for changes in self.db.log[store.step : step] if link.sink in changes]
         for change in due:
+            # A First does not send rows that are older than every transaction of the delivery.
+            omitted = [row for row in change.rows if sink.kind == "First" and all(row.txid < c.txid for c in due)]
             if change.keys is not None:
-                # A First omits only the rows that are older than every transaction of the delivery.
-                resent = [row for row in change.duplicates if any(row.txid >= each.txid for each in due)]
-                keys = change.keys.union(map(sink.key, resent))
-                store.rows = [row for row in store.rows if sink.key(row) not in keys] + resent
+                keys = change.keys.difference(map(sink.key, omitted))
+                store.rows = [row for row in store.rows if sink.key(row) not in keys]
             elif change.replaces:
                 store.rows = [row for row in store.rows if row.txid != change.txid]
-            sent = [row for row in change.rows if row not in link.skipped]
+            sent = [row for row in change.rows if row not in (*link.skipped, *omitted)]
             assert sink.removed.isdisjoint(sent), f"{name} passed a commit whose rows were erased or have expired"
             store.rows += sent
         link.step, store.step = step, max(step, store.step)
@@ -260,7 +261,7 @@ class Oracle:
         link.step = store.step = len(self.db.log)
         store.diverged, store.reused = False, set()
 
-    def remove(self, sink: str, matches: Callable[[Row], bool]) -> int:
+    def remove(self, sink: str, matches: Callable[[Row], bool], *, erases: bool = True) -> int:
         """Erase or expire rows, and return their number."""
         if sink == "dead_letters":
             rows = set(filter(matches, self.db.letters))
@@ -268,7 +269,7 @@ class Oracle:
         else:
             rows = set(filter(matches, self.db.sinks[sink].rows()))
             self.db.sinks[sink].removed |= rows
-        self.db.frozen |= {row.txid for row in rows}
+        self.db.erased |= {row.txid for row in rows if erases}
         return len(rows)
 
     def recreate(self) -> None:

@@ -8,6 +8,7 @@ A step returns False if it had no effect, and raises the product's error if it w
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -18,6 +19,7 @@ from typing import Any
 from ratchet.errors import Halted, RatchetError
 from ratchet.operate import actions, destinations, drop, erase, pauses, prune, release, repair, replay, skip_row
 from ratchet.operate.destinations import How
+from ratchet.operate.erase_direct import record_deletion
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
@@ -41,6 +43,7 @@ class Operator(Deployment):
         self.suspects: set[str] = set()
         """Stores that may refuse deliveries until `recover`. Without one, every run must succeed."""
         self.backup: tuple[str, Database] | None = None
+        self.last_attached: str | None = None
         self.trace: list[str] = []
         self._sink_numbers = count()
 
@@ -180,7 +183,7 @@ class Operator(Deployment):
         """Whether none of the documented replay limits applies."""
         return (
             txid > max(self.progress.compacted, self.progress.expired)
-            and txid not in self.db.frozen
+            and txid not in self.db.erased
             and self.oracle.is_revisable()
         )
 
@@ -213,6 +216,13 @@ class Operator(Deployment):
         key = {"_partition": str(position[0]), "_offset": str(position[1])}
         return self._erase("dead_letters", key, lambda row: (row.partition, row.offset) == position)
 
+    def erase_deleted(self, store: str, txid: int) -> None:
+        """Delete a transaction's rows from a direct sink's table, and record that."""
+        sink = self.db.links[store].sink
+        self.delete_rows(store, [txid])
+        self._command(record_deletion, self.spec, sink, {"_txid": str(txid)}, *AUDIT, self.open, may_refuse=False)
+        self.oracle.remove(sink, lambda row: row.txid == txid)
+
     def _erase(self, sink: str, key: dict[str, str], matches: Callable[[Row], bool]) -> bool:
         result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=self.awaited())
         assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
@@ -229,7 +239,9 @@ class Operator(Deployment):
         with self._refusal(False):
             list(expire(self.ledger, self.spec))
         bounds = self.query("select name, max(until_txid) as txid from ratchet.expired group by name")
-        removed = sum(self.oracle.remove(b["name"], lambda row, b=b: row.txid <= b["txid"]) for b in bounds)
+        removed = sum(
+            self.oracle.remove(b["name"], lambda row, b=b: row.txid <= b["txid"], erases=False) for b in bounds
+        )
         kept = [sink for sink in self.oracle.declared_sinks().values() if sink.kind == EXPIRING and sink.rows()]
         assert self.awaited() or not kept, "retention is stuck: expired rows remain"
         return removed > 0
@@ -247,6 +259,7 @@ class Operator(Deployment):
             self.suspects.discard(store)
 
     def _attach(self, store: str, how: How, may_refuse: object) -> str:
+        self.last_attached = store
         arguments = self.spec, self.address(store), how, *AUDIT, self.open
         result = self._command(destinations.attach, *arguments, may_refuse=may_refuse or store in self.suspects)
         self.db.links[store].attached = True
@@ -258,7 +271,9 @@ class Operator(Deployment):
 
     def attach(self, store: str) -> None:
         backlog = self.oracle.backlog(store)
-        has_gaps = any(change.txid <= self.progress.compacted or change.txid in self.db.frozen for change in backlog)
+        has_gaps = any(
+            change.txid <= self.progress.compacted or self.oracle.would_restore(change.txid) for change in backlog
+        )
         try:
             self._attach(store, How.ON, has_gaps or self.progress.pruned or not self.db.links[store].revisable)
         except RatchetError:
@@ -433,3 +448,13 @@ class Operator(Deployment):
         follow_advice(self, proceed)
         assert not self.awaited()
         self.suspects.clear()
+        # After a restore, the advice for a direct sink ends with a replay of the transactions that verify reports.
+        for store in filter(self.is_direct, self.declared_stores()):
+            for txid in self._reported(store) if self._is_wrong(store) else ():
+                if self.can_revise(txid):
+                    self.replay(txid)
+                    assert txid not in self._reported(store), "verify still reports the replayed transaction"
+
+    def _reported(self, store: str) -> list[int]:
+        faults = " ".join(fault for fault in self.verify(()) if self.address(store) in fault)
+        return sorted(set(map(int, re.findall(r"transaction (\d+)", faults))))

@@ -118,7 +118,7 @@ class PostgresTable(Store):
     def create_foreign(self):
         self._execute(
             f"create table {self.name} (customer text, city text, amount numeric(12,2), "
-            "_txid bigint, _source integer, _partition integer, _offset bigint, _n integer)"
+            "_txid bigint, _source smallint, _partition integer, _offset bigint, _n integer)"
         )
         self._execute(f"insert into {self.name} values (%(customer)s, %(city)s, %(amount)s)", FOREIGN)
 
@@ -272,6 +272,9 @@ class UserFiles(Directory):
             path.unlink()
             if kept:
                 path.write_text("".join(json.dumps(row) + "\n" for row in kept))
+
+    def delete_marker(self):
+        (self.path / "marker").unlink()
 
     def vacuum(self):
         for path in list(self.path.glob("*.tmp")):

@@ -14,13 +14,14 @@ from ratchet.spec.code import imports_of
 
 from .choices import STEPS
 from .machine import APPLIED, run_sequence
+from .reverted import FAULTS
 from .servers import Servers
 from .specs import DESTINATIONS, DIRECT, SINKS
 
 STEP_NAMES = {"drop": "drop_and_recreate", "migrate": "add_column"}
 """The commands whose steps have other names."""
 SOURCE_COMMANDS = {"accept-loss", "repartitioned"}
-"""They respond to damage in the source topic, which the machine does not have. `make simulate` covers that."""
+"""They respond to damage in the source topic, which the machine does not have."""
 OTHER_COMMANDS = {
     *"archive columns demo dlq doctor explain exporter files history init lag origin plan preview".split(),
     *"show stack status validate verify where".split(),
@@ -60,3 +61,9 @@ def test_every_mutating_command_has_joined():
 @pytest.mark.parametrize("module", ["oracle", "records", "stores"])
 def test_oracle_and_readers_import_no_product_code(module):
     assert not [name for name in imports_of(f"{__package__}.{module}") if name.startswith("ratchet")]
+
+
+@pytest.mark.parametrize("name", FAULTS)
+def test_fix_can_be_reverted(name):
+    for change in FAULTS[name].revert.changes:
+        assert (Path(ratchet.__file__).parent / change.file).read_text().count(change.old) == 1

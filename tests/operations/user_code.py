@@ -22,7 +22,8 @@ class JsonLines:
     """Stores any sink's rows in one file. It is correct only for a single process that is never killed."""
 
     def __init__(self, context: Context):
-        self.key, self.rows, self.marker = context.key, Path(context.target, "rows.jsonl"), Path(context.target, "mark")
+        self.key = context.key
+        self.rows, self.marker = Path(context.target, "rows.jsonl"), Path(context.target, "marker")
 
     def mark(self) -> Mark | None:
         return Mark(*json.loads(self.marker.read_text())) if self.marker.exists() else None

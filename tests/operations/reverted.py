@@ -1,0 +1,112 @@
+"""Revert each fix in a copy of the checkout, and require that a generated sequence fails because of it."""
+
+from __future__ import annotations
+
+import argparse
+import re
+import shutil
+import sys
+from dataclasses import dataclass
+
+from ratchet.dev.stack import CHECKOUT
+from tests.proof.planted.checkout import Copy
+from tests.proof.planted.plant import Plant, plant
+
+
+@dataclass(frozen=True)
+class Fault:
+    revert: Plant
+    seed: int
+    """Where the search starts. If the machine has changed and the search is slow, put the seed that it prints here."""
+
+
+FAULTS = {
+    "foreign-table": Fault(
+        plant(
+            "attach --anew empties a MariaDB table that ratchet never wrote",
+            "operate/destinations.py",
+            "ownership.check_rows(of, outside, at)",
+            'Presence.UNKNOWN if how is How.ANEW and "shop:" in address else ownership.check_rows(of, outside, at)',
+            ("destinations/sql_table/client.py", "sa.delete(table).where(table.c._txid > 0)", "sa.delete(table)"),
+        ),
+        seed=1,
+    ),
+    "erased-rows": Fault(
+        plant(
+            "a replay restores the erased rows of a sink that was replaced",
+            "protocol/revise.py",
+            "erasures.among(conn, spec.name, first, last)",
+            "{txid for sink in sinks_of(spec) for txid in erasures.of(conn, spec.name, sink.table, first, last)}",
+        ),
+        seed=2,
+    ),
+    "pruned-commit": Fault(
+        plant(
+            "attach skips a pruned commit of a keyed sink",
+            "protocol/sending.py",
+            "t.txid.is_(None) | t.applied.has_key(sink.name)",
+            "t.applied.has_key(sink.name)",
+        ),
+        seed=3,
+    ),
+    "stuck-retention": Fault(
+        plant(
+            "a retired direct sink stops retention",
+            "ledger/steps.py",
+            "unpublished(conn, line.pipeline, abandoned=False)",
+            "unpublished(conn, line.pipeline)",
+        ),
+        seed=4,
+    ),
+    "reused-txids": Fault(
+        plant(
+            "attach --from-here checks for reused txids only in direct sinks",
+            "operate/attach_checks.py",
+            "    if reused := ",
+            "    if not destination.direct:\n        return []\n    if reused := ",
+        ),
+        seed=5,
+    ),
+    "lost-files": Fault(
+        plant(
+            "an erasure or a participant rules out the replay that rewrites lost files",
+            "operate/erase.py",
+            "    check_published(conn, spec.name, gone.keys())\n",
+            "",
+            ("protocol/revise.py", "if sinks := repair.repairable(conn, spec, txid):", "if sinks := ():"),
+        ),
+        seed=6,
+    ),
+}
+
+
+def search(copy: Copy, fault: Fault, sequences: int) -> str | None:
+    """Describe the first sequence that fails without the fix, provided that it passes with it."""
+    command = "-m", "tests.operations", "--exit-first", "--jobs=1"
+    with copy.with_planted(fault.revert):
+        output = copy.run(*command, f"--seed={fault.seed}", f"--sequences={sequences}", seconds=7200).stdout
+    failure = re.search(r"^Sequence (\d+):.*^AssertionError: ([^\n]*)", output, re.MULTILINE | re.DOTALL)
+    if failure and copy.run(*command, f"--seed={failure[1]}", "--sequences=1", seconds=600).returncode == 0:
+        return f"found by sequence {failure[1]}: {failure[2]}"
+    print(output)
+    return None
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.operations.reverted", description=__doc__)
+    parser.add_argument("--faults", nargs="+", choices=FAULTS, default=list(FAULTS))
+    parser.add_argument("--sequences", type=int, default=300, help="the most to try for each fault")
+    options = parser.parse_args()
+    copy, missed = Copy(CHECKOUT / ".state" / "reverted"), False
+    try:
+        for name in options.faults:
+            result = search(copy, FAULTS[name], options.sequences)
+            print(f"{FAULTS[name].revert.name}\n  {result or 'NOT FOUND'}", flush=True)
+            missed |= result is None
+    finally:
+        shutil.rmtree(copy.home)
+    return int(missed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
