@@ -24,7 +24,7 @@ class RepairedTable:
     statistics: bool
     """Whether columns were excluded from data skipping."""
     files: int
-    """The number of data files whose paths or timestamp encoding were corrected."""
+    """The number of data files whose paths, bounds or timestamp encoding were corrected."""
 
 
 @dataclass(frozen=True)

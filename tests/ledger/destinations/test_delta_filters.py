@@ -3,7 +3,7 @@
 import pyarrow as pa
 import pytest
 
-from .filtered import FilteredPipeline, inserted
+from .filtered import FilteredPipeline, inserted, updated
 from .lake_readers import Filter, read_with_arrow
 from .spark_log import compact_like_spark
 
@@ -17,6 +17,13 @@ def test_every_type(bare, log, home, mode):
     assert pipeline.wrong_results(read_with_arrow) == []
     still_skipped = pa.table(home.where.delta().get_add_actions())["max"].type.names
     assert {"a", "s", "day", "ts", "document", "unset", "_txid"} <= {*still_skipped}
+
+
+def test_every_type_after_a_merge(bare, log, home):
+    pipeline = FilteredPipeline(bare, log, home, mode="upsert").migrate()
+    pipeline.run(inserted)
+    pipeline.run(updated)
+    assert pipeline.wrong_results(read_with_arrow) == []
 
 
 def test_booleans_after_a_compaction_that_logs_no_bounds(bare, log, home):

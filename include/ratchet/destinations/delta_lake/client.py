@@ -26,7 +26,7 @@ from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.delta_lake import int96, relocation
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.files import all_files, of_transaction, with_foreign_rows
-from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns
+from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns, merge_properties
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
@@ -121,9 +121,8 @@ class DeltaLakeClient(Outside):
         """Correct the log without a delivery. Return whether statistics needed it, and the number of files that did."""
         with self._translating_errors():
             table = self._existing_table()
-            statistics = corrected_stats_columns(table, pa.schema([])) is not None
-            misnamed = relocation.unremovable(table) | relocation.uncompactable(table)
-            files = len(misnamed | self._overflowing(table, all_files(table)))
+            statistics = corrected_stats_columns(table, pa.schema([]), merged=bool(self._owner.key)) is not None
+            files = len(relocation.mishandled(table, tildes=True) | self._overflowing(table, all_files(table)))
             while not dry_run and retry_conflicts(self._repair_once):
                 pass
             return statistics, files
@@ -179,7 +178,7 @@ class DeltaLakeClient(Outside):
 
         The commit may land after another writer's step, so the caller must then compare the mark again.
         """
-        selection = corrected_stats_columns(table, arrow_schema(columns), new_statistics)
+        selection = corrected_stats_columns(table, arrow_schema(columns), new_statistics, merged=bool(self._owner.key))
         if selection is None:
             return False
         # A table that refuses the rows must stay unchanged.
@@ -197,7 +196,7 @@ class DeltaLakeClient(Outside):
 
         `rewritten` has the files whose rows delta-rs may copy. `tildes` includes those that only its OPTIMIZE fails on.
         """
-        paths = relocation.unremovable(table) | (relocation.uncompactable(table) if tildes else set())
+        paths = relocation.mishandled(table, tildes=tildes)
         overflowing = set() if rewritten is None else set(sorted(self._overflowing(table, rewritten))[:_CONVERSIONS])
         if not paths and not overflowing:
             return False
@@ -329,6 +328,7 @@ class DeltaLakeClient(Outside):
             source_alias="puts",
             target_alias="at",
             merge_schema=not same_columns,
+            writer_properties=merge_properties(table, reader.schema),
             commit_properties=commit_properties,
         )
         merging = merging.when_matched_delete("puts._txid is null")

@@ -6,20 +6,27 @@ delta-rs logs its removal as `b=Zo%C3%AB/`, so the file would stay beside its re
 Such a file is copied instead of being logged again in the other spelling, because VACUUM compares decoded paths.
 """
 
+# pyarrow generates its compute functions at import time.
+# pyright: reportAttributeAccessIssue=false
+
 from __future__ import annotations
 
+import json
+import re
 import time
 from collections.abc import Collection
 from functools import partial
 from secrets import token_hex
 from urllib.parse import quote, unquote
 
+import pyarrow as pa
+import pyarrow.compute as pc
 from deltalake import DeltaTable
 
 from ratchet.destinations.delta_lake import int96, log
 from ratchet.destinations.delta_lake.files import all_files
 from ratchet.destinations.delta_lake.log import Action
-from ratchet.destinations.delta_lake.staging import without_tildes
+from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, to_json, without_tildes
 from ratchet.destinations.storage.volume import Bucket, Directory, concurrently
 
 FEATURES = frozenset(
@@ -27,6 +34,10 @@ FEATURES = frozenset(
     | {"invariants", "timestampNtz", "v2Checkpoint", "vacuumProtocolCheck", "variantType", "variantType-preview"}
 )
 """The table features whose rules `relocate` follows."""
+_DIRECT = re.compile(rf"{WRITTEN_FOR.pattern}|part-[0-9a-f]{{32}}\.parquet$")
+"""Matches the files of direct writes and their replays, but not their copies."""
+_MISREAD = "[\U00010000-\U0001efff\U000d0000-\U000dffff\U000f0000-\U000fffff]"
+"""The rare characters as which readers decode escaped characters of Unicode's planes 2, 14 and 16."""
 
 
 def encode(path: str) -> str:
@@ -34,14 +45,19 @@ def encode(path: str) -> str:
     return quote(path, safe="!$&'()+,/:;=@")
 
 
-def unremovable(table: DeltaTable) -> set[str]:
-    """Return the logged paths of the files that delta-rs would fail to remove."""
-    return {path for path in _logged_paths(table) if encode(unquote(path)) != path}
+def mishandled(table: DeltaTable, *, tildes: bool) -> set[str]:
+    """Return the logged paths of the files that need a new log entry. A `~` makes only delta-rs's OPTIMIZE fail."""
+    misnamed = {path for path in _logged_paths(table) if encode(unquote(path)) != path or (tildes and "~" in path)}
+    return misnamed | with_misread_bounds(table)
 
 
-def uncompactable(table: DeltaTable) -> set[str]:
-    """Return the logged paths of the files that make delta-rs's OPTIMIZE fail."""
-    return {path for path in _logged_paths(table) if "~" in path}
+def with_misread_bounds(table: DeltaTable) -> set[str]:
+    """Return the logged paths of files whose upper bounds may be too low, because an earlier release escaped them."""
+    files, paths = all_files(table), set[str]()
+    for field in files.schema:
+        if field.name.startswith("max.") and field.type == pa.string():
+            paths.update(files["path"].filter(pc.match_substring_regex(files[field.name], _MISREAD)).to_pylist())
+    return set(filter(_DIRECT.search, paths))
 
 
 def relocate(table: DeltaTable, volume: Directory | Bucket, paths: set[str], overflowing: set[str]) -> bool:
@@ -95,7 +111,9 @@ def _removed_by(actions: list[Action]) -> set[str]:
 
 def _copy(volume: Directory | Bucket, now: int, add: Action, *, converts: bool = False) -> Action:
     source = unquote(add["path"])
-    target = f"{without_tildes(source.rpartition('/')[0])}/part-{token_hex(16)}.parquet".lstrip("/")
+    target = f"{without_tildes(source.rpartition('/')[0])}/part-{token_hex(16)}-copy.parquet".lstrip("/")
+    if _DIRECT.search(source) and add.get("stats"):
+        add = {**add, "stats": to_json(json.loads(add["stats"]))}
     if converts:
         add = {**add, "size": int96.convert(volume, source, target)}
     else:

@@ -16,30 +16,32 @@ from collections.abc import Iterable, Iterator
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from deltalake import DeltaTable
+from deltalake import ColumnProperties, DeltaTable, WriterProperties
 
 from ratchet.destinations.delta_lake.files import all_files
 
 STATS_COLUMNS = "delta.dataSkippingStatsColumns"
 _INDEXED_COLUMNS, _INDEXED_BY_DEFAULT = "delta.dataSkippingNumIndexedCols", 32
 _ENTRY = re.compile(r"(?:`[^`]*`|[^,`])+")
-_MISREAD = "[\U00010000-\U0001efff\U000d0000-\U000dffff\U000f0000-\U000fffff]"
-"""Earlier direct writes escaped their bounds, and readers decode planes 2, 14 and 16 as these rare characters."""
 
 
-def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statistics: Iterable[str] = ()) -> str | None:
+def corrected_stats_columns(
+    table: DeltaTable, incoming: pa.Schema, new_statistics: Iterable[str] = (), *, merged: bool
+) -> str | None:
     """Return the value that STATS_COLUMNS needs, or None if it needs no change. The selection only ever shrinks.
 
     `incoming` has the columns that are about to be written, and `new_statistics` describes files about to be added.
+    `merged` states that files are written with `merge_properties`.
     """
     metadata, schema = table.metadata(), pa.schema(table.schema().to_arrow())
     types = {field.name: field.type for field in (*schema, *incoming) if field.name not in metadata.partition_columns}
     bounded = {name for name, kind in types.items() if _has_usable_bounds(kind)}
     files = all_files(table)
     lacking = {*_lacking_in_table(files, bounded), *_lacking_in_new_files(new_statistics, bounded)}
-    lacking.update(name for name in bounded if types[name] == pa.string() and _may_be_misread(files, name))
     if files.num_rows:
         lacking |= bounded - {*schema.names}
+    if merged:
+        lacking.update(name for name in bounded if types[name] == pa.string())
     unsafe = {name.casefold() for name in lacking}
     unsafe.update(path.casefold() for name, kind in types.items() for path in _unreliable_fields(name, kind))
     if STATS_COLUMNS in metadata.configuration:
@@ -53,6 +55,17 @@ def corrected_stats_columns(table: DeltaTable, incoming: pa.Schema, new_statisti
     return ",".join(f"`{name.replace('`', '``')}`" for name in indexed if name in bounded - lacking)
 
 
+def merge_properties(table: DeltaTable, incoming: pa.Schema) -> WriterProperties:
+    """Return the Parquet settings for a merge, which omit the statistics of strings and binary values.
+
+    A merge marks these columns as Arrow's view types, and Arrow fails when it compares a filter with their bounds.
+    """
+    fields = [*pa.schema(table.schema().to_arrow()), *incoming]
+    names = [field.name for field in fields if field.type in (pa.string(), pa.binary())]
+    columns = dict.fromkeys(names, ColumnProperties(statistics_enabled="NONE"))
+    return WriterProperties(compression="SNAPPY", column_properties=columns)
+
+
 def _lacking_in_table(files: pa.Table, columns: set[str]) -> Iterator[str]:
     """Yield the columns for which a file with statistics has no bounds, unless it is known to have only nulls."""
     rows, available = files["num_records"], set(files.column_names)
@@ -62,11 +75,6 @@ def _lacking_in_table(files: pa.Table, columns: set[str]) -> Iterator[str]:
             lacks_bound = pc.or_(files[f"min.{name}"].is_null(), files[f"max.{name}"].is_null())
             if pc.any(pc.and_(has_values, lacks_bound)).as_py():
                 yield name
-
-
-def _may_be_misread(files: pa.Table, name: str) -> bool:
-    bound = f"max.{name}"
-    return bound in files.column_names and bool(pc.any(pc.match_substring_regex(files[bound], _MISREAD)).as_py())
 
 
 def _lacking_in_new_files(statistics: Iterable[str], columns: set[str]) -> Iterator[str]:
