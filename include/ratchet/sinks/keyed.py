@@ -5,7 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
 from functools import cache
-from typing import Self
+from typing import Any, Self
 
 import sqlalchemy as sa
 from pydantic import model_validator
@@ -317,7 +317,7 @@ class Keyed(Sink, frozen=True):
             rows, checksum = rows + 1, (checksum + row_hash(self.written, cells)) % MODULUS
         return rows, checksum
 
-    def state_at(self, head: int) -> sa.Select:
+    def state_at(self, head: int) -> sa.Select[*tuple[Any, ...]]:
         """Select the state that the deltas up to a transaction give. Later ones must not have been compacted."""
         seen = select(self.delta).where(self.delta.c._txid <= head).subquery("seen")
         return self.living(self.reduced(seen, self._names).subquery("reduced"))

@@ -11,7 +11,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.tally import tally
 
 from ..running import here
-from .counting import counted
+from .counting import counted, counts_agree
 from .elsewhere import SENT, Elsewhere, revise, sent, without
 from .icebergs import IcebergOf
 from .lakes import LakeOf, Where
@@ -155,3 +155,16 @@ def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere:
     elsewhere.ask("delete from copied")
     done = here(["verify", "line", "--destinations"], env)
     assert done[0] == 3 and f"{ADDRESS} has 0 rows of transaction 1, but the ledger has 20 committed" in done[1]
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("file_format", ["parquet", "csv", "json"])
+def test_contents_are_compared_in_an_object_store(bare, log, bucket, file_format):
+    files = FilesOf(bare, Where.within(bucket), log, format=file_format)
+    migrate(bare.url, [files.spec])
+    for run in ("a", "b"):
+        files.run(run)
+    counts_agree(bare, files.spec, files.opens)
+    bucket.ask("DELETE", next(key for key in bucket.keys("") if "ratchet_txid=2/part" in key))
+    (check,) = tally(bare, files.spec, files.opens, contents=True)
+    assert ["0 rows of transaction 2" in fault for fault in check.faults] == [True]
