@@ -152,6 +152,15 @@ def test_extreme_values_are_no_fault(store, deploy, monkeypatch):
     assert max(check.checked for check in checks) > 100
 
 
+@stores("delta")
+def test_files_that_delta_has_merged_or_compacted_are_read(store, deploy):
+    box = deploy(*delivered(store, near_values.COLUMNS), columns=near_values.COLUMNS)
+    for first_id in (1, 2, 3):
+        box.commit(near_values.two_rows(first_id))
+    DeltaTable(store.root / "sent").optimize.compact()
+    assert sorted((check.checked, check.faults) for check in compared(box, since=2)) == [(3, ()), (4, ())]
+
+
 @stores("table", "delta")
 def test_totals_and_first_rows_are_compared(store, deploy):
     totals = Accumulate("totals", key=ID, sum="amount decimal(10,2)", count="n", to=store.destination("totals"))

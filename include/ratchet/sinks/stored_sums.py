@@ -63,6 +63,7 @@ def sums_by_txid(
         if TXID.name not in batch.schema.names:
             without_txid += len(batch)
             continue
+        batch = batch.cast(pa.schema(map(_without_views, batch.schema)))
         column = batch.column(TXID.name)
         without_txid += column.null_count
         if first is not None or column.null_count:
@@ -79,6 +80,18 @@ def sums_by_txid(
 def row_hashes(columns: Sequence[Column], batch: pa.RecordBatch) -> NDArray[np.uint64]:
     """Hash each row as its writer did."""
     return batch_hashes(columns, pa.record_batch({column.name: _as_written(column, batch) for column in columns}))
+
+
+def _without_views(column: pa.Field) -> pa.Field:
+    """Replace the view types, which delta-rs and other writers record in Parquet files and Arrow cannot filter."""
+    kind = column.type
+    if pa.types.is_struct(kind):
+        kind = pa.struct(map(_without_views, kind))
+    elif pa.types.is_map(kind):
+        kind = pa.map_(_without_views(kind.key_field), _without_views(kind.item_field))
+    elif pa.types.is_list(kind) or pa.types.is_large_list(kind):
+        kind = pa.list_(_without_views(kind.value_field))
+    return column.with_type({pa.string_view(): pa.string(), pa.binary_view(): pa.binary()}.get(kind, kind))
 
 
 def _add(sums: Sums, batch: pa.RecordBatch, layout: RowLayout, excluded: Exclusion | None) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from ratchet import Files
 from ratchet.destinations.postgres.client import PostgresClient as Outside
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
@@ -160,7 +161,12 @@ def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere:
 @pytest.mark.all
 @pytest.mark.parametrize("file_format", ["parquet", "csv", "json"])
 def test_contents_are_compared_in_an_object_store(bare, log, bucket, file_format):
-    files = FilesOf(bare, Where.within(bucket), log, format=file_format)
+    where = Where.within(bucket)
+
+    class InStore(FilesOf):
+        to = Files(where.name, store="lakes", format=file_format)
+
+    files = InStore(bare, where, log)
     migrate(bare.url, [files.spec])
     for run in ("a", "b"):
         files.run(run)
