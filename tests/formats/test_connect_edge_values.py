@@ -142,3 +142,14 @@ def test_a_column_in_another_case_does_not_overwrite_with_null(has_schema):
     assert 'found the field "NAME", wanted "name"' in result.dead_letters[1]
     assert load("name string from NAME")["o"] == [{"id": 1, "name": "b"}]
     assert not load("name string, upper string from NAME").dead_letters
+
+
+@pytest.mark.parametrize("name", [1, None])
+def test_a_schema_whose_field_name_is_no_string_stops_nothing(name):
+    odd = {"type": "struct", "fields": [{"field": name, "type": "int32"}, {"field": "b", "type": "int32"}]}
+    columns = "v int, s struct<a: int>"
+    source = Topic("t", key="id int", value=KafkaConnect(columns))
+    spec = Pipeline(name="p", source=source, sinks=[Upsert("o", key="id int", columns=columns)])
+    values = [{"schema": odd, "payload": {}}, {"schema": struct(s=odd), "payload": {"v": 1, "s": {}}}]
+    result = run(spec, [Record(value, b"%d" % n) for n, value in enumerate(values)])
+    assert result["o"] == [{"id": 0, "v": None, "s": None}, {"id": 1, "v": 1, "s": {"a": None}}]

@@ -106,7 +106,7 @@ UNKNOWN = Schema("")
 def other_spelling(name: str, names: Collection[str]) -> str | None:
     """Return the one of `names` that differs from a missing name only in case."""
     folded = name.casefold()
-    return None if name in names else next((other for other in sorted(names) if other.casefold() == folded), None)
+    return None if name in names else min((other for other in names if other.casefold() == folded), default=None)
 
 
 def from_json(node: Mapping[str, Any]) -> Schema:
@@ -116,7 +116,7 @@ def from_json(node: Mapping[str, Any]) -> Schema:
         str(node.get("type") or ""),
         str(node.get("name") or ""),
         (node.get("parameters") or {}).get("scale"),
-        {each["field"]: from_json(each) for each in node.get("fields") or ()},
+        {str(each["field"]): from_json(each) for each in node.get("fields") or ()},
         from_json(element) if element else None,
         length=(node.get("parameters") or {}).get("length"),
     )
