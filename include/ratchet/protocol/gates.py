@@ -13,6 +13,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row, move, read_transaction
+from ratchet.protocol import stricter_decoders
 from ratchet.protocol.applied import newest_whole, voted_of
 from ratchet.protocol.gate_kinds import Gate, Prepared
 from ratchet.protocol.votes import read_votes, rows_of
@@ -26,14 +27,19 @@ def judge(ledger: Ledger, spec: Pipeline, row: Transaction) -> None:
 
     An epoch that has its verdict is not asked again. Raises Refused with the numbers of the gate that said no.
     """
-    if row.state != State.PREPARED or is_passed(spec, row):
+    if row.state != State.PREPARED or row.verdict is not None or not (spec.gates or stricter_decoders.may_apply(spec)):
         return
     with ledger.snapshot() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision)
-        if _is_over(now, row):
+        is_upgrade = stricter_decoders.applies(conn, spec, row)
+        if _is_over(now, row) or not (spec.gates or is_upgrade):
             return
         prepared = _prepared(conn, spec, row)
         said = {gate.title: cast(Gate, gate).ask(conn, prepared) for gate in spec.gates}
+        if is_upgrade and (objection := stricter_decoders.objection(conn, prepared)):
+            said[stricter_decoders.TITLE] = objection
+    if not said:
+        return
     noes = [f"gate {name!r}: {numbers['why']}" for name, numbers in said.items() if not numbers["yes"]]
     with ledger.begin() as conn:
         now = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
