@@ -10,7 +10,8 @@ import sqlalchemy as sa
 from ratchet import Append, First, Json, Pipeline, Topic, Upsert
 from ratchet.destinations.port import Owner
 from ratchet.destinations.sql_table.catalog import rows_table
-from ratchet.errors import SpecError
+from ratchet.destinations.sql_table.row_size import width_problem
+from ratchet.errors import NotMigrated, SpecError
 
 from .readers import in_mariadb, tuples
 from .test_sql_table import TO, VALUES
@@ -20,9 +21,29 @@ def repeated(kind, count, prefix="c"):
     return ", ".join(f"{prefix}{n} {kind}" for n in range(count))
 
 
-def test_a_table_that_mariadb_cannot_create_is_refused():
-    with pytest.raises(SpecError, match="need 8,494 bytes in each row, but InnoDB allows 8,125. Combine"):
-        Append("rows", columns=repeated("string", 400), to=TO)
+def wide_spec():
+    columns = repeated("string", 400)
+    return Pipeline(name="shop", source=Topic("t", value=Json(columns)), sinks=[Append("rows", columns=columns, to=TO)])
+
+
+@pytest.mark.all
+def test_migrate_refuses_a_table_that_mariadb_cannot_create(sandbox, shop):
+    with pytest.raises(NotMigrated, match="need 8,494 bytes in each row, but InnoDB allows 8,125. Combine"):
+        sandbox(wide_spec(), deliver=True, endpoints={"shop": shop})
+
+
+@pytest.mark.all
+def test_a_wide_table_that_exists_keeps_working(sandbox, shop):
+    spec = wide_spec()
+    create = definition(Owner.of(spec, spec.sinks[0]), shop, "sent")
+    in_mariadb(shop, f"set statement innodb_strict_mode = off for {create}")
+    sandbox(spec, deliver=True, endpoints={"shop": shop}).commit([{"c399": "Zoë"}])
+    assert in_mariadb(shop, "select c399 from sent") == [("Zoë",)]
+
+
+def definition(owner, shop, name):
+    table = rows_table((shop.schema, name), owner, owner.columns)
+    return str(sa.schema.CreateTable(table).compile(sa.create_engine("mariadb+pymysql://")))
 
 
 SINKS = {
@@ -41,15 +62,14 @@ SINKS = {
 def test_the_widest_spec_is_the_widest_table(shop, name):
     def is_refused(count):
         with suppress(SpecError):
-            SINKS[name](count, to=TO)
-            return False
+            sink = SINKS[name](count, to=TO)
+            return width_problem(sink.declared, sink.key_columns, sink.sent) is not None
         return True
 
     def create(count):
         sink = SINKS[name](count)
         owner = Owner("p", "t", sink.declared, added=sink.sent, key=sink.key_columns)
-        table = rows_table((shop.schema, f"t{count}"), owner, owner.columns)
-        in_mariadb(shop, str(sa.schema.CreateTable(table).compile(sa.create_engine("mariadb+pymysql://"))))
+        in_mariadb(shop, definition(owner, shop, f"t{count}"))
 
     first_refused = bisect_left(range(1100), True, lo=1, key=is_refused)
     create(first_refused - 1)

@@ -23,7 +23,7 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import direct_schemas
+from ratchet.operate import direct_schemas, table_widths
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
@@ -114,7 +114,7 @@ def migrate(
 
     An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
     With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
-    `opener` gives access to the tables of direct sinks, whose columns are checked too.
+    `opener` gives access to the tables of direct sinks and to MariaDB, where columns are checked too.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -127,6 +127,7 @@ def migrate(
             _migrate,
             specs=specs,
             inspected=inspected,
+            too_wide=table_widths.inspect(specs, opener),
             pipeline_role=pipeline_role,
             reader_role=reader_role,
             who=who,
@@ -145,6 +146,7 @@ def _migrate(
     conn: Connection,
     specs: list[Pipeline],
     inspected: direct_schemas.Inspected,
+    too_wide: dict[str, str],
     pipeline_role: str | None,
     reader_role: str | None,
     who: str,
@@ -165,6 +167,8 @@ def _migrate(
     refused: list[Refused] = []
     for spec in specs:
         try:
+            if spec.name in too_wide:
+                raise NotMigrated(too_wide[spec.name])
             with conn.begin_nested():
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)

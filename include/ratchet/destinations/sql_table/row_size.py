@@ -17,6 +17,7 @@ _MAX_COLUMNS, _MAX_KEY_COLUMNS = 1017, 32
 _DECLARED_TEXT_BYTES, _DECLARED_UUID_BYTES = 21, 145
 """The sizes that CREATE TABLE assumes."""
 _MAX_DEFINITION_BYTES, _DEFINITION_BYTES_PER_COLUMN = 65_245, 18
+_REMEDY = "Combine columns in a struct or json column, or split them between two sinks"
 _FIXED_BYTES: dict[type, int] = {types.Boolean: 1, types.Date: 3, types.Time: 6, types.Timestamp: 8, types.Uuid: 37}
 
 
@@ -42,17 +43,23 @@ def fixed_bytes(kind: types.Type) -> int | None:
 
 
 def table_problem(fields: Sequence[Column], key: Sequence[Column], hidden: Sequence[Column]) -> str | None:
-    """Return the reason why a server with default settings cannot create the table, with a remedy."""
-    remedy = "Combine columns in a struct or json column, or split them between two sinks"
+    """Return the reason why no server can create the table, with a remedy."""
     if len(key) > _MAX_KEY_COLUMNS:
         return f"the key has {len(key)} columns, but MariaDB allows {_MAX_KEY_COLUMNS}. Combine some in a transform"
     if len(fields) > (allowed := _MAX_COLUMNS - len(hidden)):
-        return f"the sink has {len(fields):,} columns, but MariaDB has room for {allowed:,}. {remedy}"
+        return f"the sink has {len(fields):,} columns, but MariaDB has room for {allowed:,}. {_REMEDY}"
     if sum(len(column.name) + _DEFINITION_BYTES_PER_COLUMN for column in (*fields, *hidden)) > _MAX_DEFINITION_BYTES:
         return "the column names together are too long for a MariaDB table definition. Shorten them"
+    return None
+
+
+def width_problem(
+    fields: Sequence[Column], key: Sequence[Column], hidden: Sequence[Column], page_bytes: int = DEFAULT_PAGE_BYTES
+) -> str | None:
+    """Return the reason why a server with this page size cannot create the table under innodb_strict_mode."""
     size = overhead(len(fields) - len(key), hidden) + sum(_declared_bytes(column.type) for column in fields)
-    if size > (limit := max_row_bytes(DEFAULT_PAGE_BYTES)):
-        return f"the columns need {size:,} bytes in each row, but InnoDB allows {limit:,}. {remedy}"
+    if size > (limit := max_row_bytes(page_bytes)):
+        return f"the columns need {size:,} bytes in each row, but InnoDB allows {limit:,}. {_REMEDY}"
     return None
 
 
