@@ -202,8 +202,8 @@ class Content:
     @property
     def _rows(self) -> sql.Composed:
         """The FROM item and WHERE clause that select the rows."""
-        # A state table has no rows above the head.
-        return sql.SQL("{} where _txid <= {}").format(sql.Identifier(*self.relation), self.until)
+        # A state table has no rows above the head. An existing table may have users' rows with txid 0.
+        return sql.SQL("{} where _txid between 1 and {}").format(sql.Identifier(*self.relation), self.until)
 
     def _check(self, row_count: int) -> None:
         """Raise if the row count is not the expected one."""

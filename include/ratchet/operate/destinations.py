@@ -122,6 +122,7 @@ def attach(
         known = known_destination(conn, spec.name, address)
     if known.direct and how is How.ANEW:
         raise direct_sinks.refuse_rebuild(known)
+    written: Mark | None = None
     while True:
         omitted: list[str] = []
         lost: dict[str, object] = {}
@@ -142,7 +143,8 @@ def attach(
                 deleted, effect = rebuild_effect(store)
                 omitted.append(effect)
             with ledger.snapshot() as conn:
-                ownership.check_marker(conn, of, outside, at)
+                if at != written:
+                    ownership.check_marker(conn, of, outside, at)
                 line = read_line(conn, spec.name)
                 last = line.step if line else 0
                 step = steps.step_of(conn, spec.name, last)
@@ -178,6 +180,8 @@ def attach(
                     elif not outside.restart(at, to, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
+                    else:
+                        written = to
         with ledger.begin(dry_run=dry_run) as conn:
             now, of = _locked(conn, spec.name, address)
             if of.detached_at != known.detached_at:

@@ -153,9 +153,7 @@ class PostgresClient(Outside):
 
     def counted(self) -> list[tuple[int, int]]:
         with self._begin() as conn:
-            query = sql.SQL("select _txid, count(*) from {} where _txid is not null group by 1").format(
-                self._identifier
-            )
+            query = sql.SQL("select _txid, count(*) from {} where _txid > 0 group by 1").format(self._identifier)
             return driver_of(conn).execute(query).fetchall()
 
     @contextmanager
@@ -174,8 +172,8 @@ class PostgresClient(Outside):
             self._make_table(conn)
             if content is not None:
                 self._check_columns(conn, content.columns)
-                # Rows that users inserted have no txid, and are kept.
-                driver_of(conn).execute(sql.SQL("delete from {} where _txid is not null").format(self._identifier))
+                # Rows that users inserted have a null or zero txid, and are kept.
+                driver_of(conn).execute(sql.SQL("delete from {} where _txid > 0").format(self._identifier))
                 self._copy(conn, content, self._identifier)
             self._set_mark(conn, to)
         return True
