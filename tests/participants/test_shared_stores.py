@@ -22,8 +22,8 @@ class IgnoresUnknownHandles(RenamedFiles):
         super().commit(at, to, [handle for handle in handles if handle in self.pending()])
 
 
-def two_phase_case(directory, name="examples.renamed_files:RenamedFiles"):
-    into = TwoPhase(name, str(directory), revisable=True)
+def two_phase_case(directory, name="examples.renamed_files:RenamedFiles", revisable=True):
+    into = TwoPhase(name, str(directory), revisable=revisable)
     return Case(into, "", lambda _: [(row["a"],) for row in json_lines(directory)], takes_keys=False)
 
 
@@ -96,8 +96,10 @@ class TestTwoPhase(DeliveryRules):
         assert report() == [] and list(tmp_path.glob("*.tmp")) == []
 
 
-def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatch):
-    with Operated(two_phase_case(tmp_path, f"{__name__}:IgnoresUnknownHandles"), postgres.ledger_url, "into") as box:
+@pytest.mark.parametrize("revisable", [True, False])
+def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatch, revisable):
+    name = f"{__name__}:IgnoresUnknownHandles"
+    with Operated(two_phase_case(tmp_path, name, revisable), postgres.ledger_url, "into") as box:
         box.load(1)
         with monkeypatch.context() as patch, pytest.raises(DestinationUnreachable):
             patch.setattr(follow, "_take", raising(DestinationUnreachable("the task died")))
@@ -106,6 +108,8 @@ def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatc
         for _ in range(2):
             with pytest.raises(StagedFilesUnusable, match="Transaction 2 is committed but not published"):
                 box.maintain()
+        box.case = two_phase_case(tmp_path, name)
+        box.deploy(box.declare())
         box.detach()
         box.replay(2)
         box.attach(How.ON)

@@ -318,7 +318,13 @@ def _publish(ledger: Ledger, publisher: Publisher, of: DestinationRow, at: Mark,
             # Another process has published the files and removed their manifests.
             return False
         if not of.can_revise:
-            raise
+            if not isinstance(error, StagedFilesUnusable):
+                raise
+            accept = command_for("attach", of.pipeline, of.destination, "--from-here")
+            raise StagedFilesUnusable(
+                f"{clause(error)}. Transaction {staged.txid} is committed but not published. Restore the prepared "
+                f"work, make the sink revisable so that a replay can rewrite it, or accept the loss with `{accept}`."
+            ) from error
         detach, attach = (command_for(action, of.pipeline, of.destination) for action in ("detach", "attach"))
         raise StagedFilesUnusable(
             f"{clause(error)}. Transaction {staged.txid} is committed but not published. If the cause cannot be "

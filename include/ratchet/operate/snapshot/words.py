@@ -24,9 +24,9 @@ def lines_of(of: Status) -> list[str]:
     said += [f"  HALTED: {halt}"] if halt else []
     said += [f"  REFUSED: {refusal}" for refusal in refusals_of(of)]
     said += [
-        f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains, and maintenance retries each minute."
+        f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains until a retry succeeds."
         for each in of.destinations
-        if each.cleanup_error
+        if each.cleanup_error and each.detached_at is None
     ]
     pause = pause_of(of)
     said += [f"  PAUSED: {pause}"] if pause else []
