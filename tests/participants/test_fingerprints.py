@@ -17,6 +17,7 @@ def box(sandbox):
     return sandbox(Pipeline(name="shop", source=Topic("t", value=Json(f"{key}, {COLUMNS}")), sinks=sinks))
 
 
+@pytest.mark.all
 def test_a_value_changed_in_both_delta_and_state_is_found(box):
     txids = [box.commit(two_rows(2 * number)) for number in range(len(NAMES))]
     assert box.verify() == []

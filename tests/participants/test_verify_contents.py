@@ -39,7 +39,7 @@ ALL = (*KEYED, "parquet", "csv", "json")
 EXTREME = f"{typed.COLUMNS}, items array<struct<n: int>>"
 
 
-def stores(*kinds, quick=("table",)):
+def stores(*kinds, quick=()):
     marked = [kind if kind in quick else pytest.param(kind, marks=pytest.mark.all) for kind in kinds]
     return pytest.mark.parametrize("store", marked, indirect=True)
 
@@ -140,7 +140,7 @@ def extreme_rows(records: pa.Table) -> dict[str, pa.Table]:
     return dict.fromkeys(records["who"][0].as_py().split(), records)
 
 
-@stores(*ALL, quick=("table", "delta", "iceberg", "csv", "json"))
+@stores(*ALL, quick=["delta", "json"])
 def test_extreme_values_are_no_fault(store, deploy, monkeypatch):
     for module in ("files.reader", "postgres.reader", "storage.parquet_batches"):
         monkeypatch.setattr(f"ratchet.destinations.{module}.BATCH_BYTES", 20_000)
@@ -177,7 +177,7 @@ def test_totals_and_first_rows_are_compared(store, deploy):
 
 
 @pytest.mark.parametrize("contents", [True, pytest.param(False, marks=pytest.mark.all)])
-@stores(*KEYED, "parquet")
+@stores(*KEYED, "parquet", quick=["table"])
 def test_a_busy_destination_is_read_at_one_version(store, deploy, monkeypatch, contents):
     box = deploy(*delivered(store))
     box.commit(orders(1, 2, 3))
@@ -197,6 +197,7 @@ def test_a_busy_destination_is_read_at_one_version(store, deploy, monkeypatch, c
     assert ("transactions 2, 3, whose delivery" in unchecked(checks)) == isinstance(store, InFiles)
 
 
+@pytest.mark.all
 def test_undelivered_commits_are_listed_and_the_rest_is_compared(store, deploy, monkeypatch):
     box = deploy(*delivered(store))
     box.commit(orders(1, 2, 3))
@@ -239,6 +240,7 @@ def test_rebuilt_rows_are_compared_across_column_changes(store, deploy):
     assert damaged(checks := compared(box)) == [] and "up to 2, which precede its attachment" in unchecked(checks)
 
 
+@pytest.mark.all
 def test_columns_outside_the_votes_are_compared(store, deploy):
     box = deploy(appended(store))
     box.commit(orders(1))
@@ -252,7 +254,7 @@ def test_columns_outside_the_votes_are_compared(store, deploy):
     assert damaged(compared(box)) == [[1, 2]]
 
 
-@stores("table", "csv")
+@stores("table", "csv", quick=["table"])
 def test_an_erasure_excuses_only_its_own_rows(store, deploy):
     box = deploy(appended(store))
     box.commit(orders(1, 2, 3, 4))
@@ -268,6 +270,7 @@ def test_an_erasure_excuses_only_its_own_rows(store, deploy):
 
 
 @pytest.mark.parametrize("make", [appended, keyed])
+@pytest.mark.all
 def test_a_skip_excuses_only_its_own_row(store, deploy, make):
     box = deploy(sink := make(store))
     box.commit(orders(1, 2, 3))
@@ -281,6 +284,7 @@ def test_a_skip_excuses_only_its_own_row(store, deploy, make):
     assert damaged(compared(box)) == [[1, 2]]
 
 
+@pytest.mark.all
 def test_expired_and_compacted_rows_are_still_compared(store, deploy):
     box = deploy(appended(store, keep=timedelta(microseconds=1)), keyed(store), keep_deltas=timedelta(0))
     box.commit(orders(1, 2))
@@ -304,7 +308,7 @@ def test_a_lossy_encoding_leaves_out_only_its_columns(store, deploy):
     assert damaged(compared(box)) == [[1]]
 
 
-@stores("parquet", "csv", "json", "delta", "iceberg", quick=["parquet"])
+@stores("parquet", "csv", "json", "delta", "iceberg", quick=["iceberg"])
 def test_partition_values_are_read_back(store, deploy):
     columns, by = "who string, paid boolean, due date", ("who", "paid", "due")
     box = deploy(
@@ -347,6 +351,7 @@ def test_an_unreadable_value_is_a_fault_and_stays_private(store, deploy):
     assert "db:sent cannot be read" in fault and "secret" not in fault
 
 
+@pytest.mark.all
 def test_an_attached_destination_of_a_retired_sink_is_a_fault(store, deploy):
     box = deploy(*delivered(store))
     box.commit(orders(1))
@@ -360,6 +365,7 @@ def do_nothing(batch):
     pass
 
 
+@pytest.mark.all
 def test_stores_of_user_code_are_listed_as_unchecked(sandbox, tmp_path):
     custom, columns = Recording.at(tmp_path), renamed_files.COLUMNS
     two_phase = TwoPhase("examples.renamed_files:RenamedFiles", f"{tmp_path}/files")
@@ -376,6 +382,7 @@ def test_stores_of_user_code_are_listed_as_unchecked(sandbox, tmp_path):
     ]
 
 
+@pytest.mark.all
 def test_a_delivery_that_finishes_during_verification_is_no_fault(store, deploy):
     box = deploy(appended(store))
     with undelivered():
