@@ -97,9 +97,7 @@ def _check(
     expired = min(of.since, retention.until(conn, line.pipeline, [sink.table]))
     if absent := {txid for txid, rows in wanted.items() if txid <= expired and rows and not sums.rows[txid]}:
         notes.append(f"{transactions_named(absent)}, whose rows may have expired before the rebuild")
-    txids = sorted(
-        txid for txid in (wanted.keys() | sums.rows.keys()) - changing - absent if first == 1 or txid >= first
-    )
+    txids = sorted(txid for txid in (wanted.keys() | sums.rows.keys()) - changing - absent if txid >= first)
     faults, remarks, uncertain = _compare(address, txids, wanted, sums, allowance, contents)
     if uncertain:
         notes.append(f"the values of {transactions_named(uncertain)}, of which the sink no longer has every row")

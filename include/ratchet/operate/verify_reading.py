@@ -11,7 +11,7 @@ from contextlib import closing, contextmanager
 from dataclasses import replace
 
 import pyarrow as pa
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, select
 
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import summarize
@@ -75,8 +75,8 @@ def changed_after(conn: Connection, pipeline: str, step: int) -> dict[int, int]:
 
 def source_lookup(conn: Connection, pipeline: str) -> Callable[[int], int]:
     """Return a function that gives a transaction's `_source`, which the checksums in votes do not cover."""
-    c = schema.ranges.c
-    query = select(c.source, func.min(c.txid)).where(c.pipeline == pipeline, c.txid > 0).group_by(c.source)
+    c = schema.sources.c
+    query = select(c.source, c.first_txid).where(c.pipeline == pipeline, c.first_txid.is_not(None))
     starts = conn.execute(query).all()
     return lambda txid: max((source for source, start in starts if start <= txid), default=0)
 

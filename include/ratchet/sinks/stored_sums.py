@@ -65,9 +65,11 @@ def sums_by_txid(
             continue
         batch = batch.cast(pa.schema(map(_without_views, batch.schema)))
         column = batch.column(TXID.name)
-        without_txid += column.null_count
-        if first is not None or column.null_count:
-            batch = batch.filter(column.is_valid() if first is None else pc.greater_equal(column, first))
+        # Rows that users inserted have a null txid, or zero where the column is required.
+        foreign = len(batch) - pc.greater(column, 0).true_count
+        without_txid += foreign
+        if first is not None or foreign:
+            batch = batch.filter(pc.greater_equal(column, first or 1))
         txids = batch.column(TXID.name).to_numpy()
         groups: dict[RowLayout, list[int]] = {}
         for txid in np.unique(txids).tolist():
