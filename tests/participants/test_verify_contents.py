@@ -398,6 +398,7 @@ def test_the_command_always_lists_what_it_did_not_check(store, deploy, monkeypat
     box.deploy(spec_of(*delivered(store)))
     detach(box._ledger, "shop", "db:latest", "moved", "me")
     store.run("alter table sent drop constraint sent_pkey; alter table sent alter _txid drop not null")
+    store.run("insert into sent (id, _txid, _source, _partition, _offset, _n) values (8, 0, 0, 0, 0, 0)")
     store.run("insert into sent (id, _source, _partition, _offset, _n) values (9, 0, 0, 0, 0)")
     monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: box.spec)
     env = {"RATCHET_LEDGER_URL": box.url, "RATCHET_CONNECTIONS": json.dumps({"db": {"url": store.url}})}
@@ -420,7 +421,7 @@ def test_the_command_always_lists_what_it_did_not_check(store, deploy, monkeypat
     }
     always.add("db:latest: all rows, because it is detached")
     assert listed("--destinations") == always | {"db:sent: values, which need --contents"}
-    assert listed("--destinations", "--contents") == always | {"db:sent: 1 row without a _txid"}
+    assert listed("--destinations", "--contents") == always | {"db:sent: 2 rows without a _txid"}
     store.damage("sent", [(3, "amount")])
     status, text, _ = here(["verify", "shop", "--contents"], env)
     assert status == 3 and "db:sent has other values in transaction 2" in text and "skip  db:latest" in text
