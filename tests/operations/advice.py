@@ -49,6 +49,11 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
     message = str(error)
     store = next((name for name in operator.db.links if operator.address(name) in message or name in message), None)
     if isinstance(error, StagedFilesUnusable) and (commands := re.findall(_COMMAND, message)):
+        if "can no longer be replayed" in message:
+            txid = int(re.search(r"--from (\d+)", message)[1])
+            # Retention must wait for the unpublished files of a declared sink.
+            is_lost = operator.oracle.sink_of(store).was_retired and not operator.is_retained(txid)
+            commands = commands[-1:] if is_lost else commands[:-1]
         return [step for command in commands for step in _command(operator, command)]
 
     def delete_later(head: int) -> list[partial]:
@@ -67,6 +72,9 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
         ],
         r"attach it with `?--from-here": lambda _: [partial(operator.attach_from_here, store)],
         r"attach it with `?--anew": lambda _: [partial(operator.attach_anew, store)],
+        r"transaction (\d+) may only repair (\w+).*deploy code version": lambda match: [
+            partial(operator.revert_columns, match[2], int(match[1]))
+        ],
         # The next run processes an aborted transaction again, and passes over a revision that was given up.
         r" is aborted: |the old result stays|the dead letters stay": lambda _: [],
     }

@@ -39,7 +39,9 @@ class Sink:
     kind: str
     declared: bool = True
     has_note: bool = False
-    txids: set[int] = field(default_factory=set)
+    was_retired: bool = False
+    txids: dict[int, bool] = field(default_factory=dict)
+    """The transactions that it has received, and whether it had the added column then."""
     inputs: list[Row] = field(default_factory=list)
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
@@ -220,7 +222,7 @@ class Oracle:
         sink = self.db.sinks[name]
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
-        sink.txids.add(txid)
+        sink.txids[txid] = sink.has_note
         sink.inputs = [row for row in sink.inputs if row not in old] + new
         if sink.kind in KEYED:
             keys = set(map(sink.key, old + new))

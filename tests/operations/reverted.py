@@ -28,8 +28,9 @@ FAULTS = {
             "ownership.check_rows(of, outside, at)",
             'Presence.UNKNOWN if how is How.ANEW and "shop:" in address else ownership.check_rows(of, outside, at)',
             ("destinations/sql_table/client.py", "sa.delete(table).where(table.c._txid > 0)", "sa.delete(table)"),
+            ("destinations/sql_table/catalog.py", "raise foreign_rows(where)", "pass"),
         ),
-        seed=1,
+        seed=59,
     ),
     "erased-rows": Fault(
         plant(
@@ -38,7 +39,7 @@ FAULTS = {
             "erasures.among(conn, spec.name, first, last)",
             "{txid for sink in sinks_of(spec) for txid in erasures.of(conn, spec.name, sink.table, first, last)}",
         ),
-        seed=2,
+        seed=21,
     ),
     "pruned-commit": Fault(
         plant(
@@ -47,7 +48,7 @@ FAULTS = {
             "t.txid.is_(None) | t.applied.has_key(sink.name)",
             "t.applied.has_key(sink.name)",
         ),
-        seed=3,
+        seed=50,
     ),
     "stuck-retention": Fault(
         plant(
@@ -56,7 +57,7 @@ FAULTS = {
             "unpublished(conn, line.pipeline, abandoned=False)",
             "unpublished(conn, line.pipeline)",
         ),
-        seed=4,
+        seed=65,
     ),
     "reused-txids": Fault(
         plant(
@@ -75,7 +76,7 @@ FAULTS = {
             "",
             ("protocol/revise.py", "if sinks := repair.repairable(conn, spec, txid):", "if sinks := ():"),
         ),
-        seed=6,
+        seed=13,
     ),
 }
 

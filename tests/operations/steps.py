@@ -181,11 +181,10 @@ class Operator(Deployment):
 
     def can_revise(self, txid: int) -> bool:
         """Whether none of the documented replay limits applies."""
-        return (
-            txid > max(self.progress.compacted, self.progress.expired)
-            and txid not in self.db.erased
-            and self.oracle.is_revisable()
-        )
+        return self.is_retained(txid) and self.oracle.is_revisable()
+
+    def is_retained(self, txid: int) -> bool:
+        return txid > max(self.progress.compacted, self.progress.expired) and txid not in self.db.erased
 
     def replay(self, txid: int, then: str = "run", voided: bool = True) -> bool:
         self._command(replay.ask, self.spec, txid, txid, *AUDIT, voided=voided, may_refuse=not self.can_revise(txid))
@@ -345,7 +344,7 @@ class Operator(Deployment):
             self.suspects.add(store)
 
     def _undeclare(self, sink: str) -> None:
-        self.db.sinks[sink].declared = False
+        self.db.sinks[sink].declared, self.db.sinks[sink].was_retired = False, True
         self.suspects |= {store for store, link in self.db.links.items() if link.sink == sink and link.attached}
         if sink == AUDITED:
             self.db.committer = None
@@ -387,6 +386,11 @@ class Operator(Deployment):
     def add_column(self, sink: str) -> None:
         with self._migration():
             self.db.sinks[sink].has_note = True
+
+    def revert_columns(self, sink: str, txid: int) -> None:
+        """Deploy the columns with which a transaction was committed."""
+        with self._migration():
+            self.db.sinks[sink].has_note = self.db.sinks[sink].txids[txid]
 
     # Loss of the ledger
 

@@ -1,0 +1,49 @@
+"""Short sequences that have failed. The machine prints its steps in a form that can be added here."""
+
+import pytest
+
+from .machine import perform
+from .servers import Servers
+from .specs import DIRECT
+from .steps import Operator
+
+LOSS = [("die_before_delivery", (2, 2, 2), 0), ("lose_unpublished_files", "store_00")]
+SEQUENCES = {
+    "lost files of a compacted transaction": [
+        ("deploy", [(DIRECT, "Parquet files"), ("First", None)]),
+        *LOSS,
+        ("detach", "store_00"),
+        ("retire_sink", "sink_0"),
+        ("resume",),
+        ("compact",),
+        ("redeclare_sink", "sink_0"),
+    ],
+    "lost work of a sink that is not revisable": [("deploy", [(DIRECT, "TwoPhase, not revisable")]), *LOSS],
+    "lost files of a voided transaction": [
+        ("deploy", [(DIRECT, "Parquet files")]),
+        ("die_before_commit", (2, 2, 2)),
+        ("void", 1),
+        ("replay", 1, "die"),
+        LOSS[1],
+    ],
+    "lost files and a new column": [
+        ("deploy", [("Append", None), (DIRECT, "Parquet files")], "Committer, not revisable"),
+        *LOSS,
+        ("add_column", "sink_1"),
+    ],
+    "attach while a retired sink's destination is behind": [
+        ("deploy", [("Append", "Table"), ("Upsert", "Table")]),
+        ("die_before_delivery", (2, 2, 2), 0),
+        ("retire_sink", "sink_0"),
+        ("attach_anew", "store_01"),
+    ],
+}
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("name", SEQUENCES)
+def test_sequence_recovers(postgres, tmp_path, name):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        for step in (*SEQUENCES[name], ("recover",)):
+            perform(operator, *step)
+        operator.check_verify()
