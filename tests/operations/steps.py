@@ -18,6 +18,7 @@ from typing import Any
 
 from ratchet.errors import Halted, RatchetError
 from ratchet.operate import actions, destinations, drop, erase, pauses, prune, release, repair, replay, skip_row
+from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.operate.destinations import How
 from ratchet.operate.erase_direct import record_deletion
 from ratchet.operate.upkeep import upkeep
@@ -229,6 +230,7 @@ class Operator(Deployment):
 
     def compact(self) -> bool:
         with self._refusal(False):
+            abandon_if_running(self.ledger, self.spec)
             message = compact(self.ledger, self.spec)
         self.observe()
         assert self.awaited() or self.progress.compacted == self.progress.head, "retention is stuck: deltas remain"
@@ -236,6 +238,7 @@ class Operator(Deployment):
 
     def expire(self) -> bool:
         with self._refusal(False):
+            abandon_if_running(self.ledger, self.spec)
             list(expire(self.ledger, self.spec))
         bounds = self.query("select name, max(until_txid) as txid from ratchet.expired group by name")
         removed = sum(
