@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from .steps import Operator
 
 Action = Callable[[], object]
+_CLEAR = r"empty (it|this one)|move its contents away|recreate the topic|delete the (destination|store)'s data"
 _COMMAND = r"`ratchet ((?:attach|detach|replay|resume|retry) [^`]*)`"
 
 
@@ -67,9 +68,7 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
             *delete_later(operator.progress.head),
             partial(operator.stores[store].delete_marker),
         ],
-        r"empty (it|this one)|move its contents away|delete the (destination|store)'s data": lambda _: [
-            partial(operator.clear_store, store)
-        ],
+        _CLEAR: lambda _: [partial(operator.clear_store, store)],
         r"attach it with `?--from-here": lambda _: [partial(operator.attach_from_here, store)],
         r"attach it with `?--anew": lambda _: [partial(operator.attach_anew, store)],
         r"transaction (\d+) may only repair (\w+).*deploy code version": lambda match: [

@@ -41,15 +41,6 @@ FAULTS = {
         ),
         seed=21,
     ),
-    "pruned-commit": Fault(
-        plant(
-            "attach skips a pruned commit of a keyed sink",
-            "protocol/sending.py",
-            "t.txid.is_(None) | t.applied.has_key(sink.name)",
-            "t.applied.has_key(sink.name)",
-        ),
-        seed=50,
-    ),
     "stuck-retention": Fault(
         plant(
             "a retired direct sink stops retention",

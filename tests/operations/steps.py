@@ -224,7 +224,9 @@ class Operator(Deployment):
         self.oracle.remove(sink, lambda row: row.txid == txid)
 
     def _erase(self, sink: str, key: dict[str, str], matches: Callable[[Row], bool]) -> bool:
-        result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=self.awaited())
+        model = self.db.sinks.get(sink)
+        is_forgotten = model and not model.declared and max(model.txids) <= self.progress.pruned
+        result = self._command(erase.erase, self.spec, sink, key, *AUDIT, may_refuse=self.awaited() or is_forgotten)
         assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
         return bool(result.rows)
 

@@ -2,7 +2,9 @@
 
 import pytest
 
-from .machine import perform
+from ratchet.errors import SettingsError
+
+from .machine import APPLIED, perform
 from .servers import Servers
 from .specs import DIRECT
 from .steps import Operator
@@ -46,4 +48,18 @@ def test_sequence_recovers(postgres, tmp_path, name):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         for step in (*SEQUENCES[name], ("recover",)):
             perform(operator, *step)
+        operator.check_verify()
+
+
+def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        perform(operator, "deploy", [("Append", None)])
+        commit = "commit_records", (1, 1, 1)
+        for step in (commit, ("rename_sink", "sink_0", None), commit, ("prune",)):
+            assert perform(operator, *step) == APPLIED
+        customer = operator.db.sinks["sink_0"].rows()[0].customer
+        with pytest.raises(SettingsError, match="Declare the sink again"):
+            operator.erase("sink_0", customer)
+        perform(operator, "redeclare_sink", "sink_0")
+        assert perform(operator, "erase", "sink_0", customer) == APPLIED
         operator.check_verify()

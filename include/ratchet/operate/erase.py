@@ -222,7 +222,14 @@ def _under_way(pipeline: str) -> tuple[ColumnElement[bool], ...]:
 def _sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
     sinks = {sink.name: sink for sink in sinks_of(spec)}
     if name not in sinks:
-        sinks |= {removed.name: removed.append for removed in removed_sinks(conn, spec) if removed.append}
+        for removed in removed_sinks(conn, spec):
+            if removed.append:
+                sinks[removed.name] = removed.append
+            elif removed.name == name and not removed.is_keyed:
+                raise SettingsError(
+                    f"{spec.name}: the spec no longer declares {name}, and no unpruned commit records its columns; "
+                    "nothing was erased. Declare the sink again, and repeat the command."
+                )
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     of = sinks[name]
