@@ -317,10 +317,10 @@ def _publish(ledger: Ledger, publisher: Publisher, of: DestinationRow, at: Mark,
         if publisher.mark() != at:
             # Another process has published the files and removed their manifests.
             return False
+        accept = command_for("attach", of.pipeline, of.destination, "--from-here")
         if not of.can_revise:
             if not isinstance(error, StagedFilesUnusable):
                 raise
-            accept = command_for("attach", of.pipeline, of.destination, "--from-here")
             raise StagedFilesUnusable(
                 f"{clause(error)}. Transaction {staged.txid} is committed but not published. Restore the prepared "
                 f"work, make the sink revisable so that a replay can rewrite it, or accept the loss with `{accept}`."
@@ -329,5 +329,6 @@ def _publish(ledger: Ledger, publisher: Publisher, of: DestinationRow, at: Mark,
         raise StagedFilesUnusable(
             f"{clause(error)}. Transaction {staged.txid} is committed but not published. If the cause cannot be "
             f"corrected, write its files again with `{detach}`, `ratchet replay {of.pipeline} --from {staged.txid} "
-            f"--to {staged.txid} --reason …` and, once that has committed, `{attach}`."
+            f"--to {staged.txid} --reason …` and, once that has committed, `{attach}`. If the transaction can no "
+            f"longer be replayed, accept the loss with `{accept}`."
         ) from error
