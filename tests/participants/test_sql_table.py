@@ -155,7 +155,7 @@ def test_foreign_rows_a_wrong_password_and_a_stopped_server(delivering, shop, sc
     in_mariadb(shop, "create table sent as select 1 as a")
     with pytest.raises(DestinationRefused, match="already contains rows"):
         delivering(sink, "a int").commit([{}])
-    assert in_mariadb(shop, "select * from ratchet_marks") == []
+    assert in_mariadb(shop, "show tables") == [("sent",)]
     with pytest.raises(DestinationRefused, match="Access denied") as refusal:
         delivering(sink, "a int", replace(shop, password="wrong secret")).commit([{}])
     assert "secret" not in str(refusal.value)

@@ -7,6 +7,7 @@ from contextlib import closing, contextmanager, suppress
 from typing import Any
 
 import sqlalchemy as sa
+from sqlalchemy import event
 from sqlalchemy.dialects.mysql import insert
 from sqlalchemy.exc import DBAPIError, InterfaceError, InvalidRequestError
 
@@ -231,7 +232,7 @@ def _limit_statements(conn: sa.Connection) -> None:
     def limit_cursor(_: sa.Connection, cursor: Any, *__: object) -> None:
         cursor.max_stmt_length = min(cursor.max_stmt_length, limit)
 
-    sa.event.listen(conn, "before_cursor_execute", limit_cursor)
+    event.listen(conn, "before_cursor_execute", limit_cursor)
 
 
 def _chunks(content: Content) -> Generator[list[tuple[Any, ...]]]:
