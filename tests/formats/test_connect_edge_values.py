@@ -37,8 +37,6 @@ def unscaled(number):
         ("int", bits(16), "", 0),
         ("smallint", bits(16), "//8=", Rejected("65535")),
         ("decimal(20,0)", bits(64), "//////////8=", Decimal(2**64 - 1)),
-        ("string", bits(16), "NBI=", "0001001000110100"),
-        ("string", bits(2**31 - 1), "BQ==", "101"),
         ("binary", bits(16), "NBI=", b"\x34\x12"),
         ("json", bits(16), "NBI=", '"NBI="'),
         ("timestamp", NANOS, -4852116231933722724, Rejected("9999-12-31, which overflowed")),
@@ -57,6 +55,11 @@ def unscaled(number):
 def test_logical_types_at_their_limits(server, declared, schema, value, expected):
     for actual in readings(server, declared, schema, value, {}, (Debezium, KafkaConnect, Avro)):
         check(actual, expected)
+
+
+def test_a_string_column_keeps_the_spelling_of_a_bit_string():
+    record = {"schema": struct(v=bits(16)), "payload": {"v": "NBI="}}
+    assert read(Topic("t", value=KafkaConnect("v string")), record) == "NBI="
 
 
 @pytest.mark.parametrize(("infinity", "expected"), [("null", None), ("clamp", datetime.max.replace(tzinfo=UTC))])

@@ -25,7 +25,6 @@ from ratchet.values.unfit import Unfit
 
 _SCALE = re.compile(r"-?[0-9]{1,9}")
 _NUMBER = re.compile(r"-?[0-9]{1,300}(\.[0-9]{1,1000})?")
-_LENGTH = re.compile(r"[0-9]{1,4}")
 _HEX = re.compile(r"(?:[0-9a-f]{2})+")
 _MAX_SCALE = _MAX_BITS = 1_000
 _NON_FINITE = {
@@ -61,7 +60,8 @@ class Converter:
             logical = schema.logical or (logical_type_of(value) if self.settings else None)
             if logical is not None and logical in TEMPORAL.values():
                 return read_temporal(kind, logical, None, iso_text(kind, logical, value), self._infinity)
-        if schema.logical is not None:
+        # A string column keeps a bit string as it was sent, because stored keys have that spelling.
+        if schema.logical is not None and not (schema.logical == "bits" and isinstance(kind, types.String)):
             return self._logical(kind, value, schema)
         if schema.type == "bytes" and isinstance(value, Exact) and self.settings is not None:
             return _fit_number(kind, value)  # An Avro decimal.
@@ -82,7 +82,7 @@ class Converter:
             case "decimal", _:
                 return _fit_number(kind, read_decimal(kind, value, schema.scale))
             case "bits", _:
-                return _bits(kind, value, schema.length)
+                return _bits(kind, value)
             case "json", _:
                 return _document(value) if isinstance(value, str) and not types.is_scalar(kind) else value
             case (("duration" | "year"), types.Json()):
@@ -190,16 +190,12 @@ def _check_spelling(members: set[str], schema: Schema) -> None:
             raise Unfit(f"the field {shown(other)}", f"{shown(name)}; names are case-sensitive, so rename the member")
 
 
-def _bits(kind: Type, value: Any, length: object) -> Any:
+def _bits(kind: Type, value: Any) -> Any:
     """Decode a bit string, which is sent with its least significant byte first."""
     if not isinstance(value, str | bytes) or isinstance(kind, types.Json):
         return value
     raw = value if isinstance(value, bytes) else _base64(kind, value)
-    number = int.from_bytes(raw, "little")
-    if isinstance(kind, types.String):
-        # An unbounded varbit has the length 2**31 - 1.
-        return f"{number:b}".zfill(int(str(length)) if _LENGTH.fullmatch(str(length)) else 0)
-    return number if isinstance(kind, types.Integer | types.Decimal) else raw
+    return int.from_bytes(raw, "little") if isinstance(kind, types.Integer | types.Decimal) else raw
 
 
 def read_decimal(kind: Type, value: Any, scale: object) -> Any:
