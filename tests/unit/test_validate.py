@@ -17,7 +17,9 @@ write = test_project.write
 def test_every_error_has_its_own_line(write, capsys):
     imports = 'transform="acme:run", on_halt="no:halt", committers=[Committer("no:one"), Committer("no:two")]'
     modules = {
-        "a": spec("a", 'Json("id bigin")', "max_records=0, tag=1").replace('columns="id bigint"', 'columns="1d int"'),
+        "a": spec("a", 'Json("id bigin")', "max_records=0, tag=1").replace(
+            'columns="id bigint"', 'columns="1d int, a decimal(9,2), b flot"'
+        ),
         "b": spec("b", 'Json("other int")', 'plan="interval"'),
         "c": "raise ValueError('two\\nlines')",
         "d": spec("d", more=imports),
@@ -30,7 +32,8 @@ def test_every_error_has_its_own_line(write, capsys):
     output = capsys.readouterr()
     expected = [
         ".a: Json.columns: column 'id' has the unknown type 'bigin'; known are",
-        ".a: Append.columns: '1d'",
+        ".a: Append('a').columns: '1d'",
+        ".a: Append('a').columns: column 'b' has the unknown type 'flot'",
         ".a: Pipeline.max_records",
         ".a: Pipeline.tag",
         ".b: Pipeline.spec: sinks: 'b' needs column 'id'",

@@ -111,6 +111,22 @@ def parse_columns(ddl: str) -> tuple[Column, ...]:
     return _Parser(ddl).columns()
 
 
+def column_errors(ddl: str) -> list[str]:
+    """Return an error for each invalid column of a declaration, where `parse_columns` stops at the first."""
+    errors: list[str] = []
+    depth, start = 0, 0
+    for token in _tokens(f"{ddl},"):
+        depth += (token.text in ("(", "<")) - (token.text in (")", ">"))
+        if depth == 0 and token.says(","):
+            try:
+                if column := ddl[start : token.start].strip():
+                    parse_columns(column)
+            except SpecError as error:
+                errors.append(str(error))
+            start = token.end
+    return errors
+
+
 _TOKEN = re.compile(r'\s*(?:(?P<quoted>"(?:[^"]|"")*")|(?P<word>[^\s,().<>:"]+)|(?P<sign>[,().<>:"]))', re.DOTALL)
 _HALF = re.compile("[\ud800-\udfff]")
 _NUMBER = re.compile(r"0|[1-9][0-9]?")

@@ -12,7 +12,9 @@ from pathlib import Path
 from typing import cast
 
 from ratchet.errors import SpecError
+from ratchet.spec.columns import column_errors
 from ratchet.spec.declaration import Declaration
+from ratchet.spec.pipeline import Pipeline
 
 _GUARD = "__ratchet_guard__"
 _INVALID = object()
@@ -22,7 +24,8 @@ _NEXT_PROBLEM = re.compile(r"; (?=[A-Z]\w*\.\S+: )")
 
 def diagnose(module: str, import_error: str) -> list[str]:
     """Run a module again without stopping at invalid declarations, and return its problems in order."""
-    problems = _NEXT_PROBLEM.split(import_error)
+    # Each problem has the name of its declaration, such as a sink's, if there is one.
+    problems: list[tuple[str, object]] = []
 
     def construct(kind: type[Declaration], /, *args: object, **kwargs: object) -> object:
         try:
@@ -31,7 +34,10 @@ def diagnose(module: str, import_error: str) -> list[str]:
             fields = dict(zip(kind.positional(), args, strict=False)) | kwargs
             invalid = [name for name, value in fields.items() if _has_invalid(value)]
             consequences = tuple(f"{kind.__name__}.{name}{end}" for name in invalid for end in ".:")
-            problems.extend(each for each in _NEXT_PROBLEM.split(str(error)) if not each.startswith(consequences))
+            name = None if issubclass(kind, Pipeline) else fields.get("name")
+            for problem in _NEXT_PROBLEM.split(str(error)):
+                if not problem.startswith(consequences):
+                    problems.extend((each, name) for each in _with_other_columns(problem, fields))
             return _INVALID
 
     def guard(callee: object) -> object:
@@ -42,7 +48,22 @@ def diagnose(module: str, import_error: str) -> list[str]:
     # Any other failure is either the import error or may be a consequence of an invalid declaration.
     with suppress(Exception):
         _run(module, guard)
-    return list(dict.fromkeys(problems))
+    known = {problem for problem, _ in problems}
+    lines = [problem for problem in _NEXT_PROBLEM.split(import_error) if problem not in known]
+    lines += [
+        problem.replace(".", f"({name!r}).", 1) if isinstance(name, str) else problem for problem, name in problems
+    ]
+    return list(dict.fromkeys(lines))
+
+
+def _with_other_columns(problem: str, fields: dict[str, object]) -> list[str]:
+    """Expand the first error of a column list into the errors of all its columns."""
+    place, _, message = problem.partition(": ")
+    declaration = fields.get(place.partition(".")[2])
+    with suppress(SpecError):
+        if isinstance(declaration, str) and message in (errors := column_errors(declaration)):
+            return [f"{place}: {error}" for error in errors]
+    return [problem]
 
 
 def _run(module: str, guard: object) -> None:
