@@ -120,6 +120,7 @@ class Operator(Deployment):
         before = len(self.db.commits)
         with self._refusal(self._run_may_fail()):
             self.run_all(deliveries)
+        self.observe()
         if deliveries is None and self.progress.paused_behind is None:
             assert not self.oracle.unfinished() + self.oracle.unplanned(), "the runs left records uncommitted"
         return len(self.db.commits) > before

@@ -63,3 +63,16 @@ def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path)
         perform(operator, "redeclare_sink", "sink_0")
         assert perform(operator, "erase", "sink_0", customer) == APPLIED
         operator.check_verify()
+
+
+def test_detaching_a_direct_sink_before_the_first_run_pauses(postgres, tmp_path):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        perform(operator, "deploy", [(DIRECT, "Parquet files")])
+        perform(operator, "detach", "store_00")
+        perform(operator, "commit_records", (1, 1, 1))
+        assert operator.query("select last_txid, paused_behind from ratchet.pipelines") == [
+            {"last_txid": 0, "paused_behind": 0}
+        ]
+        perform(operator, "attach", "store_00")
+        assert perform(operator, "commit_records", (1, 1, 1)) == APPLIED
+        operator.check_verify()

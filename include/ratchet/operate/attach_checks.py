@@ -55,8 +55,12 @@ def rebuild_effect(store: Store) -> tuple[int | None, str]:
     return counts.total(), f"the rebuild deletes {counted(counts.total(), 'row')} in {address}"
 
 
-def check_kept_rows(conn: Connection, store: Store, counts: Counter[int] | None, sink: Sink, head: int) -> list[str]:
-    """Check the rows that `--from-here` keeps, by txid, and return warnings about what could not be checked.
+def check_kept_rows(
+    conn: Connection, store: Store, counts: Counter[int] | None, sink: Sink, head: int
+) -> tuple[list[str], list[int]]:
+    """Check the rows that `--from-here` keeps, by txid.
+
+    Returns warnings, and the transactions of which a direct sink has more rows than the ledger has committed.
 
     Raises:
         IllegalMove: Later commits would duplicate some of the rows, or replays would delete them.
@@ -65,7 +69,7 @@ def check_kept_rows(conn: Connection, store: Store, counts: Counter[int] | None,
     is_trusted = is_known(conn, destination, store.marker)
     last = head if is_trusted else _last_delivered(conn, destination, head)
     if counts is None:
-        return [] if is_trusted else [_uninspected(destination, last)]
+        return ([] if is_trusted else [_uninspected(destination, last)]), []
     if reused := sum(rows for txid, rows in counts.items() if txid > last):
         raise _refusal(
             destination,
@@ -74,7 +78,7 @@ def check_kept_rows(conn: Connection, store: Store, counts: Counter[int] | None,
             "delete those rows and repeat the command",
         )
     if is_trusted or not counts:
-        return []
+        return [], []
     warnings = [
         "WARNING: the commit marker was not this ledger's; if the ledger was restored, replay each transaction that "
         "was replayed or released after the backup"
@@ -85,8 +89,8 @@ def check_kept_rows(conn: Connection, store: Store, counts: Counter[int] | None,
         if not destination.direct:
             raise _refusal(destination, problem, "delete those transactions' rows, repeat the command and replay them")
         # These rows are the only copy, so they stay until a replay replaces them.
-        warnings.append(f"it {problem}, so replay before you release dead letters")
-    return warnings
+        warnings.append(f"it {problem}, so their dead letters cannot be released until you replay them")
+    return warnings, surplus
 
 
 def _last_delivered(conn: Connection, destination: DestinationRow, head: int) -> int:

@@ -83,7 +83,7 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
         paused = (
             " Until then the pipeline is paused, and only replays run. If the spec no longer has the sink, run "
             f"`ratchet resume {pipeline} --reason …` instead."
-            if of.direct and line
+            if of.direct
             else ""
         )
         return Moved(
@@ -126,6 +126,7 @@ def attach(
     while True:
         omitted: list[str] = []
         lost: dict[str, object] = {}
+        surplus: list[int] = []
         deleted: int | None = 0
         with ledger.begin() as conn:
             of = known_destination(conn, spec.name, address)
@@ -164,8 +165,8 @@ def attach(
                         content = whole(conn, sink, since, () if with_skipped else of.skips)
                         omitted += _omitted(conn, spec.name, sink, since, content.skipped)
                     else:
-                        omitted += check_kept_rows(conn, store, kept, sink, since)
-                        omitted += _never_delivered(conn, of, at, last)
+                        warnings, surplus = check_kept_rows(conn, store, kept, sink, since)
+                        omitted += warnings + _never_delivered(conn, of, at, last)
                     if of.direct:
                         if skipped := steps.unpublished(conn, spec.name, address):
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, of.sink)}
@@ -199,6 +200,7 @@ def attach(
             reached = {"step": to.step, "token": to.token, "started": at is not None or how is not How.ON}
             _set(conn, of, **back, **reached, since=since, reached_at=func.clock_timestamp())
             _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}", **lost)
+            direct_sinks.record_surplus(conn, of, surplus, who)
         try:
             sent = [] if dry_run else follow(ledger, spec, opens)
         except RatchetError as error:

@@ -8,13 +8,17 @@ from collections.abc import Collection
 from sqlalchemy import Connection, func, update
 
 from ratchet.errors import IllegalMove
-from ratchet.ledger import steps
+from ratchet.ledger import history, steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.schema import pipelines
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.abandoned_commits import retired_with_commits
+from ratchet.protocol.applied import newest_whole
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.pause import DETACHED
+from ratchet.protocol.revise import SURPLUS
 from ratchet.spec.pipeline import Pipeline
 
 LOST = "lost"
@@ -78,6 +82,15 @@ def refuse_rebuild(of: DestinationRow) -> IllegalMove:
         f"{of.pipeline}: {of.destination} has the only copy of its rows, so --anew would empty it; nothing was "
         "changed. Attach it with --from-here, and replay the transactions that `ratchet verify` then reports."
     )
+
+
+def record_surplus(conn: Connection, of: DestinationRow, txids: list[int], who: str) -> None:
+    """Rule out releases of transactions whose dead letters may already be rows in the destination."""
+    for txid in txids:
+        if applied := newest_whole(conn, of.pipeline, txid, State.COMMITTED):
+            row = read_transaction(conn, of.pipeline, txid, applied.revision, lock=True)
+            detail = {"why": f"{of.destination} has more rows than the ledger has committed", "sink": of.sink}
+            history.record(conn, row, who=who, move=SURPLUS, detail=detail)
 
 
 def as_lost(commits: list[Transaction], sink: str) -> list[dict[str, object]]:

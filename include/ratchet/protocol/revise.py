@@ -10,7 +10,7 @@ from sqlalchemy import Connection, exists, select
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history, letters, steps
 from ratchet.ledger.rows import Line, Transaction
-from ratchet.ledger.schema import slices, transactions
+from ratchet.ledger.schema import events, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted
@@ -20,6 +20,9 @@ from ratchet.protocol.plan import copy_cut, cut_letters, cut_of, read_ranges
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
+
+SURPLUS = "surplus rows"
+"""The event of a commit of which a direct sink has additional rows, written after a restored backup was taken."""
 
 
 def revise(
@@ -136,6 +139,7 @@ def check_adding(conn: Connection, spec: Pipeline, applied: Transaction) -> None
     records may be rows that are dead letters since.
     """
     _check_committers(spec, applied.txid)
+    _check_no_surplus(conn, spec, applied)
     if repair.is_repair(applied.applied):
         applied = next(row for row in repair.without_repairs(conn, spec.name, applied.txid) if row.releases is None)
     older = select(transactions.c.applied).where(*are_applied(spec.name, applied.txid, applied.txid))
@@ -147,6 +151,17 @@ def check_adding(conn: Connection, spec: Pipeline, applied: Transaction) -> None
             why = f"{sink.name} has rows that {applied}, of a spec without it, has left; replay the transaction instead"
         if why:
             raise NotRevisable(f"{spec.name}: transaction {applied.txid}: {clause(why)}; the dead letters stay")
+
+
+def _check_no_surplus(conn: Connection, spec: Pipeline, applied: Transaction) -> None:
+    c, txid = events.c, applied.txid
+    same = c.pipeline == spec.name, c.txid == txid, c.revision == applied.revision, c.move == SURPLUS
+    declared = c.detail["sink"].astext.in_([sink.name for sink in spec.sinks])
+    if problem := conn.execute(select(c.detail["why"].astext).where(*same, declared)).scalar():
+        raise NotRevisable(
+            f"{spec.name}: transaction {txid}: {problem}, which a release could duplicate; the dead letters stay. Run "
+            f"`ratchet replay {spec.name} --from {txid} --to {txid} --reason …` instead."
+        )
 
 
 def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None:

@@ -17,13 +17,14 @@ from sqlalchemy import Connection, delete, func, insert, literal_column, select,
 from sqlalchemy.dialects.postgresql import insert as upsert
 
 from ratchet.errors import Repartitioned
-from ratchet.ledger import topic_rows
+from ratchet.ledger import steps, topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import heads, leader_epochs, pipelines, ranges, sources, topics, transactions
 from ratchet.ledger.topics import Topics, number_of
 from ratchet.ledger.work import counted
 from ratchet.protocol import beginning, membership
 from ratchet.protocol.beginning import FIRST
+from ratchet.protocol.pause import DETACHED
 from ratchet.source.lineage import Lineage
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -95,9 +96,19 @@ def register(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> bool:
         conn.execute(insert(sources).values(pipeline=pipeline, begun=begun.stored, **first))
         topic_rows.keep(conn, pipeline, FIRST, offsets.topics)
         beginning.keep(conn, pipeline, begun)
+        _pause_if_detached(conn, spec)
     stored = conn.execute(select(pipelines.c.topics).where(pipelines.c.pipeline == pipeline)).scalar_one()
     membership.check(spec, Topics.read(stored), offsets.topics)
     return begins
+
+
+def _pause_if_detached(conn: Connection, spec: Pipeline) -> None:
+    """Start a new pipeline paused if a direct sink was detached before its first run."""
+    declared = {sink.name for sink in spec.sinks if sink.is_direct}
+    for each in steps.destinations_of(conn, spec.name):
+        if each.direct and each.sink in declared and not each.is_attached:
+            pause = {"paused_by": each.detached_by, "paused_why": DETACHED, "paused_at": each.detached_at}
+            conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(paused_behind=0, **pause))
 
 
 def lineages(conn: Connection, pipeline: str, source: int) -> Lineages:

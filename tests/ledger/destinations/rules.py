@@ -6,7 +6,7 @@ from copy import copy
 import pytest
 
 from ratchet import Append, Json, Pipeline, Topic, Upsert
-from ratchet.errors import DestinationRefused, IllegalMove, MarkMoved
+from ratchet.errors import DestinationRefused, IllegalMove, MarkMoved, NotRevisable
 from ratchet.ledger.connection import Ledger
 from ratchet.operate import destinations
 from ratchet.operate.destinations import How
@@ -175,6 +175,9 @@ class DeliveryRules:
             restored.attach(How.ANEW)
         else:
             assert "replayed or released after the backup" in restored.attach(How.FROM_HERE).said
+        if mode == "into":
+            with pytest.raises(NotRevisable, match="a release could duplicate"):
+                restored.release(1)
         restored.replay(1)
         assert restored.stored() == [1, 2]
 
