@@ -278,6 +278,8 @@ class SliceRow(_Row):
     cut: int | None
     application_id: str | None
     cores: int | None = None
+    earliest: datetime | None = None
+    latest: datetime | None = None
 
 
 @dataclass(frozen=True)

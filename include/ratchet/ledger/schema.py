@@ -267,6 +267,8 @@ slices = Table(
     Column("cut", BigInteger, comment="moments that lost digits beyond microseconds"),
     Column("application_id", Text),
     Column("cores", Integer, comment="Spark's default parallelism; null if the job did not ask"),
+    Column("earliest", DateTime(timezone=True), comment="the earliest Kafka timestamp of its records"),
+    Column("latest", DateTime(timezone=True), comment="the latest Kafka timestamp of its records"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -462,6 +464,38 @@ replays = Table(
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="replays_pipeline"),
     UniqueConstraint("pipeline", "id", name="replays_in_order"),
     comment="revisions that are asked for and not begun; one at a time is worked on",
+)
+
+time_ranges = Table(
+    "time_ranges",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("earliest", DateTime(timezone=True), comment="null if the transaction has no records"),
+    Column("latest", DateTime(timezone=True)),
+    comment="the range of each transaction's Kafka timestamps; no row if it is unknown",
+)
+
+requests = Table(
+    "requests",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("run_id", Text, primary_key=True),
+    Column("clear_number", Integer, primary_key=True),
+    Column("kind", Text, nullable=False, comment="backfill, dates, clear or queue"),
+    Column("code_hash", Text, nullable=False),
+    Column("since", DateTime(timezone=True), comment="results that began earlier do not satisfy the request"),
+    Column("head", BigInteger, nullable=False, comment="the pipeline's head when the request was made"),
+    Column("txids", ARRAY(BigInteger), nullable=False, comment="the transactions to bring up to date"),
+    Column("period_start", DateTime(timezone=True)),
+    Column("period_end", DateTime(timezone=True)),
+    Column("unplanned", JSONB(none_as_null=True), comment="{partition: offset} to load up to; null once planned"),
+    Column("until_txid", BigInteger, nullable=False, comment="the txid that the head must reach"),
+    Column("notes", ARRAY(Text), nullable=False),
+    Column("failure", Text, comment="why the request cannot succeed"),
+    Column("serial", Boolean, nullable=False, comment="whether one task processes all of it"),
+    Column("ended_at", DateTime(timezone=True)),
+    comment="the replays and loads that a DAG run must finish before it succeeds",
 )
 
 expired = Table(

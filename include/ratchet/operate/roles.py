@@ -23,6 +23,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "pipelines": ("SELECT", "INSERT", "UPDATE"),
     "transactions": ("SELECT", "INSERT", "UPDATE"),
     "runs": ("SELECT", "INSERT", "UPDATE"),
+    "requests": ("SELECT", "INSERT", "UPDATE"),
     "slices": ("SELECT", "INSERT", "UPDATE"),
     "stages": ("SELECT", "INSERT", "DELETE"),
     "heads": ("SELECT", "INSERT", "UPDATE"),

@@ -8,6 +8,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Literal, cast
+from zoneinfo import ZoneInfo
 
 from pydantic import Field, InstanceOf, SerializeAsAny, ValidationInfo, field_validator, model_validator
 
@@ -47,6 +48,8 @@ class Pipeline(Declaration, frozen=True):
     schedule: str | None = None
     """The cron expression or preset by which Airflow starts runs. Such a run, and those that follow it, take what has
     arrived when it begins, and no more; so does a run that a person starts."""
+    timezone: str = "UTC"
+    """The IANA time zone of the schedule and of the dates in a replay, such as `"Europe/Berlin"`."""
     runs: Arrivals | None = None
     """In place of a schedule: records start runs."""
     max_records: Annotated[int, Field(ge=1)] = 1_000_000
@@ -109,6 +112,15 @@ class Pipeline(Declaration, frozen=True):
             if not isinstance(part, kind):
                 raise ValueError(f"number {place + 1} is a {type(part).__name__}; give an object such as {example}")
         return given  # pyright: ignore[reportUnknownVariableType]: narrowed to a list of anything
+
+    @field_validator("timezone")
+    @classmethod
+    def _is_time_zone(cls, name: str) -> str:
+        try:
+            ZoneInfo(name)
+        except (KeyError, ValueError, OSError):
+            raise ValueError(f'{name!r} is not a time zone; use an IANA name such as "Europe/Berlin"') from None
+        return name
 
     @field_validator("transform", mode="before")
     @classmethod

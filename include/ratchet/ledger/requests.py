@@ -1,0 +1,80 @@
+"""Requests: the replays and loads that a DAG run must finish before it succeeds."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Literal
+
+from sqlalchemy import BigInteger, ColumnElement, Connection, func, literal, select, update
+from sqlalchemy.dialects.postgresql import ARRAY, insert
+
+from ratchet.ledger.period import Period
+from ratchet.ledger.schema import requests
+from ratchet.ledger.work import Run
+
+Kind = Literal["backfill", "dates", "clear", "queue"]
+"""An Airflow Backfill, the trigger form's dates, a cleared run, or a batch from the replay queue."""
+
+
+@dataclass(frozen=True)
+class Request:
+    """A row of `ratchet.requests`, whose column comments describe the fields."""
+
+    pipeline: str
+    run_id: str
+    clear_number: int
+    kind: Kind
+    code_hash: str
+    since: datetime | None
+    head: int
+    txids: Sequence[int]
+    period_start: datetime | None = None
+    period_end: datetime | None = None
+    unplanned: Mapping[str, int] | None = None
+    until_txid: int = 0
+    notes: Sequence[str] = ()
+    failure: str | None = None
+    serial: bool = False
+    ended_at: datetime | None = None
+
+    @property
+    def period(self) -> Period | None:
+        return Period(self.period_start, self.period_end) if self.period_start and self.period_end else None
+
+    def is_loaded(self, head: int) -> bool:
+        """Whether all records that the request has to load are committed."""
+        return self.unplanned is None and self.until_txid <= head
+
+
+def among(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
+    """Return `column IN txids` with a single parameter, because a request can have any number of txids."""
+    return column.in_(select(func.unnest(literal(list(txids), ARRAY(BigInteger)))))
+
+
+def of_run(conn: Connection, pipeline: str, run: Run, *, before_clear: bool = False) -> Request | None:
+    """Return the run's request, or its last one from before it was cleared."""
+    c = requests.c
+    attempt = c.clear_number < run.clear_number if before_clear else c.clear_number == run.clear_number
+    query = select(requests).where(c.pipeline == pipeline, c.run_id == run.run_id, attempt)
+    row = conn.execute(query.order_by(c.clear_number.desc()).limit(1)).mappings().first()
+    return None if row is None else Request(**row)
+
+
+def store(conn: Connection, request: Request) -> None:
+    """Add a request, unless an overlapping try of the same task has."""
+    conn.execute(insert(requests).values(asdict(request)).on_conflict_do_nothing())
+
+
+def change(conn: Connection, request: Request, **values: object) -> Request:
+    c = requests.c
+    same = c.pipeline == request.pipeline, c.run_id == request.run_id, c.clear_number == request.clear_number
+    return Request(**conn.execute(update(requests).where(*same).values(values).returning(requests)).mappings().one())
+
+
+def open_runs(conn: Connection, pipeline: str) -> list[str]:
+    """Return the ids of the latest runs with a request that have not settled."""
+    c = requests.c
+    query = select(c.run_id).where(c.pipeline == pipeline, c.ended_at.is_(None))
+    return list(conn.execute(query.order_by(c.head.desc()).limit(100)).scalars())
