@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 
@@ -43,15 +43,21 @@ def effects_of(ledger: Ledger, claim: Claim, committed: tuple[int, ...], besides
     With `besides`, also of so many right behind it: a commit that is tried again does not know any more which it took.
     Nothing of what is voided.
     """
+    commits = [(txid, claim.revision) for txid in (claim.txid, *committed)]
+    behind = [] if claim.revision else [(claim.txid + n, 0) for n in range(besides + 1)]
+    return effects_of_commits(ledger, claim.pipeline, [*commits, *behind])
+
+
+def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[int, int]]) -> Effects:
+    """Describe those of the given (txid, revision) pairs that are committed, in order."""
     with ledger.snapshot() as conn:
-        line = read_line(conn, claim.pipeline)
+        line = read_line(conn, pipeline)
         assert line is not None, "a foreign key holds each transaction to its pipeline"
-        behind = () if claim.revision else range(claim.txid, min(claim.txid + besides, line.head) + 1)
-        wanted = sorted({(claim.txid, claim.revision), *((txid, claim.revision) for txid in (*committed, *behind))})
+        wanted = sorted({(txid, revision) for txid, revision in commits if txid <= line.head})
         _, reached = plan.reached(conn, line)
         only = len(line.topics) == 1
         watermark = {str(p) if only else line.topics.said(p): at for p, at in sorted(reached.items())}
-        found = [read_transaction(conn, claim.pipeline, *row) for row in wanted]
+        found = [read_transaction(conn, pipeline, *row) for row in wanted]
         effects = [
             Effect(
                 row.txid,
@@ -63,4 +69,4 @@ def effects_of(ledger: Ledger, claim: Claim, committed: tuple[int, ...], besides
             for row in found
             if row.state == State.COMMITTED and row.committed_at is not None
         ]
-    return Effects(claim.pipeline, tuple(effects), watermark)
+    return Effects(pipeline, tuple(effects), watermark)

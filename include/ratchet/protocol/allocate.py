@@ -8,7 +8,8 @@ from datetime import datetime
 from sqlalchemy import Connection
 
 from ratchet.errors import Halted, RecordsLost, TombstonesLost, TopicChanged
-from ratchet.ledger import history
+from ratchet.ledger import history, requests
+from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
@@ -36,6 +37,10 @@ class Wants:
     """None unless the run lowers the cap."""
     interval_end: datetime | None
     asks: bool
+    replay_first: bool = False
+    """Whether the run was started for a queued replay, which then goes before new records."""
+    for_request: bool = False
+    """Whether the run takes only work that its request needs."""
 
 
 @dataclass(frozen=True)
@@ -85,6 +90,33 @@ def lengthen(
         )
         return Skipped(Skip.NO_INTERVAL, why)
     return _allocate(conn, spec, run, line, kafka, wants) if kafka else ask(conn, line)
+
+
+def load_for(
+    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: KafkaSaid | None, wants: Wants, request: Request
+) -> Begun | Skipped | Halted | TombstonesLost | AskKafka | None:
+    """Allocate a transaction for a request's unplanned records, or return None if it has none."""
+    if note_planned(conn, line, request).unplanned is None:
+        return None
+    result = lengthen(conn, spec, line, run, kafka, wants)
+    if isinstance(result, Skipped) and result.reason is Skip.NO_RECORDS:
+        # The offsets cannot be reached, as when the topic was recreated.
+        requests.change(conn, request, unplanned=None, until_txid=line.last_txid)
+    elif isinstance(result, Begun):
+        note_planned(conn, line, request)
+    return result
+
+
+def note_planned(conn: Connection, line: Line, request: Request) -> Request:
+    """Replace a request's offsets with the txid that takes the last of them, once there is one."""
+    if request.unplanned is None:
+        return request
+    ends = {int(partition): offset for partition, offset in request.unplanned.items()}
+    planned = course_of(conn, line).previous
+    if any(planned.get(partition, 0) < offset for partition, offset in ends.items()):
+        return request
+    last = taken_by(conn, line, ends) or (0 if line.source == sources.FIRST else line.last_txid)
+    return requests.change(conn, request, unplanned=None, until_txid=last)
 
 
 def _full(spec: Pipeline, line: Line) -> Skipped:

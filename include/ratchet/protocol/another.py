@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 from ratchet.ledger.connection import Ledger
@@ -26,6 +26,7 @@ class AbandonedWork:
     txid: int
     revision: int
     state: State
+    claim: int = field(default=0, compare=False)
 
     @property
     def message(self) -> str:
@@ -49,15 +50,21 @@ class AskedRevision:
 
     txid: int
     who: str
+    reason: str = field(default="", compare=False)
+    entry: str = field(default="", compare=False)
+    """Identifies the entry in the queue."""
 
     @property
     def message(self) -> str:
-        return f"{self.who} requested a revision of transaction {self.txid}"
+        return f"Replay of transaction {self.txid}, requested by {self.who}: {self.reason[:300]}"
+
+
+Wanted = AbandonedWork | WaitingRecords | AskedRevision
 
 
 def wants_another_run(
     ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets | None, is_active: IsActive
-) -> AbandonedWork | WaitingRecords | AskedRevision | None:
+) -> Wanted | None:
     """Why one more run should be started now; None if it should not. Records are looked for by `kafka_offsets`."""
     found = abandoned_work(ledger, spec, is_active)
     if found is None and kafka_offsets is not None:
@@ -70,7 +77,7 @@ def abandoned_work(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> Aband
     with ledger.begin() as conn:
         candidates, halt, line = unclaimed(conn, spec), halts.halt(conn, spec.name), read_line(conn, spec.name)
     lost = abandoned(candidates, is_active, line, halt) if line else []
-    return AbandonedWork(lost[0].txid, lost[0].revision, lost[0].state) if lost else None
+    return AbandonedWork(lost[0].txid, lost[0].revision, lost[0].state, lost[0].claim) if lost else None
 
 
 def waiting_records(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> WaitingRecords | None:
@@ -115,4 +122,4 @@ def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:
     """The revision that is asked for and could be begun now."""
     with ledger.begin() as conn:
         wanted = replays.is_due(conn, spec.name)
-    return AskedRevision(wanted.txid, wanted.who) if wanted else None
+    return AskedRevision(wanted.txid, wanted.who, wanted.reason, str(wanted.at.timestamp())) if wanted else None

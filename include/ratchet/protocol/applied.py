@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
 from functools import partial
 from itertools import groupby
 from typing import Any
@@ -44,10 +45,12 @@ def are_applied(pipeline: str, first: int, last: int) -> tuple[ColumnElement[boo
     return c.pipeline == pipeline, c.txid.between(first, last), c.state == State.COMMITTED, c.applied.is_not(None)
 
 
-def voted(conn: Connection, pipeline: str, sink: Sink, first: int, last: int) -> Iterator[Voted]:
+def voted(
+    conn: Connection, pipeline: str, sink: Sink, first: int, last: int, before: datetime | None = None
+) -> Iterator[Voted]:
     """What was committed of each transaction for one sink: by the newest revision, of a spec that had the sink.
 
-    A release adds to what the revision before it has, and takes dead letters away.
+    A release adds to what the revision before it has, and takes dead letters away. `before` ignores later commits.
     """
     t, s = transactions.c, slices.c
     # For each transaction by itself: joined, its slices might be looked for among all of the line's.
@@ -55,6 +58,7 @@ def voted(conn: Connection, pipeline: str, sink: Sink, first: int, last: int) ->
     votes = select(func.jsonb_agg(s.sinks[sink.name])).where(*of_epoch).scalar_subquery()
     query = select(t.txid, t.releases, t.applied[sink.name].label("applied"), votes.label("votes"))
     query = query.where(*are_applied(pipeline, first, last)).order_by(t.txid, t.revision)
+    query = query if before is None else query.where(t.committed_at < before)
     renamed = renames.of(conn, pipeline, sink)
     rows = conn.execute(query, execution_options={"yield_per": _AT_A_TIME})
     for txid, revisions in groupby(rows, key=lambda row: row.txid):

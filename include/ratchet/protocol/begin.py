@@ -19,19 +19,21 @@ from ratchet.errors import (
     TopicChanged,
     UnknownTopic,
 )
-from ratchet.ledger import migrations
+from ratchet.ledger import migrations, requests
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.rows import Binding, Line, Transaction
+from ratchet.ledger.requests import Request
+from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
-from ratchet.ledger.work import Run, clause, utc
+from ratchet.ledger.work import Claim, Run, clause, utc
 from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sizing, sources, tombstones
-from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen
+from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen, load_for, note_planned
 from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.deadlines import abort_overdue
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
 from ratchet.protocol.revise import check, check_cut, check_sent, revise
+from ratchet.protocol.turns import waits_for
 from ratchet.sinks import layout
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -61,6 +63,8 @@ def begin(
     drains: bool = False,
     dry_run: bool = False,
     record_size: sizing.RecordSize | None = None,
+    replay_first: bool = False,
+    for_request: bool = False,
 ) -> Begun | Skipped:
     """Find this run's transaction, in this order: resume or revise, adopt, allocate, replay, skip.
 
@@ -69,6 +73,8 @@ def begin(
     another one, or by the maintenance: it takes what is due, and any other makes all due that there is.
 
     With `record_size`, a spec that sets no sizes gets them from its backlog; see `sizing`.
+    `replay_first` puts a queued replay before new records. With `for_request`, each call returns the next piece of work
+    that the run's stored request needs.
 
     The first begin that hears Kafka decides where the line begins, and keeps that before it looks for work.
 
@@ -82,6 +88,7 @@ def begin(
     if not 1 <= cap <= spec.max_records:
         raise SpecError(f"{spec.name}: max_records is {cap}; this pipeline takes 1 to {spec.max_records:,}")
     wants = Wants(max_records, interval_end if spec.plan == "interval" else None, due.is_asked_for(spec) and not drains)
+    wants = replace(wants, replay_first=replay_first, for_request=for_request)
     kafka: KafkaSaid | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
@@ -117,7 +124,7 @@ def begin(
                 with ledger.begin(dry_run=dry_run) as conn:
                     found = _replay(conn, spec, run, wants, error, only_releases=True)
         has_other_work = isinstance(found, Begun) and found.how in ("adopted", "resumed", "replayed")
-        is_busy = not dry_run and (isinstance(found, Halted) or has_other_work)
+        is_busy = not (dry_run or for_request) and (isinstance(found, Halted) or has_other_work)
         unheard = due.ask_besides(ledger, spec, kafka_offsets) if wants.asks and is_busy else None
         if isinstance(found, RatchetError):
             raise found
@@ -172,10 +179,14 @@ def _decide(
     if line is None:
         return AskKafka(sources.NOTHING_KNOWN)
     abort_overdue(conn, spec.name)
+    if wants.for_request:
+        return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
     found = _resume(conn, spec, line, run, kafka)
     found = found or _adopt(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka)
     if found:
         return found
+    if wants.replay_first and (queued := replays.begin_next(conn, spec, line, run)[0]):
+        return _replayed(conn, spec, *queued)
     found = lengthen(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants)
     return found if isinstance(found, Begun | AskKafka) else _replay(conn, spec, run, wants, found)
 
@@ -191,19 +202,45 @@ def _replay(
 ) -> Begun | Skipped | RatchetError:
     """The revision that is asked for and due, else `nothing`; a run with a data interval is kept for that."""
     line = lock_pipeline(conn, spec.name)
-    if line is None or wants.interval_end is not None:
+    if line is None or wants.interval_end is not None or wants.for_request:
         return nothing
     begun, lost = replays.begin_next(conn, spec, line, run, only_releases=only_releases)
     if begun is None and isinstance(nothing, Skipped):
         return replace(nothing, message="; ".join((nothing.message, *lost)))
     if begun is None:
         return nothing
-    claim, wanted = begun
+    return _replayed(conn, spec, *begun, *lost)
+
+
+def _replayed(conn: Connection, spec: Pipeline, claim: Claim, wanted: Replay, *lost: str) -> Begun:
     what = "it" if wanted.releases is None else "a release of dead letters"
     why = f"{wanted.who} has asked for {what}: {wanted.reason}"
     if wanted.code_hash != spec.code_hash:
         why += f"; it was asked for with code {wanted.code_hash} and is done with {spec.code_hash}"
     return given(conn, spec, claim, "replayed", "; ".join((why, *lost)))
+
+
+def _for_request(
+    conn: Connection, spec: Pipeline, line: Line, run: Run, is_active: IsActive, kafka: KafkaSaid | None, wants: Wants
+) -> Begun | Skipped | RatchetError | AskKafka:
+    """Find work for the run's request, in this order: its own claims, abandoned work, replays, unread records."""
+    request = requests.of_run(conn, spec.name, run)
+    held = [row for row in claims.held_by(conn, spec.name, run) if not (row.revision and row.halted_at)]
+    if request is None or request.ended_at or any(row.clear_number > run.clear_number for row in held):
+        raise Fenced(f"{spec.name}: run {run.run_id} has ended or was cleared, so this attempt is obsolete")
+    request = note_planned(conn, line, request)
+    for row in held:
+        if row.clear_number < run.clear_number:
+            return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
+        is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
+        if not row.claim_ended and not is_waiting:
+            return given(conn, spec, row.token, "resumed", "claimed by this run")
+    if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
+        return adopted
+    if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
+        return _replayed(conn, spec, *queued)
+    loaded = load_for(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants, request)
+    return loaded or Skipped(Skip.REQUEST_WAITS, f"{spec.name}: there is nothing for run {run} to claim")
 
 
 def _resume(
@@ -233,7 +270,7 @@ def _resume(
         return _taken(conn, spec, line, original, run, kafka, "resumed", "resumed after a clear", afresh=True)
     if not is_mine:
         return _committed_by_another(where, original)
-    if replays.is_going_on(conn, spec.name, besides=before.txid):
+    if replays.is_going_on(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
         check(conn, spec, line, before.txid)
         check_sent(conn, spec, before.txid)
         check_cut(conn, newest)
@@ -245,6 +282,14 @@ def _resume(
     claim = revise(conn, spec, line, before.txid, run, asked_code=replays.taken(conn, spec.name, before.txid))
     why = f"the result committed at {utc(original.committed_at)} is revised with code {spec.code_hash}"
     return given(conn, spec, claim, "revised", why)
+
+
+def _is_requested(conn: Connection, revision: Transaction) -> bool:
+    """Whether a run is processing this revision for its request, and would fail if it were superseded."""
+    if not revision.is_unfinished or revision.claim_ended:
+        return False
+    holder = Run(revision.dag_id, revision.run_id, revision.clear_number)
+    return requests.of_run(conn, revision.pipeline, holder) is not None
 
 
 def _waits(conn: Connection, line: Line, txid: int) -> Skipped:
@@ -288,11 +333,19 @@ def _committed_by_another(what: str, row: Transaction) -> Skipped:
 
 
 def _adopt(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, is_active: IsActive, kafka: KafkaSaid | None
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    is_active: IsActive,
+    kafka: KafkaSaid | None,
+    request: Request | None = None,
 ) -> Begun | RatchetError | AskKafka | None:
     """The first of what is abandoned; a claim that nobody ended is ended here, and counts as a failure."""
     unclaimed, halt = claims.unclaimed(conn, spec), halts.halt(conn, spec.name)
     for row in claims.abandoned(unclaimed, is_active, line, halt):
+        if request and (row.txid not in request.txids if row.revision else request.is_loaded(row.txid - 1)):
+            continue
         lost_by = row.run_id
         if not row.claim_ended:
             row = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)

@@ -6,7 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import Connection, func, insert, select, update
+from sqlalchemy import Connection, func, select, update
+from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import Fenced
 from ratchet.ledger import history
@@ -90,6 +91,14 @@ def unclaimed(conn: Connection, spec: Pipeline) -> list[Transaction]:
     return Transaction.all(found)
 
 
+def held_by(conn: Connection, pipeline: str, run: Run) -> list[Transaction]:
+    """Return the unfinished work that this run claimed last, at any clear number, with live transactions first."""
+    c = transactions.c
+    mine = c.pipeline == pipeline, c.dag_id == run.dag_id, c.run_id == run.run_id
+    query = select(transactions).where(*mine, is_unfinished(), is_newest()).order_by(c.revision > 0, c.txid)
+    return Transaction.all(conn.execute(query))
+
+
 def abandoned(rows: list[Transaction], is_active: IsActive, line: Line, halt: Transaction | None) -> list[Transaction]:
     """Those of `unclaimed` that nobody works on and that a run may adopt: what waits behind a halt goes on waiting.
 
@@ -102,9 +111,10 @@ def abandoned(rows: list[Transaction], is_active: IsActive, line: Line, halt: Tr
 
 
 def bind(conn: Connection, run: Run, claim: Claim) -> None:
-    """Remember for ever which transaction this run works on."""
+    """Remember for ever which transaction this run works on. A run with a request keeps its first."""
     conn.execute(
-        insert(runs).values(
+        insert(runs)
+        .values(
             dag_id=run.dag_id,
             run_id=run.run_id,
             clear_number=run.clear_number,
@@ -114,6 +124,7 @@ def bind(conn: Connection, run: Run, claim: Claim) -> None:
             epoch=claim.epoch,
             claim=claim.number,
         )
+        .on_conflict_do_nothing()
     )
 
 

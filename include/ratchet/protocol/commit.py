@@ -23,6 +23,7 @@ from ratchet.errors import (
     Refused,
 )
 from ratchet.ledger import steps
+from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
@@ -457,6 +458,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if original.state == State.VOIDED:
         why = f"revision {row.revision} is committed"
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
+    notify(conn, spec.name)
     how = "in place of the older result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
     return Committed((row.txid,), f"{row}: committed, {how}")

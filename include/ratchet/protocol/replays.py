@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from sqlalchemy import ColumnElement, Connection, delete, exists, func, or_, select, true, update
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
+from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Replay, Transaction
 from ratchet.ledger.schema import replays, transactions
 from ratchet.ledger.states import State
@@ -108,15 +109,35 @@ def done_otherwise(conn: Connection, names: Collection[str]) -> list[Transaction
 
 def is_going_on(conn: Connection, pipeline: str, *, besides: int | None = None) -> bool:
     """Whether a revision is worked on or lies abandoned; one of transaction `besides` does not count."""
-    one = select(transactions.c.txid).where(
-        transactions.c.pipeline == pipeline,
-        is_unfinished(),
-        transactions.c.revision > 0,
-        transactions.c.halted_at.is_(None),
-        transactions.c.txid != (besides or 0),
-        is_newest(),
-    )
+    one = select(transactions.c.txid).where(*_is_running(pipeline), transactions.c.txid != (besides or 0))
     return conn.execute(select(exists(one))).scalar_one()
+
+
+def running(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[Transaction]:
+    """Return the revisions of these transactions that have begun, and are neither committed nor given up."""
+    query = select(transactions).where(*_is_running(pipeline), among(transactions.c.txid, txids))
+    return Transaction.all(conn.execute(query.order_by(transactions.c.txid)))
+
+
+def queued(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[int]:
+    """Select the transactions with a queued replay."""
+    return list(conn.execute(select(replays.c.txid).where(*_is_queued(pipeline, txids))).scalars())
+
+
+def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay | None:
+    """Return the oldest queued replay of these transactions that would not supersede a running revision."""
+    is_free = replays.c.txid.not_in(select(transactions.c.txid).where(*_is_running(pipeline)))
+    query = select(replays).where(*_is_queued(pipeline, txids), is_free)
+    return Replay.one_or_none(conn.execute(query.order_by(replays.c.id).limit(1)))
+
+
+def _is_queued(pipeline: str, txids: Sequence[int]) -> tuple[ColumnElement[bool], ...]:
+    return *_waits(pipeline), replays.c.releases.is_(None), among(replays.c.txid, txids)
+
+
+def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
+    c = transactions.c
+    return c.pipeline == pipeline, is_unfinished(), c.revision > 0, c.halted_at.is_(None), is_newest()
 
 
 def is_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
@@ -125,16 +146,27 @@ def is_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> R
 
 
 def begin_next(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, *, only_releases: bool = False
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    *,
+    only_releases: bool = False,
+    txids: Sequence[int] | None = None,
 ) -> tuple[tuple[Claim, Replay] | None, list[str]]:
     """Begin the revision that is due, for `run`; None where none is. The caller holds the pipeline's lock.
 
+    A run with a request takes one of its `txids`, even while other transactions are being revised.
     Where Kafka does not have the line's topic any more, `only_releases` are begun, which read nothing of it.
     What cannot be revised any more is given up: it waits no more, its history and the status of the line say why, and
     so does the second that is returned, a line for each.
     """
     lost: list[str] = []
-    while (wanted := is_due(conn, spec.name, only_releases=only_releases)) is not None:
+    while (
+        wanted := is_due(conn, spec.name, only_releases=only_releases)
+        if txids is None
+        else _first_of(conn, spec.name, txids)
+    ):
         try:
             claim = _begin(conn, spec, line, wanted, run)
         except NotRevisable as error:

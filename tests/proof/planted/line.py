@@ -235,7 +235,7 @@ PLANTS = [
     plant(
         "a cleared run is revised beside another revision",
         "protocol/begin.py",
-        "    if replays.is_going_on(conn, spec.name, besides=before.txid):\n",
+        "    if replays.is_going_on(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):\n",
         "    if False:\n",
     ),
     plant(

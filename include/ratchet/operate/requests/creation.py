@@ -1,0 +1,157 @@
+"""Turns a period, a clear or a batch of queued replays into a run's request."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import datetime
+
+from sqlalchemy import Connection, and_, func, select
+
+from ratchet.errors import NotRevisable
+from ratchet.ledger import requests, schema
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
+from ratchet.ledger.requests import Kind, Request
+from ratchet.ledger.rows import Line
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
+from ratchet.ledger.work import Claim, Run
+from ratchet.operate.replay import STEP, spans
+from ratchet.operate.requests.progress import up_to_date, why_not_replayable
+from ratchet.protocol import claims, replays
+from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.spec.pipeline import Pipeline
+
+BATCH_TRANSACTIONS, BATCH_RECORDS = 100, 1_000_000
+"""The most that one run takes from the queue. Downstream DAGs hear of a batch only when it ends."""
+
+
+def for_period(
+    conn: Connection, spec: Pipeline, run: Run, period: Period, since: datetime | None, load: Mapping[int, int] | None
+) -> Request:
+    """Describe the work for a period. A backfill also loads records, up to the offsets in `load`.
+
+    `since` is when the user asked. A backfill's runs share it, so they replay a common transaction only once.
+
+    Raises:
+        NotRevisable: The request is for explicit dates, and no transaction has records from them.
+    """
+    line = read_line(conn, spec.name)
+    overlap = overlapping(conn, spec, line, period) if line else Overlap()
+    txids, notes = set(overlap.committed), list[str]()
+    if load is None and overlap == Overlap():
+        raise NotRevisable(
+            f"{spec.name}: no committed transaction has records from {period.describe(spec.timezone)}. Check the "
+            f"dates against `ratchet status {spec.name}`."
+        )
+    if overlap.voided:
+        notes.append(f"Left out as voided: {spans(overlap.voided)}.")
+    now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
+    since = min(since or now, now)
+    if line and load is not None:
+        txids |= _own_transaction(conn, line, run)
+        if not run.clear_number and (kept := _current_and_final(conn, spec, line, sorted(txids), since)):
+            txids -= kept
+            notes.append(f"Kept {spans(kept)}, which came from the current code version and cannot be replayed.")
+    return replace(
+        _new(conn, spec, run, "dates" if load is None else "backfill", since, sorted(txids)),
+        period_start=period.start,
+        period_end=period.end,
+        unplanned=None if load is None else {str(partition): offset for partition, offset in load.items()},
+        notes=notes,
+        failure=_why_incomplete(spec, overlap),
+    )
+
+
+def for_clear(conn: Connection, spec: Pipeline, run: Run) -> Request | None:
+    """Describe the work of a cleared run that has begun: its own transaction, whichever run processes it."""
+    binding = claims.binding_of(conn, run)
+    if binding is None:
+        # Another run took the transaction over, so any result of the current code will do.
+        earlier = claims.earlier_binding(conn, run)
+        return earlier and replace(_new(conn, spec, run, "clear", None, [earlier.txid]), until_txid=earlier.txid)
+    row = read_transaction(conn, spec.name, binding.txid, binding.revision)
+    since = row.opened_at if row.revision else binding.began_at
+    return _new(conn, spec, run, "clear", since, [row.txid]) if row.releases is None else None
+
+
+def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Request | None:
+    """Batch a small replay with those queued behind it, because a DAG run costs more than such a replay."""
+    first = read_transaction(conn, spec.name, claim.txid, claim.revision)
+    if first.releases is not None:
+        return None
+    r, t = schema.replays.c, schema.transactions.c
+    query = (
+        select(r.txid, r.releases, t.records)
+        .join(schema.transactions, and_(t.pipeline == r.pipeline, t.txid == r.txid, t.revision == 0))
+        .where(r.pipeline == spec.name, r.given_up.is_(None))
+    )
+    txids, total = {claim.txid}, 0
+    for txid, releases, records in conn.execute(query.order_by(r.id).limit(BATCH_TRANSACTIONS - 1)).all():
+        total += records or 0
+        if releases is not None or records is None or records > spec.slice_records or total > BATCH_RECORDS:
+            break
+        txids.add(txid)
+    return _new(conn, spec, run, "queue", first.opened_at, sorted(txids)) if len(txids) > 1 else None
+
+
+def for_cleared_batch(conn: Connection, spec: Pipeline, run: Run) -> Request | None:
+    """Describe the rest of a batch whose run was cleared."""
+    earlier = requests.of_run(conn, spec.name, run, before_clear=True)
+    return _new(conn, spec, run, "queue", earlier.since, earlier.txids) if earlier and earlier.kind == "queue" else None
+
+
+def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: str) -> None:
+    """Queue the replays that a request needs, and then store it. After a failure it is safe to start over."""
+    for start in range(0, len(request.txids), STEP):
+        with ledger.begin() as conn:
+            line = lock_pipeline(conn, spec.name)
+            assert line is not None, "the pipeline has transactions"
+            needed = _needed(conn, spec, line, request.txids[start : start + STEP], request.since)
+            replays.ask(conn, spec, needed, str(run), reason)
+    with ledger.begin() as conn:
+        requests.store(conn, request)
+
+
+def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], since: datetime | None) -> list[int]:
+    done = up_to_date(conn, spec, txids, since)
+    for row in replays.running(conn, spec.name, txids):
+        if row.releases is None and row.code_hash == spec.code_hash and (since is None or row.opened_at >= since):
+            done.add(row.txid)
+    return [txid for txid in txids if txid not in done and why_not_replayable(conn, spec, line, txid) is None]
+
+
+def _new(
+    conn: Connection, spec: Pipeline, run: Run, kind: Kind, since: datetime | None, txids: Sequence[int]
+) -> Request:
+    line = read_line(conn, spec.name)
+    return Request(
+        spec.name, run.run_id, run.clear_number, kind, spec.code_hash, since, line.head if line else 0, txids
+    )
+
+
+def _own_transaction(conn: Connection, line: Line, run: Run) -> set[int]:
+    """Return the transaction that a reprocessed run loaded on schedule, whatever its timestamps are."""
+    r, t, q = schema.runs.c, schema.transactions.c, schema.requests.c
+    as_backfill = select(q.clear_number).where(q.pipeline == line.pipeline, q.run_id == run.run_id)
+    query = select(t.txid).join(schema.runs, and_(t.pipeline == r.pipeline, t.txid == r.txid, t.run_id == r.run_id))
+    query = query.where(r.dag_id == run.dag_id, r.run_id == run.run_id, r.clear_number.not_in(as_backfill))
+    return set(conn.execute(query.where(t.revision == 0, t.state == State.COMMITTED)).scalars())
+
+
+def _current_and_final(conn: Connection, spec: Pipeline, line: Line, txids: list[int], since: datetime) -> set[int]:
+    """Select transactions that need not fail a date's first run in a pipeline that cannot replay."""
+    older = up_to_date(conn, spec, txids, None) - up_to_date(conn, spec, txids, since)
+    return {txid for txid in older if why_not_replayable(conn, spec, line, txid)}
+
+
+def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
+    if overlap.pruned:
+        return "Pruned transactions may have records from this period, and their rows remain. Choose a later period."
+    if overlap.unknown:
+        return (
+            f"Kafka no longer has all records of {spans(overlap.unknown)}, which may be from this period, so the old "
+            f"rows remain. Choose a later period, or select transactions with `ratchet replay {spec.name} --from`."
+        )
+    return None

@@ -1,0 +1,115 @@
+"""Ends a request, and describes it for the task log and the run note."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+
+from sqlalchemy import Connection, func, or_, select
+
+from ratchet.ledger import requests
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.requests import Request, among
+from ratchet.ledger.schema import transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
+from ratchet.ledger.work import Run, clause
+from ratchet.operate.replay import spans
+from ratchet.operate.requests.progress import problems, up_to_date, why_not_replayable
+from ratchet.protocol import claims
+from ratchet.protocol.applied import voted
+from ratchet.protocol.failures import last_error
+from ratchet.sinks.lookup import sinks_of
+from ratchet.spec.pipeline import Pipeline
+
+_TITLES = {"backfill": "Backfill", "dates": "Replay", "clear": "Cleared run", "queue": "Queued replays"}
+
+
+@dataclass(frozen=True)
+class Outcome:
+    succeeded: bool
+    lines: tuple[str, ...]
+
+
+def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: str | None = None) -> Outcome:
+    """End the run's claims, and decide from the ledger whether its request is done. `failure` is a task's failure."""
+    with ledger.begin() as conn:
+        # The lock keeps a task that has outlived the run from taking another claim.
+        lock_pipeline(conn, spec.name)
+        request = requests.change(conn, request, ended_at=func.clock_timestamp())
+        for held in claims.held_by(conn, spec.name, run):
+            row = read_transaction(conn, spec.name, held.txid, held.revision, lock=True)
+            if row.clear_number == run.clear_number and not row.claim_ended:
+                why = last_error(conn, row) or request.failure or failure or "the run ended"
+                claims.end(conn, spec, row, who=str(run), why=why)
+    with ledger.snapshot() as conn:
+        reasons = list(problems(conn, spec, request))
+        if failure and not request.failure:
+            reasons.insert(0, f"{clause(failure[0].upper() + failure[1:])}.")
+        title = f"{_title(spec, request)}: {'failed' if reasons else 'complete'}."
+        lines = (title, *reasons, *_results(conn, spec, request), *request.notes)
+    claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
+    return Outcome(not reasons, lines)
+
+
+def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
+    """Describe the transactions that a request covers."""
+    covered = spans(request.txids) if request.txids else "no committed transaction"
+    lines = [f"{_title(spec, request)} covers {covered}."]
+    if request.txids and (line := read_line(conn, spec.name)):
+        lines.append(f"Rows now: {_listed(_rows(conn, spec, request.txids))}.")
+        reasons = {txid: why for txid in request.txids if (why := why_not_replayable(conn, spec, line, txid))}
+        if reasons:
+            lines.append(f"Not replayable: {spans(reasons)} ({clause(reasons[min(reasons)])}).")
+    return [*lines, *request.notes, *filter(None, [request.failure])]
+
+
+def own_commits(conn: Connection, request: Request) -> list[tuple[int, int]]:
+    """Return the txid and revision of everything that the request's own run has committed."""
+    c = transactions.c
+    query = select(c.txid, c.revision).where(
+        c.pipeline == request.pipeline,
+        or_(among(c.txid, request.txids), c.txid > request.head),
+        c.txid >= min([*request.txids, request.head]),
+        c.run_id == request.run_id,
+        c.clear_number == request.clear_number,
+        c.state == State.COMMITTED,
+    )
+    return [(txid, revision) for txid, revision in conn.execute(query)]
+
+
+def _title(spec: Pipeline, request: Request) -> str:
+    return _TITLES[request.kind] + (f" of {request.period.describe(spec.timezone)}" if request.period else "")
+
+
+def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
+    lines: list[str] = []
+    if done := sorted(up_to_date(conn, spec, request.txids, request.since)):
+        by_others = set(done) - {txid for txid, _ in own_commits(conn, request)}
+        shared = f" Other runs processed {spans(by_others)}." if by_others else ""
+        lines.append(f"Up to date with code version {spec.code_hash}: {spans(done)}.{shared}")
+        before, after = _rows(conn, spec, done, request.since), _rows(conn, spec, done)
+        changes = ", ".join(f"{name} {before[name]:,} → {rows:,}" for name, rows in after.items())
+        lines.append(f"Rows before and after: {changes}.")
+    line = read_line(conn, spec.name)
+    loaded = range(request.head + 1, min(request.until_txid, line.head if line else 0) + 1)
+    if loaded and request.kind == "backfill":
+        lines.append(f"Loaded {spans(loaded)}. New rows: {_listed(_rows(conn, spec, loaded))}.")
+    elif not request.txids and not request.failure and not request.notes:
+        lines.append("No transaction has records from this period.")
+    return lines
+
+
+def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int], before: datetime | None = None) -> Counter[str]:
+    """Count the rows that the transactions give each sink, now or at an earlier time."""
+    wanted, rows = set(txids), Counter[str]()
+    for sink in sinks_of(spec):
+        results = voted(conn, spec.name, sink, txids[0], txids[-1], before)
+        rows[sink.name] = sum(result.rows for result in results if result.txid in wanted)
+    return rows
+
+
+def _listed(rows: Counter[str]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in rows.items())

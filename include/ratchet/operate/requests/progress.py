@@ -1,0 +1,163 @@
+"""How much of a request is done, what it waits for, and why it cannot succeed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from itertools import islice
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.errors import NotRevisable
+from ratchet.ledger import schema, steps
+from ratchet.ledger.requests import Request, among
+from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.schema import transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import newest_revision, read_line, read_transaction
+from ratchet.ledger.work import clause
+from ratchet.operate.replay import spans
+from ratchet.protocol import replays, revise
+from ratchet.protocol.applied import newest_whole
+from ratchet.protocol.halt import command_for, why_halted
+from ratchet.protocol.pause import why_paused
+from ratchet.protocol.time_ranges import overlapping
+from ratchet.spec.pipeline import Pipeline
+
+_MAX_REASONS = 3
+
+
+@dataclass(frozen=True)
+class Progress:
+    """The state of a request in one snapshot."""
+
+    pending: tuple[int, ...] = ()
+    """Transactions whose replay is queued or running."""
+    is_loading: bool = False
+    failed: tuple[int, ...] = ()
+    """Transactions that are neither up to date nor pending."""
+    blocker: Transaction | None = None
+    """Unfinished work that the request depends on."""
+
+    @property
+    def has_work(self) -> bool:
+        return bool(self.pending) or self.is_loading
+
+
+def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None) -> set[int]:
+    """Select the transactions whose result comes from the spec's code, and is not older than `since`.
+
+    The code hash does not cover lookup data or libraries, so an older result is replayed even if its hash is current.
+    """
+    c = transactions.c
+    query = (
+        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at, c.committed_at)
+        .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
+        .order_by(c.revision)
+    )
+    newest = {row.txid: row for row in conn.execute(query)}
+    code, decoder = spec.code_hash, spec.source.corrected_in
+    return {
+        txid
+        for txid, row in newest.items()
+        if row.code_hash == code and row.decoder_version >= decoder
+        if since is None or (row.opened_at if row.revision else row.committed_at) >= since
+    }
+
+
+def why_not_replayable(conn: Connection, spec: Pipeline, line: Line, txid: int) -> str | None:
+    try:
+        revise.check(conn, spec, line, txid)
+        revise.check_sent(conn, spec, txid)
+    except NotRevisable as error:
+        return str(error).removeprefix(f"{spec.name}: ")
+    return None
+
+
+def progress_of(conn: Connection, spec: Pipeline, request: Request) -> Progress:
+    line = read_line(conn, spec.name)
+    if line is None:
+        return Progress(is_loading=not request.is_loaded(0))
+    committed = [txid for txid in request.txids if txid <= line.head]
+    remaining = sorted(set(committed) - up_to_date(conn, spec, committed, request.since))
+    running = replays.running(conn, spec.name, remaining)
+    pending = set(replays.queued(conn, spec.name, remaining)) | {row.txid for row in running if row.releases is None}
+    blockers = [row for row in running if row.txid in pending]
+    is_loading = not request.is_loaded(line.head) and _why_stopped(conn, line) is None
+    if is_loading and line.in_flight:
+        # This comes first, because the run may hold a prepared transaction that others wait for.
+        blockers.insert(0, read_transaction(conn, spec.name, line.turn))
+    failed = tuple(txid for txid in remaining if txid not in pending)
+    return Progress(tuple(sorted(pending)), is_loading, failed, blockers[0] if blockers else None)
+
+
+def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str]:
+    """Yield each reason why the request's run must not succeed, with its remedy."""
+    if request.failure:
+        yield request.failure
+    line = read_line(conn, spec.name)
+    if line is None:
+        yield "The pipeline is no longer in the ledger."
+        return
+    progress = progress_of(conn, spec, request)
+    for txid in islice(progress.failed, _MAX_REASONS):
+        yield _why_failed(conn, spec, line, request, txid)
+    if others := progress.failed[_MAX_REASONS:]:
+        yield f"The old rows also remain for {spans(others)}."
+    if progress.pending:
+        yield (
+            f"The replay of {spans(progress.pending)} is unfinished, and later runs continue it. Clear this whole run "
+            "to wait for the result."
+        )
+    if not request.is_loaded(line.head):
+        yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or 'clear this whole run to load them')}."
+    if request.period:
+        later = overlapping(conn, spec, line, request.period, after=request.head).committed
+        if stale := set(later) - up_to_date(conn, spec, later, None):
+            yield f"Another code version loaded {spans(stale)} meanwhile. Finish the deployment and clear this run."
+    yield from _undelivered(conn, spec, request)
+
+
+def _why_stopped(conn: Connection, line: Line) -> str | None:
+    """Return why the head cannot advance without an operator."""
+    if line.pause and line.is_paused_before(line.turn):
+        return why_paused(line.pipeline, line.pause)
+    turn = read_transaction(conn, line.pipeline, line.turn) if line.in_flight else None
+    return why_halted(turn) if turn and turn.is_unfinished and turn.halted_at else None
+
+
+def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
+    if reason := why_not_replayable(conn, spec, line, txid):
+        return f"Transaction {txid} cannot be replayed: {clause(reason)}."
+    newest = newest_revision(conn, spec.name, txid)
+    if newest.revision and newest.halted_at:
+        return (
+            f"The replay of transaction {txid} was given up, and its old rows remain: {clause(newest.reason)}. If the "
+            "cause can be corrected, clear this run afterwards."
+        )
+    result = newest_whole(conn, spec.name, txid, State.COMMITTED)
+    if result is None:
+        return f"Transaction {txid} is voided. Load it with `ratchet replay {spec.name} --from {txid} --voided`."
+    if txid > request.head or (request.since and result.opened_at >= request.since):
+        return (
+            f"Transaction {txid} was processed with code version {result.code_hash}, but this task has "
+            f"{spec.code_hash}. Finish the deployment and clear this run."
+        )
+    return f"The replay of transaction {txid} was cancelled, and its old rows remain. Clear this run to replay it."
+
+
+def _undelivered(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str]:
+    c = schema.steps.c
+    wanted = among(c.txid, [*request.txids, request.until_txid])
+    last = conn.execute(select(func.max(c.step)).where(c.pipeline == spec.name, wanted)).scalar() or 0
+    declared = {each.address for sink in spec.sinks for each in sink.destinations}
+    for each in steps.destinations_of(conn, spec.name):
+        if each.step >= last or each.destination not in declared:
+            continue
+        if each.is_attached:
+            yield f"{each.destination} has not received the result. See `ratchet status {spec.name}`."
+        elif request.kind != "queue":
+            # Recovery procedures use `ratchet replay` while a destination is detached.
+            attach = command_for("attach", spec.name, each.destination)
+            yield f"{each.destination} is detached and has not received the result. Run `{attach}`."

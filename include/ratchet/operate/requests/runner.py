@@ -1,0 +1,194 @@
+"""Finds and does a run's work.
+
+A run with a request does that work itself, and waits only for transactions that another active run holds. It never
+needs a further run to start, so any number of requests finish under any limit on active runs.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import datetime
+from functools import partial
+
+from ratchet.errors import Fenced
+from ratchet.ledger import migrations, requests
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
+from ratchet.ledger.requests import Request
+from ratchet.ledger.rows import Transaction
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import read_line, read_transaction
+from ratchet.ledger.work import Claim, Run
+from ratchet.logs import get_logger
+from ratchet.operate.requests import creation
+from ratchet.operate.requests.progress import progress_of
+from ratchet.protocol import claims, replays
+from ratchet.protocol.begin import KafkaOffsets, begin
+from ratchet.protocol.begun import Begun, Skip, Skipped
+from ratchet.protocol.claims import IsActive
+from ratchet.protocol.commit import Committed, commit, move_on
+from ratchet.protocol.follow import Open
+from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
+from ratchet.protocol.sizing import RecordSize
+from ratchet.sinks import layout
+from ratchet.source.offsets import KnownLogs
+from ratchet.spec.pipeline import Pipeline
+
+_LEFT_TO_OTHERS = (Skip.ADOPTED, Skip.COMMITTED_BY_ANOTHER, Skip.REPLAY_WAITS, Skip.COMMITTED_BEFORE)
+
+
+@dataclass(frozen=True)
+class Runner:
+    """One DAG run's access to the protocol."""
+
+    ledger: Ledger
+    spec: Pipeline
+    run: Run
+    kafka_offsets: KafkaOffsets
+    is_active: IsActive
+    max_records: int | None = None
+    record_size: RecordSize | None = None
+
+    def request(self) -> Request | None:
+        with self.ledger.begin() as conn:
+            layout.probe(conn, self.spec)
+            migrations.check(conn)
+            return requests.of_run(conn, self.spec.name, self.run)
+
+    def plan_period(self, period: Period, since: datetime | None, *, load: bool) -> Request:
+        """Return the request for a period without storing it. With `load`, it includes unread records."""
+        ends = self._ends(period) if load else None
+        with self.ledger.snapshot() as conn:
+            return creation.for_period(conn, self.spec, self.run, period, since, ends)
+
+    def submit(self, request: Request, reason: str) -> None:
+        creation.submit(self.ledger, self.spec, self.run, request, reason)
+
+    def begin(
+        self, interval_end: datetime | None = None, *, drains: bool = False, replay_first: bool = False
+    ) -> Begun | Skipped | Request:
+        """Return the run's only transaction, why it has nothing to do, or a request for `work`."""
+        if request := self.request() or self._resume_batch():
+            begun = self._claim_next(request)
+        else:
+            begun = self._begin(interval_end, drains=drains, replay_first=replay_first)
+            if not self._add_request(begun, drains=drains):
+                return begun
+        request = self._stored()
+        is_alone = isinstance(begun, Begun) and self._is_all(request, begun.claim)
+        with self.ledger.begin() as conn:
+            request = requests.change(conn, request, serial=not is_alone)
+        return begun if is_alone else request
+
+    def work(self, process: Callable[[Begun], None], opens: Open) -> Transaction | None:
+        """Process and commit the request's transactions in turn.
+
+        Returns another run's transaction to wait for before calling again, or None if nothing more can be done.
+        """
+        request = self._stored()
+        while True:
+            begun = self._claim_next(request)
+            if isinstance(begun, Begun):
+                process(begun)
+                self._commit(request, begun.claim, opens)
+                continue
+            request = self._stored()
+            with self.ledger.snapshot() as conn:
+                progress = progress_of(conn, self.spec, request)
+            if not progress.has_work:
+                return None
+            blocker = progress.blocker
+            if blocker and blocker.state == State.VOIDED:
+                move_on(self.ledger, self.spec)
+            elif blocker and blocker.run_id != self.run.run_id:
+                return blocker
+
+    def _begin(
+        self,
+        interval_end: datetime | None,
+        *,
+        drains: bool = False,
+        replay_first: bool = False,
+        for_request: bool = False,
+    ) -> Begun | Skipped:
+        return begin(
+            self.ledger,
+            self.spec,
+            self.run,
+            self.kafka_offsets,
+            self.is_active,
+            self.max_records,
+            interval_end,
+            drains=drains,
+            record_size=self.record_size,
+            replay_first=replay_first,
+            for_request=for_request,
+        )
+
+    def _claim_next(self, request: Request) -> Begun | Skipped:
+        return self._begin(request.period_end if request.kind == "backfill" else None, for_request=True)
+
+    def _stored(self) -> Request:
+        if request := self.request():
+            return request
+        raise Fenced(f"{self.spec.name}: the ledger has no request of run {self.run}. Clear the whole run.")
+
+    def _ends(self, period: Period) -> dict[int, int]:
+        """Return the offsets that a backfill loads up to. Without intervals, any unread record may be in its period."""
+        with self.ledger.begin() as conn:
+            line = read_line(conn, self.spec.name)
+        end = period.end if self.spec.plan == "interval" else None
+        before = end_of_interval(self.ledger, self.spec, end, MOST_OFFSETS)
+        offsets = self.kafka_offsets(before, KnownLogs(line.topics) if line else None)
+        return offsets.wanted or offsets.stable
+
+    def _resume_batch(self) -> Request | None:
+        if not self.run.clear_number:
+            return None
+        with self.ledger.begin() as conn:
+            request = creation.for_cleared_batch(conn, self.spec, self.run)
+        if request:
+            self.submit(request, f"run {self.run.run_id} was cleared")
+        return request
+
+    def _add_request(self, begun: Begun | Skipped, *, drains: bool) -> bool:
+        """Store a request if the run was cleared or starts a batch of replays, and return whether it has one."""
+        request = None
+        is_replay = begun.claim.revision > 0 if isinstance(begun, Begun) else begun.reason in _LEFT_TO_OTHERS
+        if self.run.clear_number and is_replay:
+            with self.ledger.snapshot() as conn:
+                request = creation.for_clear(conn, self.spec, self.run)
+            if request:
+                self.submit(request, f"run {self.run.run_id} was cleared")
+        elif drains and isinstance(begun, Begun) and begun.how == "replayed" and len(begun.slices) == 1:
+            with self.ledger.begin() as conn:
+                if request := creation.for_queue(conn, self.spec, self.run, begun.claim):
+                    requests.store(conn, request)
+        return request is not None
+
+    def _is_all(self, request: Request, claim: Claim) -> bool:
+        """Whether committing the run's first claim leaves nothing to do, so that mapped tasks can process it."""
+        with self.ledger.snapshot() as conn:
+            progress = progress_of(conn, self.spec, request)
+            binding = claims.binding_of(conn, self.run)
+            is_queued = bool(replays.queued(conn, self.spec.name, progress.pending))
+        if binding is None or binding.token != claim or is_queued:
+            return False
+        if claim.revision:
+            return progress.pending == (claim.txid,) and not progress.is_loading
+        return not progress.pending and request.is_loaded(claim.txid)
+
+    def _commit(self, request: Request, claim: Claim, opens: Open) -> None:
+        log = get_logger()
+        outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None))
+        log.info(outcome.message)
+        if not isinstance(outcome, Committed):
+            return
+        with self.ledger.begin() as conn:
+            row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
+            if row.claim == claim.number and not row.claim_ended:
+                claims.end(conn, self.spec, row, who=str(self.run), why="the run has finished it")
+            if claim.revision:
+                queued = len(replays.queued(conn, self.spec.name, request.txids))
+                log.info(f"Still queued for replay: {queued:,} of {len(request.txids):,} transactions.")

@@ -1,0 +1,50 @@
+"""The Kafka timestamps that each transaction covers, and the transactions that cover a period."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import Connection, and_, exists, func, or_, select
+
+from ratchet.ledger.period import Period
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import prunes, time_ranges, transactions
+from ratchet.ledger.states import State
+from ratchet.spec.pipeline import Pipeline
+
+
+@dataclass(frozen=True)
+class Overlap:
+    """The transactions up to the head that have, or may have, records from a period."""
+
+    committed: tuple[int, ...] = ()
+    voided: tuple[int, ...] = ()
+    unknown: tuple[int, ...] = ()
+    """Committed transactions without a time range that were planned after the period began."""
+    pruned: bool = False
+    """Whether pruned transactions may have such records."""
+
+
+def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:
+    """Find a period's transactions with a txid above `after`.
+
+    A timestamp counts as at most `max_future` after its transaction was planned. Otherwise one record dated 2099 would
+    make its transaction part of every later period.
+    """
+    t, r = transactions.c, time_ranges.c
+    limit = t.txn_time + spec.max_future
+    overlaps = and_(func.least(r.earliest, limit) < period.end, r.latest >= period.start, limit >= period.start)
+    query = (
+        select(t.txid, t.state, r.txid.is_not(None).label("is_known"))
+        .outerjoin(time_ranges, and_(r.pipeline == t.pipeline, r.txid == t.txid))
+        .where(t.pipeline == spec.name, t.revision == 0, t.txid.between(max(after, line.pruned) + 1, line.head))
+        .where(or_(overlaps, r.txid.is_(None) & (t.txn_time >= period.start)))
+    )
+    rows = conn.execute(query.order_by(t.txid)).all()
+    pruned = exists().where(prunes.c.pipeline == spec.name, prunes.c.committed_before >= period.start)
+    return Overlap(
+        tuple(row.txid for row in rows if row.state == State.COMMITTED and row.is_known),
+        tuple(row.txid for row in rows if row.state == State.VOIDED and row.is_known),
+        tuple(row.txid for row in rows if row.state == State.COMMITTED and not row.is_known),
+        conn.execute(select(pruned)).scalar_one(),
+    )
