@@ -8,8 +8,9 @@ from airflow.sdk.exceptions import AirflowRuntimeError
 
 from ratchet.airflow import connections
 from ratchet.airflow.run import activity, run_of
-from ratchet.airflow.started import begins_to_come, run_id_for, start_run, waiting_slices
+from ratchet.airflow.started import REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
 from ratchet.errors import RatchetError
+from ratchet.ledger.work import Run
 from ratchet.logs import get_logger
 
 if TYPE_CHECKING:
@@ -34,21 +35,28 @@ def start_another(
     Airflow orders equal tasks by map index, so a later transaction's slices would overtake waiting ones. New records
     therefore get no run while slices wait for a slot, or without `kafka_offsets`. The last slice starts it instead.
     """
-    from ratchet.protocol.another import WaitingRecords, wants_another_run
+    from ratchet.protocol.another import AskedRevision, WaitingRecords, asked_revision, wants_another_run
 
     log, ti = get_logger(), context["ti"]
     try:
         wanted = wants_another_run(ledger, spec, None if spec.runs else kafka_offsets, activity(ti))
         if wanted is None:
             return
+        # The replay queue gets its own run, or a busy topic would starve it. Every task derives the same id.
+        if replay := wanted if isinstance(wanted, AskedRevision) else asked_revision(ledger, spec):
+            run_id = run_id_for(REPLAY, replay.txid, Run(spec.name, replay.entry))
+            log.info(f"starts run {run_id}: {replay.message}")
+            if start_run(spec.name, run_id, replay.message) and wanted is replay:
+                return
         if isinstance(wanted, WaitingRecords) and (slices := waiting_slices(spec.name)):
             log.info(f"starts no run, as {slices} slices wait for a slot: {wanted.message}")
             return
-        coming = begins_to_come(spec.name) - besides
+        # A Backfill's queued runs may not begin for hours.
+        coming = begins_to_come(spec.name, soon=wanted is not replay) - besides
         if coming > 0:
             log.info(f"starts no run, as {coming} are about to begin: {wanted.message}")
             return
-        run_id = run_id_for(ti.task_id, txid, run_of(context))
+        run_id = run_id_for(REPLAY if wanted is replay else ti.task_id, txid, run_of(context))
         log.info(f"starts run {run_id}: {wanted.message}")
         start_run(spec.name, run_id, wanted.message)
     except (RatchetError, AirflowRuntimeError) as error:

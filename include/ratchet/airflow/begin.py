@@ -3,17 +3,25 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowSkipException
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.run import activity, run_of, working_on
-from ratchet.airflow.started import BEGIN, drains
-from ratchet.errors import Halted
+from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
+from ratchet.airflow.run import activity, run_of, summarize, working_on
+from ratchet.airflow.started import BEGIN, REPLAY, SUMMARY, drains
+from ratchet.errors import Halted, RatchetError
+from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger
+
+if TYPE_CHECKING:
+    from ratchet.ledger.connection import Ledger
+    from ratchet.operate.requests.runner import Runner
+    from ratchet.source.kafka import Kafka
+    from ratchet.spec.pipeline import Pipeline
 
 
 class BeginOperator(PipelineOperator):
@@ -21,7 +29,7 @@ class BeginOperator(PipelineOperator):
 
     Returns all slices of its plan in slice order, `[{"slice": 0, "name": "flights-0 [120,240)", "of": "12"}, …]`, `of`
     being the transaction: Airflow maps by position. All three connections are looked up first, so that a missing one
-    costs no txid.
+    costs no txid. A request that needs more than one transaction gets a single item, whose `slice` is None.
     """
 
     required_id = BEGIN
@@ -29,10 +37,8 @@ class BeginOperator(PipelineOperator):
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger
         from ratchet.protocol import row_limits
-        from ratchet.protocol.begin import begin
-        from ratchet.protocol.begun import Skipped
+        from ratchet.protocol.begun import Begun, Skipped
         from ratchet.source.kafka import Kafka
-        from ratchet.source.record_size import record_size
         from ratchet.spark.intake import spark_instead
 
         log = get_logger()
@@ -48,35 +54,71 @@ class BeginOperator(PipelineOperator):
             if params.get("reason"):
                 log.info(f"run {run} was started because: {params['reason']}")
             with Ledger(connections.ledger_url(spec.ledger)) as ledger, Kafka(kafka) as brokers:
-                offsets = partial(brokers.offsets, spec.source)
+                runner = runner_of(context, ledger, spec, brokers, kafka)
                 try:
-                    begun = begin(
-                        ledger,
-                        spec,
-                        run,
-                        offsets,
-                        activity(context["ti"]),
-                        params.get("max_records"),
+                    _request_period(context, runner, kafka)
+                    begun = runner.begin(
                         context["dag_run"].data_interval_end,
                         drains=drains(context),
-                        record_size=partial(record_size, spec.source, kafka),
+                        replay_first=drains(context) and run.run_id.startswith(REPLAY),
                     )
-                except Halted:
-                    halted.tell(ledger, spec, run.run_id)
+                except RatchetError as error:
+                    if isinstance(error, Halted):
+                        halted.tell(ledger, spec, run.run_id)
+                    context["ti"].xcom_push(SUMMARY, f"{error} ({error.code})")
                     raise
-                is_skipped = isinstance(begun, Skipped)
-                with about(spec.name if is_skipped else begun.claim):
-                    log.info(begun.message)
-                    if not is_skipped:
+                with about(begun.claim if isinstance(begun, Begun) else spec.name):
+                    if isinstance(begun, Begun | Skipped):
+                        log.info(begun.message)
+                    if not isinstance(begun, Skipped):
                         row_limits.refresh(ledger, spec, partial(connections.connection_of, spec))
                 # Also where it is skipped: others have left it to this run.
-                txid, last = (0, 0) if isinstance(begun, Skipped) else (begun.claim.txid, len(begun.slices) - 1)
-                start_another(context, ledger, spec, None if last > 0 else offsets, txid, besides=1)
+                txid, last = (begun.claim.txid, len(begun.slices) - 1) if isinstance(begun, Begun) else (0, 0)
+                start_another(context, ledger, spec, None if last > 0 else runner.kafka_offsets, txid, besides=1)
             if isinstance(begun, Skipped):
                 raise AirflowSkipException(begun.message)
+            if not isinstance(begun, Begun):
+                name = (
+                    begun.period.describe(spec.timezone) if begun.period else counted(len(begun.txids), "transaction")
+                )
+                log.info(f"The process task brings {name} up to date.")
+                return [{"slice": None, "name": name, "of": "backfill" if begun.kind == "backfill" else "replay"}]
             claim = begun.claim
             of = f"{claim.txid}, revision {claim.revision}" if claim.revision else f"{claim.txid}"
             items: list[dict[str, Any]] = [{"slice": part.number, "name": part.name, "of": of} for part in begun.slices]
             if last > 0:
                 items[last]["starts_run"] = True
             return items
+
+
+def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafka: dict[str, str]) -> Runner:
+    from ratchet.operate.requests.runner import Runner
+    from ratchet.source.record_size import record_size
+
+    offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
+    max_records = context["params"].get("max_records")
+    return Runner(ledger, spec, run_of(context), offsets, activity(context["ti"]), max_records, sizes)
+
+
+def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None:
+    """Store the request of a Backfill run or of a replay by date. A preview skips the run instead."""
+    spec, params, log = runner.spec, context["params"], get_logger()
+    dates = explicit_period(context, spec)
+    period = dates or backfill_period(context, spec)
+    if period is None or runner.request():
+        return
+    from ratchet.operate.requests.outcome import preview
+    from ratchet.operate.time_scan import scan
+
+    scan(runner.ledger, spec, kafka, period, log.info)
+    request = runner.plan_period(period, requested_at(context), load=dates is None)
+    with runner.ledger.snapshot() as conn:
+        lines = preview(conn, spec, request)
+    if params.get("preview"):
+        summarize(context, ["Preview only; nothing was replayed.", *lines])
+        raise AirflowSkipException("this run is a preview")
+    for line in lines:
+        log.info(line)
+    runner.submit(
+        request, params.get("reason") or f"{'replay' if dates else 'backfill'} of {period.describe(spec.timezone)}"
+    )

@@ -34,6 +34,7 @@ class CommitOperator(PipelineOperator):
         self._commit(context, held=event["held"])
 
     def _commit(self, context: Any, *, held: bool) -> None:
+        from ratchet.airflow.requests import announce, request_of
         from ratchet.airflow.trigger import TurnTrigger
         from ratchet.ledger.connection import Ledger
         from ratchet.operate.effects import effects_of
@@ -42,6 +43,10 @@ class CommitOperator(PipelineOperator):
 
         with working_on(self.pipeline) as spec:
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
+                request = request_of(context, ledger, spec)
+                if request and request.serial:
+                    announce(context, ledger, spec, request)
+                    return
                 claim = claims.claim_of(ledger, run_of(context))
                 with about(claim):
                     outcome = commit(ledger, spec, claim, connections.opener(spec), partial(offsets_of, spec, None))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from datetime import timedelta
 
+import pendulum
 from airflow.sdk import DAG, Asset, CronDataIntervalTimetable, Param, chain
 
 from ratchet.airflow import arguments
@@ -38,7 +39,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
         spec.name,
         description=spec.description or f"Transactions from {titled(spec.source.names or [spec.source.title])}",
         schedule=_schedule(spec),
-        start_date=START,
+        start_date=START.replace(tzinfo=pendulum.timezone(spec.timezone)),
         catchup=False,
         # Order and admission are the ledger's; two more, so that a run which skips never blocks one that works.
         max_active_runs=spec.max_in_flight + 2,
@@ -70,7 +71,7 @@ def _schedule(spec: Pipeline) -> str | CronDataIntervalTimetable | list[Asset] |
 
         return [arrivals_of(spec, spec.runs)]
     if spec.plan == "interval" and spec.schedule is not None:
-        return CronDataIntervalTimetable(spec.schedule, timezone="UTC")
+        return CronDataIntervalTimetable(spec.schedule, timezone=spec.timezone)
     return spec.schedule
 
 
@@ -93,6 +94,27 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             maxLength=200,
             title="Reason",
             description="Why you start this run, up to 200 characters; begin writes it to its log.",
+        ),
+        "replay_from": Param(
+            None,
+            type=["null", "string"],
+            title="Replay from",
+            description=(
+                "Replays the transactions with records from this date or time, such as 2026-03-02 or 2 March 2026 "
+                f"14:30, instead of loading new records. The time zone is {spec.timezone} unless you give an offset."
+            ),
+        ),
+        "replay_to": Param(
+            None,
+            type=["null", "string"],
+            title="Replay to",
+            description="The end of the replay, by default now. A date without a time includes that whole day.",
+        ),
+        "preview": Param(
+            False,
+            type="boolean",
+            title="Preview the replay",
+            description="Lists the transactions and their rows in the run's note, and replays nothing.",
         ),
     }
 
@@ -145,8 +167,8 @@ def describe(spec: Pipeline) -> str:
         "there; begin then says why and what to do.",
         "",
         "### Replay",
-        "Clear the run of a committed transaction, the whole of it, or backfill its dates: the same offsets are "
-        "processed with today's code, and the result takes the place of the old one, all at once. It can be done for "
+        "Create a Backfill that reprocesses all runs, trigger a run with **Replay from**, or clear a whole run. The "
+        "current code processes the same records, and replaces each transaction's rows atomically. This works for "
         f"{_days(spec.keep_deltas)} after the commit.",
     ]
     return "\n".join(lines)

@@ -16,7 +16,7 @@ from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.run import START, activity, run_of, withheld
-from ratchet.airflow.started import begins_to_come, is_paused, run_id_for, start_run
+from ratchet.airflow.started import REPLAY, begins_to_come, is_paused, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
 from ratchet.logs import about, get_logger, quiet_clients
@@ -26,6 +26,7 @@ from ratchet.spec.pipeline import Pipeline
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
     from ratchet.operate.attention import Standing
+    from ratchet.protocol.another import Wanted
     from ratchet.source.kafka import Kafka
 
 T = TypeVar("T")
@@ -117,7 +118,7 @@ class Pass:
         self._context, self._ti = context, context["ti"]
         self._is_active = activity(self._ti)
         self._until = monotonic() + PASS_SECONDS
-        self._wanted: dict[str, str] = {}
+        self._wanted: dict[str, Wanted] = {}
         """Why a run should be started, of the pipelines of which one should."""
         self.failed: dict[str, str] = {}
         self.needy = self.started = 0
@@ -183,7 +184,7 @@ class Pass:
             get_logger().warning(why_halted(halt))
         wanted = abandoned_work(ledger, spec, self._is_active) or asked_revision(ledger, spec)
         if wanted:
-            self._wanted[spec.name] = wanted.message
+            self._wanted[spec.name] = wanted
 
     def _kafka(self, ledger: Ledger, connection: str, specs: list[Pipeline], standings: dict[str, Standing]) -> None:
         """Mirror the offsets, and look where records wait that no run takes: Kafka is asked for all, then for some."""
@@ -253,10 +254,16 @@ class Pass:
 
     def _records(self, ledger: Ledger, spec: Pipeline, brokers: Kafka, *, is_new: bool) -> None:
         """Look how many records wait, if no run is active that would take them."""
+        from ratchet.ledger.requests import open_runs
         from ratchet.protocol.another import waiting_records
 
-        if self._ti.get_dr_count(dag_id=spec.name, states=["running"]):
-            return
+        count = partial(self._ti.get_dr_count, dag_id=spec.name, states=["running"])
+        if running := count():
+            with ledger.begin() as conn:
+                # A run with a request takes only its own work, which can last for hours.
+                busy = open_runs(conn, spec.name)
+            if not busy or count(run_ids=busy) < running:
+                return
         try:
             waiting = waiting_records(ledger, spec, partial(brokers.offsets, spec.source))
         except UnknownTopic as error:
@@ -266,10 +273,14 @@ class Pass:
             get_logger().warning(f"{error}")
             return
         if waiting:
-            self._wanted[spec.name] = waiting.message
+            self._wanted[spec.name] = waiting
 
-    def _start(self, spec: Pipeline, turn: int, why: str) -> None:
-        if begins_to_come(spec.name, soon=True):
+    def _start(self, spec: Pipeline, turn: int, wanted: Wanted) -> None:
+        from ratchet.protocol.another import AskedRevision, WaitingRecords
+
+        why, is_replay = wanted.message, isinstance(wanted, AskedRevision)
+        # Other runs prefer new records to the replay queue.
+        if not is_replay and begins_to_come(spec.name, soon=True):
             get_logger().info(f"no run is due, as one is about to begin: {why}")
             return
         by = run_of(self._context)
@@ -278,8 +289,8 @@ class Pass:
                 get_logger().info(f"no run is due, as one is there and its DAG is paused: {why}")
                 return
             # One that is queued may be for tomorrow. By an id of its own, since more would only pile up behind it.
-            by = Run(spec.name, "instead of others")
-        run_id = run_id_for("maintenance", turn, by)
+            by = Run(spec.name, "instead of others" if isinstance(wanted, WaitingRecords) else repr(wanted))
+        run_id = run_id_for(REPLAY if is_replay else "maintenance", turn, by)
         get_logger().info(f"starts run {run_id}: {why}")
         start_run(spec.name, run_id, why)
         self.started += 1

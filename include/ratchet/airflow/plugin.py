@@ -12,6 +12,7 @@ from typing import Any
 
 from airflow.plugins_manager import AirflowPlugin
 
+from ratchet.airflow import notes
 from ratchet.airflow.preload import preload
 
 preload()
@@ -25,6 +26,7 @@ async def page(scope: Any, receive: Any, send: Any) -> None:
 
 class Transactions(AirflowPlugin):
     name = "ratchet"
+    listeners = [notes]
     fastapi_apps = [{"app": page, "url_prefix": "/ratchet", "name": "ratchet"}]
     # Where Airflow's UI shows it: beside the DAGs, at each DAG and at each run.
     external_views = [

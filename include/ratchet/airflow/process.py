@@ -5,6 +5,8 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from airflow.sdk.exceptions import AirflowException
+
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.connections import SparkTarget
@@ -16,7 +18,7 @@ from ratchet.spec.pipeline import Pipeline
 if TYPE_CHECKING:
     from ratchet.airflow.attend import Job
     from ratchet.ledger.connection import Ledger
-    from ratchet.ledger.work import SliceWork
+    from ratchet.ledger.work import Claim, SliceWork
     from ratchet.spark.servers import Servers
 
 SLICE_NAME = "{{ task.item.get('of', '?') }}: {{ task.item['name'] }}"
@@ -29,43 +31,73 @@ class ProcessOperator(PipelineOperator):
     `item` is one element of begin's list. The connection is read when the task runs: type `spark_connect` works
     through a Connect server, every other type through spark-submit. A missing connection, or one that cannot
     carry the job, fails before a try is taken.
+
+    For an item without a slice, the task processes and commits all transactions of the run's request.
     """
 
     def __init__(self, *, pipeline: str, item: dict[str, Any], **kwargs: Any):
         super().__init__(pipeline=pipeline, **kwargs)
         self.item = item
         self._job: Job | None = None
+        self._is_killed = False
 
-    def execute(self, context: Any) -> None:
-        from ratchet.airflow.attend import attend
+    def execute(self, context: Any, event: dict[str, Any] | None = None) -> None:
         from ratchet.ledger.connection import Ledger
-        from ratchet.protocol import claims, votes
-        from ratchet.protocol.votes import NothingToDo
+        from ratchet.protocol import claims
 
-        log = get_logger()
         with working_on(self.pipeline) as spec:
             target = connections.spark_target(spec.spark)
             servers = connections.servers(spec)
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
+                process = partial(self._process, context, ledger, spec, target, servers)
+                if self.item["slice"] is None:
+                    from ratchet.airflow.requests import work
+
+                    if trigger := work(context, ledger, spec, process):
+                        self.defer(trigger=trigger, method_name="execute")
+                    return
                 claim = claims.claim_of(ledger, run_of(context))
-                prepare = _engine(target)
                 with about(claim):
                     if self.item.get("starts_run"):
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
-                    work = votes.take_try(ledger, spec, claim, self.item["slice"])
-                    if isinstance(work, NothingToDo):
-                        log.info(work.message)
-                        return
-                    with about(work.token):
-                        log.info(
-                            f"{claim}, slice {self.item['name']}: try {work.token.try_number}, "
-                            f"{sum(map(len, work.ranges)):,} offsets, on {target.connection}"
-                        )
-                        self._job = prepare(target, spec, work, ledger, servers, context)
-                        log.info(attend(self._job, ledger, claim, spec.lease_seconds))
+                    process(claim, self.item["slice"], self.item["name"])
+
+    def _process(
+        self,
+        context: Any,
+        ledger: Ledger,
+        spec: Pipeline,
+        target: SparkTarget,
+        servers: Servers,
+        claim: Claim,
+        number: int,
+        name: str,
+    ) -> None:
+        from ratchet.airflow.attend import attend
+        from ratchet.protocol import votes
+        from ratchet.protocol.votes import NothingToDo
+
+        if self._is_killed:
+            raise AirflowException("the task was stopped")
+        log, prepare = get_logger(), _engine(target)
+        work = votes.take_try(ledger, spec, claim, number)
+        if isinstance(work, NothingToDo):
+            log.info(work.message)
+            return
+        with about(work.token):
+            log.info(
+                f"{claim}, slice {name}: try {work.token.try_number}, "
+                f"{sum(map(len, work.ranges)):,} offsets, on {target.connection}"
+            )
+            self._job = prepare(target, spec, work, ledger, servers, context)
+            try:
+                log.info(attend(self._job, ledger, claim, spec.lease_seconds))
+            finally:
+                self._job = None
 
     def on_kill(self) -> None:
         """Stop the job: the Connect operation by its tag, a submitted one as the provider does it."""
+        self._is_killed = True
         if self._job is not None:
             self._job.stop()
 

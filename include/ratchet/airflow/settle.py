@@ -28,6 +28,7 @@ class SettleOperator(PipelineOperator):
     """
 
     def execute(self, context: Any) -> None:
+        from ratchet.airflow.requests import conclude, request_of
         from ratchet.ledger.connection import Ledger
         from ratchet.ledger.transactions import read_transaction
         from ratchet.protocol import claims
@@ -38,6 +39,11 @@ class SettleOperator(PipelineOperator):
         states = context["ti"].get_task_states(dag_id=run.dag_id, run_ids=[run.run_id]).get(run.run_id, {})
         with working_on(self.pipeline) as spec:
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
+                request = request_of(context, ledger, spec)
+                if request and request.serial:
+                    ended = states.get("commit")
+                    conclude(context, ledger, spec, request, None if ended == "success" else f"commit ended as {ended}")
+                    return
                 claim = claims.claim_of(ledger, run)
                 with ledger.begin() as conn:
                     row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
@@ -45,6 +51,9 @@ class SettleOperator(PipelineOperator):
                     halved = give_up_half(conn, row, claim) if states.get("commit") == "success" else None
                     error = last_error(conn, row) if row.claim == claim.number else None
                 reason = str(halved) if halved else _reason(states, row, error)
+                if request:
+                    conclude(context, ledger, spec, request, reason)
+                    return
                 with about(claim):
                     said = str(claims.settle(ledger, spec, run, succeeded=reason is None, reason=reason))
                     # What a halt says has its reason.

@@ -11,6 +11,10 @@ from ratchet.ledger.work import Run
 BEGIN = "begin"
 """The task that decides what its run does."""
 PROCESS = "process"
+REPLAY = "replay"
+"""The id prefix of a run that is started for the replay queue."""
+SUMMARY = "ratchet_summary"
+"""The XCom key of the text for a run's note."""
 _NOT_ENDED = [
     "null",
     *("scheduled", "queued", "running", "restarting", "deferred", "up_for_retry", "up_for_reschedule"),
@@ -20,13 +24,14 @@ _ABOUT_TO = ["scheduled", "queued", "running", "restarting"]
 """Those of a task that decides within moments. The others may last: a run may be for tomorrow, or its DAG paused."""
 
 
-def start_run(pipeline: str, run_id: str, why: str) -> None:
-    """Have Airflow's supervisor start a run at once, unless there is one of this id; its note says why."""
+def start_run(pipeline: str, run_id: str, why: str) -> bool:
+    """Have Airflow's supervisor start a run at once, with `why` as its note. Returns False if the id is taken."""
     from airflow.sdk.execution_time import task_runner
-    from airflow.sdk.execution_time.comms import TriggerDagRun
+    from airflow.sdk.execution_time.comms import ErrorResponse, TriggerDagRun
 
     # It answers with an error, and raises none, where the run is there already.
-    task_runner.SUPERVISOR_COMMS.send(TriggerDagRun(dag_id=pipeline, run_id=run_id, note=why))
+    answer = task_runner.SUPERVISOR_COMMS.send(TriggerDagRun(dag_id=pipeline, run_id=run_id, note=why))
+    return not isinstance(answer, ErrorResponse)
 
 
 def begins_to_come(pipeline: str, *, soon: bool = False) -> int:
@@ -60,7 +65,7 @@ def is_paused(pipeline: str) -> bool:
     return isinstance(answer, DagResult) and answer.is_paused
 
 
-OWN = re.compile(r"(begin|process|settle|maintenance)_\d+_[0-9a-f]{6}")
+OWN = re.compile(r"(begin|process|settle|maintenance|replay)_\d+_[0-9a-f]{6}")
 """The ids of runs that are started here."""
 
 

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any
 
 from airflow.triggers.base import BaseTrigger, TriggerEvent
@@ -39,3 +41,25 @@ class TurnTrigger(BaseTrigger):
         names = ("pipeline", "txid", "revision", "claim", "lease_seconds")
         awaited = Awaited(**{name: self.arguments[name] for name in names})
         yield TriggerEvent(await waiting.wait(self.arguments["connection"], awaited))
+
+
+class ClaimTrigger(BaseTrigger):
+    """Fires when another run's claim commits or ends.
+
+    It also fires after `seconds`, because a lost run does not end its claim, and a replay can be cancelled.
+    """
+
+    def __init__(self, connection: str, pipeline: str, txid: int, revision: int, claim: int, seconds: int):
+        super().__init__()
+        self._connection, self._seconds = connection, seconds
+        self._claim: dict[str, Any] = {"pipeline": pipeline, "txid": txid, "revision": revision, "claim": claim}
+
+    def serialize(self) -> tuple[str, dict[str, Any]]:
+        arguments = {"connection": self._connection, "seconds": self._seconds, **self._claim}
+        return f"{type(self).__module__}.{type(self).__qualname__}", arguments
+
+    async def run(self) -> AsyncIterator[TriggerEvent]:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._seconds):
+                await waiting.wait(self._connection, Awaited(**self._claim, lease_seconds=self._seconds, is_own=False))
+        yield TriggerEvent({})

@@ -40,15 +40,16 @@ server, which knows the connection, does not answer."""
 
 _LOOK = """
     select w.number, t.state, t.claim = w.claim and not t.claim_ended, turns.has_come
-    from unnest(%(pipeline)s::text[], %(txid)s::bigint[], %(revision)s::int[], %(claim)s::int[])
-        with ordinality as w (pipeline, txid, revision, claim, number)
+    from unnest(%(pipeline)s::text[], %(txid)s::bigint[], %(revision)s::int[], %(claim)s::int[], %(is_own)s::bool[])
+        with ordinality as w (pipeline, txid, revision, claim, is_own, number)
     left join ratchet.transactions t
         on t.pipeline = w.pipeline and t.txid = w.txid and t.revision = w.revision
     left join lateral (
         select h.txid = w.txid - 1 and w.txid <= coalesce(p.paused_behind, w.txid) as has_come
         from ratchet.heads h join ratchet.pipelines p using (pipeline) where h.pipeline = w.pipeline
     ) turns on true
-    where t.state is distinct from 'PREPARED' or t.claim <> w.claim or t.claim_ended or turns.has_come
+    where t.state is null or t.claim <> w.claim or t.claim_ended
+        or case when w.is_own then t.state <> 'PREPARED' or turns.has_come else t.state in ('COMMITTED', 'VOIDED') end
 """
 """Of those asked for, who has to wait no more."""
 
@@ -62,6 +63,8 @@ class Awaited:
     revision: int
     claim: int
     lease_seconds: int
+    is_own: bool = True
+    """False for another run's claim, which is awaited until it ends or commits, and is not renewed."""
 
     def event(self, row: tuple[str | None, bool, bool]) -> dict[str, Any] | None:
         """What to say by (its state, which is None where it is gone, whether the claim is held and its turn has come).
@@ -232,7 +235,7 @@ class Waiting:
         """Renew all leases of one length together, every third of it, and a new waiter's at once; when they are due."""
         lengths = {w.awaited.lease_seconds for w in waiters}
         due = {seconds for seconds in lengths if now >= renew_at.get(seconds, 0)}
-        mine = [w for w in waiters if w.is_new or w.awaited.lease_seconds in due]
+        mine = [w for w in waiters if w.awaited.is_own and (w.is_new or w.awaited.lease_seconds in due)]
         if mine:
             await conn.execute(RENEW, {**_columns(mine), "lease_seconds": [w.awaited.lease_seconds for w in mine]})
         return {seconds: now + seconds / 3 if seconds in due else renew_at[seconds] for seconds in lengths}
@@ -290,7 +293,7 @@ async def _connect(url: str) -> psycopg.AsyncConnection:
 def _columns(waiters: Iterable[_Waiter]) -> dict[str, list[Any]]:
     return {
         name: [getattr(waiter.awaited, name) for waiter in waiters]
-        for name in ("pipeline", "txid", "revision", "claim")
+        for name in ("pipeline", "txid", "revision", "claim", "is_own")
     }
 
 

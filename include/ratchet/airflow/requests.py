@@ -1,0 +1,95 @@
+"""What the process, commit and settle tasks do in a run that has a request."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from airflow.sdk.exceptions import AirflowFailException
+
+from ratchet.airflow import connections, halted
+from ratchet.airflow.another import offsets_of, start_another
+from ratchet.airflow.begin import runner_of
+from ratchet.airflow.outlets import tell
+from ratchet.airflow.run import run_of, summarize, withheld
+from ratchet.airflow.trigger import ClaimTrigger
+from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
+from ratchet.ledger import requests
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.requests import Request
+from ratchet.ledger.work import Claim, clause
+from ratchet.logs import about, get_logger
+from ratchet.operate.effects import effects_of_commits
+from ratchet.operate.requests.outcome import finish, own_commits
+from ratchet.protocol.begun import Begun
+from ratchet.protocol.follow import follow
+from ratchet.spec.pipeline import Pipeline
+
+RECHECK_SECONDS = 60
+
+
+def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
+    with ledger.begin() as conn:
+        return requests.of_run(conn, spec.name, run_of(context))
+
+
+def work(
+    context: Any, ledger: Ledger, spec: Pipeline, process_slice: Callable[[Claim, int, str], None]
+) -> ClaimTrigger | None:
+    """Do as much of the request as possible, and return the trigger to defer on if another run holds the rest."""
+    from ratchet.source.kafka import Kafka
+
+    log = get_logger()
+
+    def process(begun: Begun) -> None:
+        with about(begun.claim):
+            log.info(begun.message)
+            for part in begun.slices:
+                process_slice(begun.claim, part.number, part.name)
+
+    kafka = connections.kafka_properties(spec.kafka)
+    try:
+        with withheld(spec), Kafka(kafka) as brokers:
+            blocker = runner_of(context, ledger, spec, brokers, kafka).work(process, connections.opener(spec))
+    except RatchetError as error:
+        will_retry = isinstance(error, WORTH_ANOTHER_TRY) and context["ti"].try_number <= context["ti"].max_tries
+        request = None if will_retry else request_of(context, ledger, spec)
+        if request is None:
+            raise
+        failure = f"{clause(error)} ({error.code})."
+        with ledger.begin() as conn:
+            has_commits = bool(own_commits(conn, requests.change(conn, request, failure=failure)))
+        if not has_commits:
+            raise
+        # Only a successful task can update assets, so commit has to run for what is committed. Then settle fails.
+        log.error("\n".join([failure, *getattr(error, "__notes__", ())]))
+        return None
+    if blocker is None:
+        return None
+    log.info(f"Waiting for {blocker}, which run {blocker.run_id} is processing.")
+    return ClaimTrigger(spec.ledger, spec.name, blocker.txid, blocker.revision, blocker.claim, RECHECK_SECONDS)
+
+
+def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> None:
+    """Finish the deliveries, and update the sinks' assets with the run's commits."""
+    for line in follow(ledger, spec, connections.opener(spec)):
+        get_logger().info(line)
+    with ledger.begin() as conn:
+        commits = own_commits(conn, request)
+    get_logger().info(f"Commits by this run: {len(commits):,}.")
+    # A group commit may have included the transactions behind each load.
+    commits += [(txid + n, 0) for txid, revision in commits if not revision for n in range(1, spec.max_in_flight)]
+    if commits:
+        tell(context, spec, effects_of_commits(ledger, spec.name, commits))
+
+
+def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, failure: str | None) -> None:
+    """Report the request's outcome, and fail the run unless all of it is committed and delivered."""
+    run = run_of(context)
+    outcome = finish(ledger, spec, run, request, failure)
+    summarize(context, outcome.lines)
+    halted.tell(ledger, spec, run.run_id)
+    if not outcome.succeeded:
+        raise AirflowFailException(" ".join(outcome.lines[:2]))
+    start_another(context, ledger, spec, partial(offsets_of, spec), request.head)
