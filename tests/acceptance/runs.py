@@ -41,9 +41,9 @@ class Runs:
         self.make(run_id, **conf)
         return run_id
 
-    def make(self, run_id: str, **conf: Any) -> None:
+    def make(self, run_id: str, logical_date: datetime | None = None, **conf: Any) -> None:
         """Start a run with this id."""
-        body = {"dag_run_id": run_id, "logical_date": None, "conf": conf}
+        body = {"dag_run_id": run_id, "logical_date": logical_date and logical_date.isoformat(), "conf": conf}
         self._ok(self._http.post(f"/dags/{self.name}/dagRuns", json=body))
 
     def clear(self, run_id: str) -> None:
@@ -70,13 +70,20 @@ class Runs:
 
     def backfill(self, first: datetime, last: datetime, *, reprocess: str = "none", backwards: bool = False) -> None:
         """Have Airflow run the intervals that begin from `first` to `last`, one after the other, and wait for it."""
-        body = {"dag_id": self.name, "from_date": first.isoformat(), "to_date": last.isoformat(), "max_active_runs": 1}
-        body |= {"reprocess_behavior": reprocess, "run_backwards": backwards}
-        made = self._ok(self._http.post("/backfills", json=body)).json()["id"]
+        self.start_backfill(first, last, reprocess=reprocess, backwards=backwards)
         until("the backfill's runs have ended", lambda: not self.active(), 180)
+        self.end_backfills()
+
+    def start_backfill(self, first: datetime, last: datetime, *, reprocess: str, backwards=False, active=1) -> None:
+        body = {"dag_id": self.name, "from_date": first.isoformat(), "to_date": last.isoformat()}
+        body |= {"reprocess_behavior": reprocess, "run_backwards": backwards, "max_active_runs": active}
+        self._ok(self._http.post("/backfills", json=body))
+
+    def end_backfills(self) -> None:
         # Airflow looks only every half minute whether one is complete, and allows no other before.
-        answer = self._http.put(f"/backfills/{made}/cancel")
-        assert answer.status_code == 409 or self._ok(answer)
+        for backfill in self._ok(self._http.get("/backfills", params={"dag_id": self.name})).json()["backfills"]:
+            answer = self._http.put(f"/backfills/{backfill['id']}/cancel")
+            assert answer.status_code == 409 or self._ok(answer)
 
     @contextmanager
     def maintained(self) -> Iterator[None]:

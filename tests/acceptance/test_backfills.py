@@ -46,9 +46,7 @@ def test_a_backfill_plans_each_run_to_its_intervals_end_and_once_more_revises_th
     quiet.multiply(2)
     quiet.backfill(month(1), month(3), reprocess="completed")
     assert quiet.runs("backfill") == runs
-    # One at a time; those that had to wait are done by runs that follow.
-    revised = [["COMMITTED", "COMMITTED"]] * 3
-    until("all are revised", lambda: [quiet.states_of(first + n) for n in range(3)] == revised, 180)
+    assert [quiet.states_of(first + n) for n in range(3)] == [["COMMITTED", "COMMITTED"]] * 3
     for n, rows in enumerate(before):
         assert quiet.rows(first + n) == [row._replace(v=row.v * 2) for row in rows]
     assert quiet.head() == first + 2
@@ -63,8 +61,8 @@ def test_a_later_interval_that_began_first_took_the_earlier_ones_and_they_name_i
     assert quiet.transaction(last).txid == first == quiet.head()
     assert len(quiet.rows(first)) == 14 + 15 + 16
     for run in earlier:
-        assert quiet.transaction(run) is None and set(quiet.states(run).values()) == {"skipped"}
-        assert f"transaction {first} took the last of them" in quiet.log(run, "begin")
+        assert quiet.transaction(run) is None and set(quiet.states(run).values()) == {"success"}
+        assert f"Other runs processed transaction {first}" in quiet.log(run, "settle")
     quiet.is_whole()
 
 

@@ -48,7 +48,7 @@ def test_clearing_a_committed_run_puts_a_new_result_in_place_of_the_old_and_hold
 
 
 @pytest.mark.all
-def test_of_several_cleared_runs_one_is_revised_and_the_others_follow_by_themselves(warm: Line):
+def test_each_cleared_run_is_green_only_after_its_replay(warm: Line):
     runs: list[str] = []
     for _ in range(3):
         warm.publish(10)
@@ -59,16 +59,15 @@ def test_of_several_cleared_runs_one_is_revised_and_the_others_follow_by_themsel
     warm.hold()
     warm.clear(runs[0])
     warm.held()
-    for run in runs[1:]:
+    warm.multiply(10)
+    for run, txid, before in list(zip(runs, txids, records, strict=True))[1:]:
         warm.clear(run)
-        assert warm.ended(run) == "success" and warm.states(run)["begin"] == "skipped"
-        assert "one at a time is worked on, live transactions go first" in warm.last_log(run, "begin")
+        assert warm.ended(run) == "success" and warm.rows(txid) == times(before, 10)
     # Beside the revision that is held up, what comes is taken as ever.
     warm.publish(10)
     live = warm.trigger()
     assert warm.ended(live) == "success" and warm.transaction(live).txid == txids[-1] + 1
-    assert [warm.rows(txid) for txid in txids] == records
-    warm.multiply(10)
+    assert warm.rows(txids[0]) == records[0]
     warm.release()
     until("all are revised", lambda: all(warm.states_of(txid) == ["COMMITTED"] * 2 for txid in txids), 120)
     assert [warm.rows(txid) for txid in txids] == [times(of, 10) for of in records]

@@ -40,4 +40,5 @@ def test_the_tutorial_works_as_it_is_written(scratch: Path):
         ["eve", "9.36", "1", "2"],
     ]
     assert "spent: 0 added, 0 removed, 1 changed" in said["10"] and "32.90" in said["10"]
-    assert "FAULT" not in said["11"] and "ok    recomputed transactions: 1 checked" in said["11"]
+    assert "Rows before and after: payments" in said["10"]
+    assert "FAULT" not in said["11"] and "ok    recomputed transactions: 2 checked" in said["11"]

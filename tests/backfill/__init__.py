@@ -1,0 +1,1 @@
+"""Backfills, replays by date and cleared runs, through a real Airflow."""

@@ -1,0 +1,52 @@
+import os
+
+import pytest
+
+from ratchet.dev.stack import Stack
+from ratchet.operate.migrate import migrate
+from tests.acceptance.runs import LASTING_DAGS
+from tests.acceptance.transforms import HOLDS
+from tests.until import until
+from tests.upgrade.releases import FORMAT_3, extract, python
+
+from .deployment import PIPELINES, Deployment
+
+
+@pytest.fixture(scope="package")
+def holds(scratch):
+    (scratch / "backfill-holds").mkdir()
+    return scratch / "backfill-holds"
+
+
+@pytest.fixture(scope="package")
+def servers(scratch, holds):
+    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "AIRFLOW__CORE__DAGS_ARE_PAUSED_AT_CREATION": "True"}
+    with Stack(scratch / "backfill", env=env | LASTING_DAGS) as stack:
+        yield stack
+
+
+@pytest.fixture(scope="package")
+def deployed(servers, holds, scratch):
+    """Return a function that gives a running pipeline. Commit 837a62c5 created the ledger and loaded `upgraded`."""
+    pipelines = {name: Deployment(name, servers, holds) for name in ("daily", "interval", "manual", "arriving")}
+    pipelines["upgraded"] = Deployment("upgraded", servers, holds, partitions=1)
+    for name in ("daily", "interval", "upgraded"):
+        pipelines[name].produce_days()
+    release = extract(FORMAT_3, scratch / "backfill-release", "include/ratchet")
+    arguments = servers.ledger_url, servers.kafka["bootstrap.servers"]
+    python(release, "-m", f"{__package__}.old_release", *arguments, **{HOLDS: os.fspath(holds)})
+    migrate(servers.ledger_url, [each.spec for each in pipelines.values()])
+
+    def start(name):
+        pipeline = pipelines[name]
+        for dag in (name, "maintenance"):
+            pipeline.find_dag(dag)
+            pipeline.pause(False, dag)
+        if pipeline.spec.schedule:
+            until("Airflow has started the latest scheduled run", lambda: pipeline.runs(""))
+        pipeline.catch_up()
+        return pipeline
+
+    yield start
+    for each in pipelines.values():
+        each.__exit__()

@@ -1,0 +1,3 @@
+from ..specs import spec
+
+PIPELINE = spec("upgraded", schedule="@daily")
