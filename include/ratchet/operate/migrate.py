@@ -27,6 +27,7 @@ from ratchet.operate import direct_schemas, table_widths
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
+from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.protocol.follow import Open
 from ratchet.sinks import catalog, indexes, tables
@@ -203,9 +204,10 @@ def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str]
     if before == FORMAT_1:
         format1_ledger.convert(conn, partial(command.upgrade, config, BASELINE), say)
     pending = REVISIONS[REVISIONS.index(BASELINE if before == FORMAT_1 else before) + 1 :]
-    for number, revision in enumerate(pending, 1):
-        say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
-        command.upgrade(config, revision)
+    with inheriting_privileges(conn):
+        for number, revision in enumerate(pending, 1):
+            say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
+            command.upgrade(config, revision)
     if before == FORMAT_1:
         format1_ledger.abort_unfinished(conn, who, say)
 
