@@ -207,6 +207,9 @@ class Vote:
     kept_tombstones: timedelta | None = None
     cores: int | None = None
     """Spark's default parallelism, if the job asked for it."""
+    earliest: datetime | None = None
+    """The minimum Kafka timestamp of all records read, including dead letters and filtered records."""
+    latest: datetime | None = None
 
 
 Relation = tuple[str, str]

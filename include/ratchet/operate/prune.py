@@ -37,9 +37,11 @@ from ratchet.ledger.schema import (
     prunes,
     ranges,
     replays,
+    requests,
     slices,
     stages,
     steps,
+    time_ranges,
     transactions,
     writers,
 )
@@ -212,6 +214,7 @@ def _take_away(conn: Connection, number: int) -> Prune:
 
     for table in (transactions, slices):
         take(table, *_between(table, of, of.reached, until))
+    conn.execute(delete(time_ranges).where(*_between(time_ranges, of, of.reached, until)))
     # That at which a destination is tells its mark, and those behind it are still to be sent.
     places = select(func.min(destinations.c.step)).where(destinations.c.pipeline == of.pipeline).scalar_subquery()
     conn.execute(delete(steps).where(*_between(steps, of, of.reached, until), steps.c.step < places))
@@ -223,6 +226,10 @@ def _take_away(conn: Connection, number: int) -> Prune:
     is_last = until == of.last_txid
     if is_last:
         take(events, events.c.pipeline == of.pipeline, history.IS_COMMIT, events.c.id < of.border)
+        # A run that has not settled still needs its request.
+        c = requests.c
+        obsolete = c.ended_at < of.committed_before, c.until_txid <= until
+        conn.execute(delete(requests).where(c.pipeline == of.pipeline, *obsolete))
     finished = func.clock_timestamp() if is_last else None
     change = update(prunes).where(prunes.c.id == number).values(reached=until, rows=dict(rows), finished_at=finished)
     return Prune.one(conn.execute(change.returning(prunes)))

@@ -11,6 +11,7 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move
 from ratchet.ledger.work import Absent, counted
+from ratchet.protocol import time_ranges
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -59,6 +60,8 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
         prepared_at=func.clock_timestamp(),
         records=records,
     )
+    if row.releases is None:
+        time_ranges.store_from_votes(conn, row)
     return Prepared(row, records, tuple(_absent(conn, row)))
 
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from sqlalchemy import Connection, and_, exists, func, or_, select
+from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.period import Period
-from ratchet.ledger.rows import Line
-from ratchet.ledger.schema import prunes, time_ranges, transactions
+from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.schema import prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.spec.pipeline import Pipeline
 
@@ -23,6 +24,18 @@ class Overlap:
     """Committed transactions without a time range that were planned after the period began."""
     pruned: bool = False
     """Whether pruned transactions may have such records."""
+
+
+def store_from_votes(conn: Connection, row: Transaction) -> None:
+    """Store the time range of a prepared epoch, unless a slice voted before votes had timestamps."""
+    s = slices.c
+    query = (
+        select(s.pipeline, s.txid, func.min(s.earliest), func.max(s.latest))
+        .where(s.pipeline == row.pipeline, s.txid == row.txid, s.epoch == row.epoch)
+        .group_by(s.pipeline, s.txid)
+        .having(func.bool_and((s.records == 0) | s.earliest.is_not(None)))
+    )
+    conn.execute(insert(time_ranges).from_select(time_ranges.c.keys(), query).on_conflict_do_nothing())
 
 
 def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:

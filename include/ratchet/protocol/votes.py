@@ -383,6 +383,8 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "absent": None if vote.absent is None else [[a.column, a.field, list(a.nearest)] for a in vote.absent],
         "cut": vote.cut,
         "cores": vote.cores,
+        "earliest": vote.earliest,
+        "latest": vote.latest,
     }
 
 

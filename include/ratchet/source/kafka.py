@@ -5,13 +5,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from operator import attrgetter
 from time import monotonic
-from typing import Any
+from typing import Any, TypeVar
 
 import kafka.errors as client_errors
 import numpy as np
@@ -39,6 +39,7 @@ from ratchet.source.port import Origin
 from ratchet.source.properties import unfit_for_columnar
 from ratchet.source.topics import Place
 
+T = TypeVar("T")
 _OF_MEMBERS = (
     client_errors.UnknownMemberIdError,
     client_errors.IllegalGenerationError,
@@ -203,6 +204,19 @@ class Kafka(Describing):
         """
         return self._reaching(lambda: self._count(r), f"READ on topic {r.topic!r}")
 
+    def read_timestamps(
+        self,
+        ranges: Sequence[OffsetRange],
+        origins: Mapping[str, Origin],
+        reader: str,
+        summarize: Callable[[Iterator[Stamps]], T],
+    ) -> T:
+        """Pass the timestamps of committed ranges to `summarize`, which starts over if a broker fails."""
+        if reader == "columnar" and unfit_for_columnar(self._properties) is None:
+            with ColumnarSource(self._properties, origins, batch_bytes=None).read(ranges) as reading:
+                return summarize(stamps_of(reading))
+        return self._reaching(lambda: summarize(self._polled_stamps(ranges)), f"READ on {titled([*origins])}")
+
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))
 
@@ -296,6 +310,9 @@ class Kafka(Describing):
                 with ColumnarSource(self._properties, origins, batch_bytes=limit).read(part) as reading:
                     yield from stamps_of(reading)
             return
+        yield from self._polled_stamps(ranges)
+
+    def _polled_stamps(self, ranges: Sequence[OffsetRange]) -> Iterator[Stamps]:
         for r in ranges:
             for records in self._committed(r):
                 offsets, millis = (np.array([of(record) for record in records], np.int64) for of in _STAMP)

@@ -96,6 +96,8 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         seconds=clock.seconds,
         kept_tombstones=kept_tombstones,
         cores=cores,
+        earliest=tally.earliest,
+        latest=tally.latest,
     )
 
 

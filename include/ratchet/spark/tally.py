@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
+from datetime import datetime
 from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
+from ratchet.source.timestamps import clamped
 
 NAMES_KEPT = 40
 """So many names beside an absent field are told."""
@@ -34,12 +36,27 @@ class Tally:
     found: set[str] = field(default_factory=set[str])
     beside: dict[str, set[str]] = field(default_factory=dict[str, set[str]])
     cut: int = 0
+    micros: tuple[int, ...] = ()
+    """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
+
+    @property
+    def earliest(self) -> datetime | None:
+        return clamped(self.micros[0]) if self.micros else None
+
+    @property
+    def latest(self) -> datetime | None:
+        return clamped(self.micros[1]) if self.micros else None
 
     def read(self, batch: pa.RecordBatch) -> None:
         """Count the records of a batch of the source."""
         counts = pc.value_counts(batch.column("_partition"))
         for partition, count in zip(counts.field(0).to_pylist(), counts.field(1).to_pylist(), strict=True):
             self.records[partition] = self.records.get(partition, 0) + count
+        self._include(pc.min_max(batch.column("_timestamp").view(pa.int64())).as_py().values())
+
+    def _include(self, micros: Iterable[int | None]) -> None:
+        if values := [value for value in (*self.micros, *micros) if value is not None]:
+            self.micros = min(values), max(values)
 
     def passed_by(self, batch: pa.RecordBatch) -> None:
         """Note the position behind the last record of each partition."""
@@ -78,6 +95,7 @@ class Tally:
             whole.parts |= set(said["parts"])
             whole.errors += said["errors"]
             whole.good += said["good"]
+            whole._include(said["micros"])
             whole.cut += said["cut"]
             whole.found |= set(said["found"])
             whole._beside(said["beside"])

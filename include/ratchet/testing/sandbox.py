@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -38,8 +39,9 @@ from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.letters import letters_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers
+from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.testing.records import Record
+from ratchet.testing.records import Record, batch_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
 
@@ -178,7 +180,10 @@ class Sandbox:
                 if sink.name in outputs:
                     writer.write(sink, outputs[sink.name])
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        return Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
+        tally = Tally()
+        tally.read(batch_of(records))
+        vote = Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
+        return replace(vote, earliest=tally.earliest, latest=tally.latest)
 
     def _topic(self, *_: object) -> TopicOffsets:
         return TopicOffsets(Topics.one(self.spec.name, _WHO), {0: 0}, {0: len(self._records)})
