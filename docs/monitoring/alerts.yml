@@ -77,8 +77,8 @@ groups:
         expr: ratchet_replays_given_up > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.pipeline }}: {{ $value }} requested replays could not start"
-          action: "`ratchet status {{ $labels.pipeline }}` shows the cause"
+          summary: "{{ $labels.pipeline }}: {{ $value }} replays were given up, and their old rows remain"
+          action: "`ratchet status {{ $labels.pipeline }}` shows the cause, and how to retry or dismiss them"
       - alert: RatchetUnattended
         expr: ratchet_since_maintenance_seconds > 600
         labels: {severity: warning}

@@ -253,5 +253,6 @@ def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_an
     assert Counter((r["_topic"], r["_offset"], r["a"]) for r in rows(rig)) == before + Counter([(eu, 3, 3), *of_us])
     assert lines_of(status(rig.ledger, "p"))[1].endswith(
         f"and the planned records are gone ({error.code}; ratchet explain {error.code}); the previous result remains, "
-        "and the pipeline continues; run `ratchet retry p 1` to retry it"
+        "and the pipeline continues; run `ratchet retry p 1` to retry it, or "
+        "`ratchet replay p --from 1 --cancel --reason …` to dismiss it"
     )

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import asdict
+from contextlib import suppress
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
 
 from rich.table import Table
 
 from ratchet.commands.context import JSON, NAME, TXID, ledger_of_environment, print_json
 from ratchet.commands.output import format_cells, plain_table, print_parts
+from ratchet.errors import SpecError
 from ratchet.ledger.work import counted, name_of, utc
 from ratchet.protocol.pause import why_paused
 
@@ -22,19 +24,26 @@ def show(
     txid: Annotated[int, TXID],
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Show a transaction's offset ranges, slices, attempts, votes, gates, claims and history."""
-    from ratchet.operate.snapshot.transaction import transaction
+    """Show a transaction's time range, code version, offset ranges, slices, votes, gates, claims and history."""
+    from ratchet.operate.snapshot.transaction import read
+    from ratchet.operate.snapshot.versions import summaries
     from ratchet.spec.loading import load_pipeline
 
-    with ledger_of_environment() as ledger:
-        details = transaction(ledger, load_pipeline(name).name, txid)
+    spec = load_pipeline(name)
+    with ledger_of_environment() as ledger, ledger.snapshot() as conn:
+        details = read(conn, spec.name, txid)
+        # A spec whose transform is missing has no code version to compare.
+        with suppress(SpecError):
+            if summary := summaries(conn, spec, [txid]).get(txid):
+                details = replace(details, stale=summary.stale, missing_sinks=summary.missing_sinks)
     if as_json:
         print_json(asdict(details))
     else:
-        print_parts(_format_transaction(details))
+        print_parts(_format_transaction(details, spec.timezone))
 
 
-def _format_transaction(details: Whole) -> Iterator[str | Table]:
+def _format_transaction(details: Whole, timezone: str) -> Iterator[str | Table]:
+    from ratchet.operate.snapshot.versions import describe_times
     from ratchet.operate.snapshot.words import what_of
 
     if details.result and details.result.releases:
@@ -48,8 +57,9 @@ def _format_transaction(details: Whole) -> Iterator[str | Table]:
     for row in details.revisions:
         visibility = ", visible in the sinks" if row.revision in visible else ""
         kind = f", {what_of(row)}," if row.revision else ""
+        state = "was given up" if row.revision and row.halted_at else f"is {row.state}"
         yield (
-            f"{details.pipeline}: {name_of(details.txid, row.revision)}{kind} is {row.state}{visibility}; "
+            f"{details.pipeline}: {name_of(details.txid, row.revision)}{kind} {state}{visibility}; "
             f"the head is {details.head}"
         )
         yield f"  epoch {row.epoch}, claim {row.claim}, run {row.run_id}, code {row.code}"
@@ -60,6 +70,11 @@ def _format_transaction(details: Whole) -> Iterator[str | Table]:
             rows = ", ".join(f"{count:,} in {sink}" for sink, count in row.rows.items())
             read = counted(row.records or 0, "record")
             yield f"  {read} {'read' if row.releases is None else 'released'}; rows: {rows}"
+    yield f"Kafka timestamps: {describe_times(details.time_range, timezone)}"
+    if details.code:
+        comparison = {True: "stale", False: "current", None: "not compared with the spec"}[details.stale]
+        missing = f"; missing from {', '.join(details.missing_sinks)}" if details.missing_sinks else ""
+        yield f"visible result: code version {details.code} ({comparison}){missing}"
     if details.pause:
         yield why_paused(details.pipeline, details.pause)
     table = plain_table("partition", "from", "until", "offsets", numbers=("from", "until", "offsets"), title="ranges")

@@ -9,6 +9,8 @@ from sqlalchemy import Connection, func, select
 from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
+from ratchet.operate.replay import spans
+from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
@@ -31,7 +33,15 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
             yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"
         for address in (each.address for each in sink.destinations if each.address not in known):
             yield f"{address}: all rows, because `ratchet migrate` has not registered it"
-    applied = transactions.c.applied
+    applied, txid = transactions.c.applied, transactions.c.txid
+    whole = select(txid).where(*are_applied(spec.name, since, line.head), transactions.c.releases.is_(None))
+    for sink in spec.sinks:
+        lacking = whole.group_by(txid).having(~func.bool_or(applied.has_key(sink.name)))
+        if missing := conn.execute(lacking).scalars().all():
+            yield (
+                f"{sink.name}: the rows of {spans(missing)}, which it lacks because it was not in the spec then; "
+                f"`{stale_command(spec.name)}` adds those that can be replayed"
+            )
     written = select(func.jsonb_object_keys(applied)).where(*are_applied(spec.name, since, line.head))
     names = set(conn.execute(written.where(func.jsonb_typeof(applied) == "object").distinct()).scalars())
     for name in sorted(names - {sink.name for sink in sinks_of(spec)}):

@@ -43,6 +43,8 @@ class Made:
     """(table, index) that tables which were there lack; whoever migrates builds them last, beside those who write."""
     destinations: tuple[str, ...]
     """Addresses that get the sink's rows from the next commit on."""
+    pending_columns: tuple[str, ...] = ()
+    """The columns that a direct sink gains with its next commit."""
 
     @property
     def is_change(self) -> bool:
@@ -61,6 +63,7 @@ class Made:
         made = [f"created {table}" for table in self.tables]
         made += [f"renamed {old} of {table} to {new}" for table, old, new in self.renamed]
         made += [f"added {column} to {table}" for table, column in self.columns]
+        made += [f"the next commit adds column {column}" for column in self.pending_columns]
         made += [f"{column} of {table} may be null" for table, column in self.nullable]
         made += [f"created view {self.view}"] if self.view else []
         made += [f"added index {index} to {table}" for table, index in self.indexes]

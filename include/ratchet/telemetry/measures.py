@@ -54,7 +54,11 @@ OLDEST = Metric(
 COMMITTED = Metric("ratchet.since_commit", "s", "Time since the last commit; absent before the first")
 MAINTAINED = Metric("ratchet.since_maintenance", "s", "Time since maintenance last ran; absent if it never has")
 REPLAYS = Metric("ratchet.replays_waiting", "{revision}", "Requested revisions that have not started")
-GIVEN_UP = Metric("ratchet.replays_given_up", "{revision}", "Requested revisions that are no longer retried")
+GIVEN_UP = Metric(
+    "ratchet.replays_given_up",
+    "{revision}",
+    "Replays and releases that were given up, and not dismissed or requested again",
+)
 UNDELIVERED = Metric(
     "ratchet.destination.lacks",
     "{step}",
@@ -109,18 +113,20 @@ def _status_points(status: Status) -> Iterator[Point]:
     yield point(HEAD, status.head)
     yield point(LAST, status.last_txid)
     for state in _UNFINISHED:
-        yield point(IN_FLIGHT, sum(entry.state == state for entry in status.unfinished), **{STATE: state})
+        yield point(IN_FLIGHT, sum(entry.state == state for entry in status.in_progress), **{STATE: state})
     yield point(HALTED, int(status.halt is not None))
     yield point(PAUSED, age(status.pause.at) if status.pause else 0.0)
-    yield point(FAILURES, max((entry.failures for entry in status.unfinished), default=0))
+    yield point(FAILURES, max((entry.failures for entry in status.in_progress), default=0))
     is_paused = status.is_paused_before
-    yield point(OLDEST, max((age(entry.opened_at) for entry in status.unfinished if not is_paused(entry)), default=0.0))
+    yield point(
+        OLDEST, max((age(entry.opened_at) for entry in status.in_progress if not is_paused(entry)), default=0.0)
+    )
     if status.committed_at:
         yield point(COMMITTED, age(status.committed_at))
     if status.maintained_at:
         yield point(MAINTAINED, age(status.maintained_at))
     yield point(REPLAYS, status.replays)
-    yield point(GIVEN_UP, len(status.given_up))
+    yield point(GIVEN_UP, len(status.given_up_replays))
     for entry in status.destinations:
         destination_label = {DESTINATION: entry.destination}
         yield point(UNDELIVERED, entry.last - entry.step, **destination_label)

@@ -19,6 +19,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import Standing as Position
 from ratchet.operate.attention import standings
+from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
+from ratchet.operate.snapshot.staleness import Staleness
+from ratchet.operate.snapshot.versions import Summary
 from ratchet.protocol import replays
 from ratchet.protocol.committers import DETAIL, Call
 from ratchet.protocol.halt import WayOut, refusal_ways_out
@@ -187,6 +190,16 @@ class Status:
     """Those of which nothing more is planned; what was committed of them stays."""
     committers: tuple[Call, ...] = ()
     """The calls in the last commit."""
+    given_up_replays: tuple[GivenUp, ...] = ()
+    """Every replay and release that was given up, and was neither dismissed nor requested again."""
+    staleness: Staleness | None = None
+    transactions: tuple[Summary, ...] = ()
+    """The newest committed transactions. This and `staleness` need the spec, so `statuses` leaves them empty."""
+
+    @property
+    def in_progress(self) -> tuple[Standing, ...]:
+        """The unfinished transactions, and the revisions that were not given up."""
+        return tuple(row for row in self.unfinished if row.waits != Waits.CLEAR)
 
     @property
     def in_flight(self) -> int:
@@ -263,8 +276,16 @@ def statuses(
             tuple(names_of(line)),
             tuple(each.name for each in line.topics if each.left),
             calls,
+            _given_up(rows, [row for row in given_up if row.pipeline == name]),
         )
     return found
+
+
+def _given_up(unfinished: Sequence[Standing], requests: Sequence[Replay]) -> tuple[GivenUp, ...]:
+    failed = (row for row in unfinished if row.waits == Waits.CLEAR)
+    entries = [GivenUp(row.txid, row.revision, row.reason or "", row.releases is not None) for row in failed]
+    entries += [GivenUp(row.txid, None, row.given_up or "", row.releases is not None) for row in requests]
+    return tuple(sorted(entries, key=lambda entry: entry.txid))
 
 
 def _migrated(conn: Connection, names: Sequence[str]) -> set[str]:
@@ -300,6 +321,7 @@ def _unfinished(conn: Connection, names: Sequence[str]) -> dict[str, list[tuple[
         select(transactions, votes.c.voted, votes.c.slices)
         .join(votes, true())
         .where(c.pipeline.in_(names), is_unfinished(), is_newest())
+        .where(sa.or_(c.halted_at.is_(None), c.revision == 0, ~is_dismissed() & ~is_requested_again()))
         .order_by(c.pipeline, c.revision > 0, c.txid, c.revision)
     )
     found: dict[str, list[tuple[Transaction, int, int]]] = {}

@@ -17,6 +17,7 @@ from ratchet.ledger.topics import PER_TOPIC, of_kafka
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Standing, statuses
+from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
 
 NEWEST = 500
 """So many events, and so many slices of all epochs, are read of a transaction at most: the newest ones."""
@@ -142,7 +143,8 @@ class Whole:
 
     `applied` is the last committed revision, and `result` is the visible result including releases. Both are None if
     nothing is visible. `standing` explains why the transaction or its newest revision is waiting, or is None if it is
-    finished. `pause` is the pipeline's pause.
+    finished. `pause` is the pipeline's pause. `code` is the visible result's code version. `stale` compares it with
+    the spec, and is None if that was not possible.
     """
 
     pipeline: str
@@ -161,6 +163,10 @@ class Whole:
     claims: tuple[Claim, ...]
     replay: Replay | None
     history: tuple[Event, ...]
+    time_range: TimeRange | None = None
+    code: str | None = None
+    stale: bool | None = None
+    missing_sinks: tuple[str, ...] = ()
 
 
 def transaction(ledger: Ledger, pipeline: str, txid: int) -> Whole:
@@ -190,6 +196,7 @@ def read(conn: Connection, pipeline: str, txid: int) -> Whole:
     assert line is not None, "a foreign key holds each transaction to its pipeline"
     said = _newest_events(conn, pipeline, txid)
     asked = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid)
+    result = result_of(rows)
     return Whole(
         pipeline,
         txid,
@@ -197,7 +204,7 @@ def read(conn: Connection, pipeline: str, txid: int) -> Whole:
         status.last_txid,
         status.pause,
         max((row.revision for row in rows if row.state == State.COMMITTED), default=None),
-        result_of(rows),
+        result,
         next((t for t in status.unfinished if t.txid == txid), None),
         tuple(_revision(row, letters_before(row, rows)) for row in rows),
         planned,
@@ -207,6 +214,8 @@ def read(conn: Connection, pipeline: str, txid: int) -> Whole:
         tuple(_claims(said)),
         Replay.one_or_none(conn.execute(asked)),
         said,
+        time_ranges_of(conn, pipeline, [txid]).get(txid),
+        next((row.code_hash for row in rows if result and row.revision == result.revision), None),
     )
 
 

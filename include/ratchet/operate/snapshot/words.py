@@ -7,9 +7,11 @@ from collections.abc import Iterator
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause, counted, name_of, utc
 from ratchet.operate.replay import spans
+from ratchet.operate.snapshot import staleness
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
+from ratchet.operate.snapshot.versions import describe_summary
 from ratchet.protocol.halt import command_for, why_halted, why_refused
 from ratchet.protocol.pause import behind_of, why_paused
 from ratchet.protocol.turns import behind
@@ -22,6 +24,7 @@ def lines_of(of: Status) -> list[str]:
         said.append(f"  its tables are missing; run `ratchet migrate {of.pipeline}` to create them")
     halt = halt_of(of)
     said += [f"  HALTED: {halt}"] if halt else []
+    said += [f"  GIVEN UP: {line}" for line in given_up_of(of)]
     said += [f"  REFUSED: {refusal}" for refusal in refusals_of(of)]
     said += [
         f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains until a retry succeeds."
@@ -33,13 +36,27 @@ def lines_of(of: Status) -> list[str]:
     said += [f"  {line}" for line in (unattended_of(of),) if line]
     asked = asked_of(of)
     said += [f"  {asked}"] if asked else []
-    said += [f"  {line}" for line in (*notices_of(of), next_source_of(of)) if line]
+    said += [f"  {line}" for line in (*_other_code(of), next_source_of(of)) if line]
     said += [f"  {destination_of(of.pipeline, each)}" for each in of.destinations]
     said += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in of.committers]
-    for t in of.unfinished:
+    for t in of.in_progress:
         named = name_of(t.txid, t.revision)
         said.append(f"  {named}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {why_of(of, t)}")
+    if of.staleness:
+        said += [f"  {line}" for line in staleness.describe(of.pipeline, of.staleness)]
+        said += [f"  {describe_summary(each, of.staleness.timezone)}" for each in of.transactions]
     return said
+
+
+def given_up_of(of: Status) -> Iterator[str]:
+    """Describe each replay or release that was given up, with its remedies."""
+    for each in of.given_up_replays:
+        retry = f"`ratchet retry {of.pipeline} {each.txid}` to retry it, or " if each.revision else ""
+        yield (
+            f"the {'release' if each.is_release else 'replay'} of transaction {each.txid} was given up: "
+            f"{clause(each.reason)}; the previous result remains, and the pipeline continues; run {retry}"
+            f"`ratchet replay {of.pipeline} --from {each.txid} --cancel --reason …` to dismiss it"
+        )
 
 
 def halt_of(of: Status) -> str | None:
@@ -125,6 +142,10 @@ def notices_of(of: Status) -> Iterator[str]:
         yield (
             f"{what}; run `ratchet replay {of.pipeline} --from {asked.txid} --cancel --reason …` to remove the request"
         )
+    yield from _other_code(of)
+
+
+def _other_code(of: Status) -> Iterator[str]:
     done: dict[tuple[str | None, str], list[int]] = {}
     for row in of.otherwise:
         done.setdefault((row.asked_code, row.code), []).append(row.txid)

@@ -1,0 +1,44 @@
+"""Replays and releases that were given up, whether they failed or could not start."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from sqlalchemy import ColumnElement, and_, func, select
+
+from ratchet.ledger.schema import events, replays, transactions
+from ratchet.ledger.transactions import is_newest, is_unfinished
+
+DISMISS = "dismiss"
+"""The history event with which an operator accepts that a revision was given up."""
+
+
+@dataclass(frozen=True)
+class GivenUp:
+    """A replay or release that was given up. `revision` is None if it never started."""
+
+    txid: int
+    revision: int | None
+    reason: str
+    is_release: bool
+
+
+def is_given_up() -> ColumnElement[bool]:
+    """Return the condition that a row of `transactions` is a newest revision that is no longer retried."""
+    c = transactions.c
+    return and_(is_unfinished(), c.revision > 0, c.halted_at.is_not(None), is_newest())
+
+
+def is_dismissed() -> ColumnElement[bool]:
+    """Return the condition that the row was dismissed since it was last given up."""
+    c, e = transactions.c, events.c
+    same = e.pipeline == c.pipeline, e.txid == c.txid, e.revision == c.revision
+    # PostgreSQL may evaluate an EXISTS by reading all events once, but looks a count up for each row.
+    return select(func.count()).where(*same, e.move == DISMISS, e.at >= c.halted_at).scalar_subquery() > 0
+
+
+def is_requested_again() -> ColumnElement[bool]:
+    """Return the condition that a queued request would do the row's work."""
+    c, r = transactions.c, replays.c
+    covers = r.releases.is_(None) | c.releases.is_not(None)
+    return select(func.count()).where(r.pipeline == c.pipeline, r.txid == c.txid, covers).scalar_subquery() > 0

@@ -1,0 +1,158 @@
+"""The periods that came from older code, and the sinks that lack history."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field, replace
+
+from sqlalchemy import Connection, select
+
+from ratchet.ledger.schema import transactions
+from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import counted
+from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
+from ratchet.operate.snapshot.replay_limits import Offsets, ReplayLimits
+from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
+from ratchet.protocol import replays
+from ratchet.spec.pipeline import Pipeline
+
+LIMIT = 10_000
+"""The default number of transactions to examine, which bounds the cost on a long history."""
+
+
+@dataclass(frozen=True)
+class StaleSpan:
+    """Consecutive transactions from one older code version or decoder.
+
+    `why_not` is set if they can no longer be replayed, and `pending` if their replay is queued or running.
+    """
+
+    first: int
+    last: int
+    code: str
+    time_range: TimeRange | None
+    missing_sinks: tuple[str, ...]
+    why_not: str | None
+    pending: bool
+
+
+@dataclass(frozen=True)
+class Staleness:
+    """A comparison of the committed transactions with the current code version, `code`.
+
+    `incomplete_sinks` counts the transactions that each sink lacks. The comparison omits the txid range `unexamined`
+    and the txids up to `pruned`. Unless `kafka_checked`, Kafka may have deleted records that a replay needs.
+    """
+
+    code: str
+    timezone: str
+    spans: tuple[StaleSpan, ...] = ()
+    incomplete_sinks: dict[str, int] = field(default_factory=dict[str, int])
+    unexamined: tuple[int, int] | None = None
+    pruned: int = 0
+    kafka_checked: bool = False
+
+
+def staleness(conn: Connection, spec: Pipeline, offsets: Offsets | None = None, limit: int | None = LIMIT) -> Staleness:
+    """Examine up to `limit` transactions: mostly the newest, and a few of the oldest, which any added sink lacks."""
+    line = read_line(conn, spec.name)
+    if line is None:
+        return Staleness(spec.code_hash, spec.timezone)
+    txids = range(line.pruned + 1, line.head + 1)
+    parts, unexamined = [txids], None
+    if limit is not None and len(txids) > limit:
+        oldest = max(limit // 100, 1)
+        parts = [txids[:oldest], txids[len(txids) - limit + oldest :]]
+        unexamined = parts[0].stop, parts[1].start - 1
+    limits = ReplayLimits(conn, spec, line, offsets)
+    spans: list[StaleSpan] = []
+    missing = Counter[str]()
+    for span in (each for part in parts for each in stale_transactions(limits, part)):
+        missing.update(span.missing_sinks)
+        if spans and spans[-1].last + 1 == span.first and _kind(spans[-1]) == _kind(span):
+            spans[-1] = replace(spans[-1], last=span.last, time_range=_union(spans[-1].time_range, span.time_range))
+        else:
+            spans.append(span)
+    return Staleness(
+        spec.code_hash, spec.timezone, tuple(spans), dict(missing), unexamined, line.pruned, limits.kafka_checked
+    )
+
+
+def stale_transactions(limits: ReplayLimits, txids: Sequence[int]) -> Iterator[StaleSpan]:
+    """Yield a span for each of the sorted txids that is stale. Both `status` and `replay --stale` use this."""
+    conn, spec = limits.conn, limits.spec
+    for batch in batches(txids):
+        results = {txid: each for txid, each in summaries(conn, spec, batch).items() if each.stale}
+        if not results:
+            continue
+        pending = {*replays.queued(conn, spec.name, list(results)), *running_now(conn, spec, list(results))}
+        reasons = dict.fromkeys(_dismissed(conn, spec) - pending, "a replay with this code was given up and dismissed")
+        reasons |= limits.reasons(list(results), results)
+        for txid, each in results.items():
+            why_not = reasons.get(txid)
+            yield StaleSpan(txid, txid, each.code, each.time_range, each.missing_sinks, why_not, txid in pending)
+
+
+def running_now(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> set[int]:
+    """Select the transactions that are being replayed with the current code."""
+    code = spec.code_hash
+    return {
+        row.txid for row in replays.running(conn, spec.name, txids) if row.releases is None and row.code_hash == code
+    }
+
+
+def describe(pipeline: str, result: Staleness) -> list[str]:
+    """Describe what is stale and how to repair it."""
+    lines = [
+        f"INCOMPLETE: sink {sink} lacks the rows of {'at least ' if result.unexamined or result.pruned else ''}"
+        f"{counted(count, 'transaction')}"
+        for sink, count in result.incomplete_sinks.items()
+    ]
+    replayable = [span for span in result.spans if span.why_not is None]
+    lines += [
+        f"STALE: {_describe(span, result)}{'; replay in progress' if span.pending else ''}" for span in replayable
+    ]
+    if any(not span.pending for span in replayable):
+        condition = "" if result.kafka_checked else ", if Kafka still has the records"
+        lines.append(f"run `{stale_command(pipeline)}` to apply code version {result.code}{condition}")
+    lines += [
+        f"STALE, not replayable: {_describe(span, result)}; {span.why_not}" for span in result.spans if span.why_not
+    ]
+    if result.unexamined:
+        lines.append(
+            f"not examined for older code: {_name(*result.unexamined)}; `ratchet status {pipeline} --all` and "
+            "`replay --stale` examine every transaction"
+        )
+    return lines
+
+
+def stale_command(pipeline: str) -> str:
+    return f"ratchet replay {pipeline} --stale --reason …"
+
+
+def _dismissed(conn: Connection, spec: Pipeline) -> set[int]:
+    c = transactions.c
+    replay = c.pipeline == spec.name, c.code_hash == spec.code_hash, c.releases.is_(None)
+    return set(conn.execute(select(c.txid).where(*replay, is_given_up(), is_dismissed())).scalars())
+
+
+def _kind(span: StaleSpan) -> tuple[object, ...]:
+    return span.code, span.missing_sinks, span.why_not, span.pending, span.time_range is None
+
+
+def _union(a: TimeRange | None, b: TimeRange | None) -> TimeRange | None:
+    if a is None or b is None:
+        return None
+    times = [each for each in (a.earliest, a.latest, b.earliest, b.latest) if each]
+    return TimeRange(min(times, default=None), max(times, default=None))
+
+
+def _describe(span: StaleSpan, result: Staleness) -> str:
+    origin = "an outdated decoder" if span.code == result.code else f"code version {span.code}"
+    missing = f", missing from {', '.join(span.missing_sinks)}" if span.missing_sinks else ""
+    return f"{_name(span.first, span.last)}, {describe_times(span.time_range, result.timezone)}, from {origin}{missing}"
+
+
+def _name(first: int, last: int) -> str:
+    return f"transaction {first}" if first == last else f"transactions {first} to {last}"

@@ -1,0 +1,107 @@
+"""The time range and code version of each committed transaction."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from zoneinfo import ZoneInfo
+
+from sqlalchemy import ColumnElement, Connection, Text, case, cast, select
+from sqlalchemy.dialects.postgresql import ARRAY, JSONPATH, array
+
+from ratchet.ledger.requests import among
+from ratchet.ledger.schema import time_ranges, transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.work import counted
+from ratchet.spec.pipeline import Pipeline
+
+
+@dataclass(frozen=True)
+class TimeRange:
+    """The earliest and latest Kafka timestamps. Both are None if there are no records."""
+
+    earliest: datetime | None
+    latest: datetime | None
+
+
+@dataclass(frozen=True)
+class Summary:
+    """A transaction's visible result. `time_range` is None if it was not recorded.
+
+    A result is `stale` if it comes from another code version or an outdated decoder.
+    """
+
+    txid: int
+    time_range: TimeRange | None
+    code: str
+    stale: bool
+    missing_sinks: tuple[str, ...]
+    records: int
+
+
+def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[int, Summary]:
+    """Summarize those of the transactions that are committed, in txid order.
+
+    Releases and repairs do not count, because they leave the earlier code's rows in place.
+    """
+    if not txids:
+        return {}
+    c, names = transactions.c, [sink.name for sink in spec.sinks]
+    absent = [case((~c.applied.has_key(name), name)) for name in names]
+    query = select(
+        c.txid, c.code_hash, c.decoder_version, c.records, cast(array(absent), ARRAY(Text)).label("absent")
+    ).where(
+        c.pipeline == spec.name,
+        is_selected(c.txid, txids),
+        c.state == State.COMMITTED,
+        c.releases.is_(None),
+        ~c.applied.path_exists(cast("$.*.repair", JSONPATH)),
+    )
+    times, code, decoder = time_ranges_of(conn, spec.name, txids), spec.code_hash, spec.source.corrected_in
+    result: dict[int, Summary] = {}
+    for row in conn.execute(query.order_by(c.txid, c.revision)):
+        # A revision from a spec without a sink leaves that sink's earlier rows.
+        earlier = result[row.txid].missing_sinks if row.txid in result else names
+        missing = tuple(name for name in earlier if name in row.absent)
+        stale = row.code_hash != code or row.decoder_version < decoder
+        result[row.txid] = Summary(row.txid, times.get(row.txid), row.code_hash, stale, missing, row.records or 0)
+    return result
+
+
+def time_ranges_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> dict[int, TimeRange]:
+    c = time_ranges.c
+    query = select(c.txid, c.earliest, c.latest).where(c.pipeline == pipeline, is_selected(c.txid, txids))
+    return {txid: TimeRange(earliest, latest) for txid, earliest, latest in conn.execute(query)}
+
+
+def is_selected(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
+    """Return `column IN txids`, with bounds that keep any query plan from reading the whole history."""
+    bounds = column.between(min(txids), max(txids))
+    return bounds if isinstance(txids, range) else bounds & among(column, txids)
+
+
+def batches(txids: Sequence[int], size: int = 5_000) -> Iterator[Sequence[int]]:
+    start = 0
+    while batch := txids[start : start + size]:
+        yield batch
+        start += size
+
+
+def describe_times(times: TimeRange | None, timezone: str) -> str:
+    if times is None:
+        return "time range not recorded"
+    if times.earliest is None or times.latest is None:
+        return "no timestamps"
+    try:
+        earliest, latest = (each.astimezone(ZoneInfo(timezone)) for each in (times.earliest, times.latest))
+    except OverflowError:
+        return describe_times(times, "UTC")
+    return f"{earliest:%Y-%m-%d %H:%M:%S} to {latest:%Y-%m-%d %H:%M:%S} ({timezone})"
+
+
+def describe_summary(summary: Summary, timezone: str) -> str:
+    return (
+        f"transaction {summary.txid}: {describe_times(summary.time_range, timezone)}, "
+        f"{counted(summary.records, 'record')}, code version {summary.code}{' (stale)' if summary.stale else ''}"
+    )
