@@ -27,19 +27,14 @@ from ratchet.commands.context import (
     NAMES,
     REASON,
     TXID,
-    check_order,
     kafka_properties,
     ledger_of_environment,
     ledger_url,
     moment_given,
     opener,
     print_done,
-    print_json,
     print_json_each,
-    print_tried,
     say,
-    servers,
-    spark_url,
     who,
 )
 from ratchet.commands.demo import demo
@@ -61,9 +56,11 @@ from ratchet.commands.progress import progress
 from ratchet.commands.prune import prune
 from ratchet.commands.release import release
 from ratchet.commands.repair import repair
+from ratchet.commands.replay import replay
 from ratchet.commands.resume import resume
 from ratchet.commands.show import show
 from ratchet.commands.skip_row import skip_row
+from ratchet.commands.status import status
 from ratchet.commands.verify import verify
 from ratchet.commands.where import where
 from ratchet.dev.stack.cli import stack_app
@@ -76,13 +73,12 @@ from ratchet.values.withheld import named
 
 if TYPE_CHECKING:
     from ratchet.ledger.history import Event
-    from ratchet.spec.pipeline import Pipeline
 
 app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kafka and Spark.")
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, skip_row, repair, files, erase, prune, drop, exporter, archive, demo,
+    attach, skip_row, repair, files, erase, prune, drop, exporter, archive, demo, status, replay,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)
@@ -140,25 +136,6 @@ def validate() -> None:
     from ratchet.commands.validate import validate_specs
 
     validate_specs()
-
-
-@app.command()
-def status(
-    name: Annotated[str | None, NAME] = None,
-    as_json: Annotated[bool, JSON] = False,
-) -> None:
-    """Say where a line stands, or every line, and why each unfinished transaction waits."""
-    from ratchet.operate.snapshot.status import statuses
-    from ratchet.operate.snapshot.words import lines_of
-    from ratchet.spec.loading import load_pipeline, load_pipelines
-
-    names = [load_pipeline(name).name] if name else list(load_pipelines())
-    with ledger_of_environment() as ledger, ledger.snapshot() as conn:
-        found = statuses(conn, names).values()
-    if as_json:
-        print_json([{**asdict(each), "said": lines_of(each)} for each in found])
-    else:
-        print_lines(line for each in found for line in lines_of(each))
 
 
 @app.command()
@@ -242,44 +219,6 @@ def void(
         say(actions.void(ledger, load_pipeline(name), txid, reason_given(reason), who(), dry_run=dry_run), as_json)
 
 
-@app.command()
-def replay(
-    name: Annotated[str, NAME],
-    first: Annotated[int, typer.Option("--from", help="The first transaction.", min=1, show_default=False)],
-    reason: Annotated[str | None, REASON] = None,
-    last: Annotated[
-        int | None, typer.Option("--to", help="The last one.", min=1, show_default="the first, alone")
-    ] = None,
-    voided: Annotated[bool, typer.Option("--voided", help="Also those that are voided.")] = False,
-    cancel: Annotated[bool, typer.Option("--cancel", help="Take back what was asked for and is not begun.")] = False,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Process them now, and say what would change; needs RATCHET_SPARK.")
-    ] = False,
-    as_json: Annotated[bool, JSON] = False,
-) -> None:
-    """Process committed transactions once more with today's code; the new results take the place of the old ones."""
-    from ratchet.operate import replay as replays
-    from ratchet.spec.loading import load_pipeline
-
-    if dry_run and cancel:
-        raise typer.BadParameter("--cancel has no dry run")
-    until = first if last is None else last
-    check_order(first, until)
-    spec = load_pipeline(name)
-    if dry_run:
-        _differences(spec, first, until, voided=voided, as_json=as_json)
-        return
-    if reason is None:
-        raise typer.BadParameter("say why; it is kept in the history", param_hint="--reason")
-    why = reason_given(reason)
-    with ledger_of_environment() as ledger:
-        if cancel:
-            done = replays.take_back(ledger, spec, first, until, why, who())
-        else:
-            done = replays.ask(ledger, spec, first, until, why, who(), voided=voided)
-    print_done(done, replays.lines_of(done), as_json)
-
-
 @app.command(name="accept-loss")
 def accept_loss(
     name: Annotated[str, NAME],
@@ -349,30 +288,6 @@ def explain(
     from ratchet.error_catalog import explained
 
     print_lines(explained(code).lines())
-
-
-def _differences(spec: Pipeline, first: int, last: int, *, voided: bool, as_json: bool) -> None:
-    from ratchet.operate.difference import Difference, differences, lines_of
-    from ratchet.spark.engine import session_for
-    from ratchet.spark.slice import encode
-
-    asked = servers(spec)
-    found: list[Difference] = []
-    with (
-        ledger_of_environment() as ledger,
-        progress(f"{spec.name}: processing once more", last - first + 1) as told,
-        session_for(spec, spark_url()) as session,
-    ):
-        again = partial(encode, session, spec, servers=asked)
-        for of in differences(ledger, spec, lambda works, take: again(works, take=take), first, last, voided=voided):
-            if isinstance(of, Difference):
-                found.append(of)
-                lines = lines_of(of)
-            else:
-                lines = [f"transaction {of[0]} is left out: {of[1]}"]
-            told.step()
-            typer.echo("\n".join(lines), err=as_json)
-    print_tried(found, any(of.fails for of in found), as_json)
 
 
 def main(run: Callable[[], None] = app) -> None:

@@ -305,7 +305,7 @@ def test_asked_twice_is_asked_once_and_said(ledger, log):
     assert replay.lines_of(again) == [
         "line: transactions 2 to 3: a revision is already queued",
         f"line: transactions 1, 4 to 5: queued a revision, with code version {ONE.code_hash}",
-        "line: 5 revisions are queued; runs process them one at a time, after live transactions; the previous "
+        "line: 5 revisions are queued; runs process them beside live data; the previous "
         "results remain until then",
     ]
     gone = replay.take_back(ledger, ONE, 1, 4, "enough", "amy")

@@ -54,6 +54,7 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.release import Released, Trial
     from ratchet.operate.repair import Repaired
     from ratchet.operate.replay import Asked
+    from ratchet.operate.replay_plan import ReplayPlan
     from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
     from ratchet.operate.snapshot.letters import Letter
@@ -71,7 +72,7 @@ def answers() -> dict[str, Any]:
         **actions,
         **administration,
         **delivery,
-        "replay": Asked | list[Difference],
+        "replay": Asked | list[Difference] | ReplayPlan,
         "release": Released | list[Trial],
         "repair": Repaired,
         "skip-row": SkippedRows,

@@ -72,7 +72,7 @@ def lines_of(done: Released) -> list[str]:
     if done.letters:
         of = f"{counted(sum(done.letters.values()), 'dead letter')} of {spans(done.letters)}"
         said.append(f"{done.pipeline}: queued a release of {of}, with code version {done.code}")
-    how = "runs process them one at a time, after live transactions; committed results are unchanged until then"
+    how = "runs process them beside live data; committed results are unchanged until then"
     said.append(
         f"{done.pipeline}: {counted(done.waiting, 'revision or release is', 'revisions and releases are')} queued; "
         f"{how}"

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, func, select
 
 from ratchet.errors import IllegalMove, NotRevisable
+from ratchet.ledger import history, schema
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.rows import Line
+from ratchet.ledger.period import Period
+from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, newest_revision
 from ratchet.ledger.work import counted
+from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
+from ratchet.operate.snapshot.staleness import running_now
+from ratchet.operate.snapshot.versions import batches, is_selected, summaries
 from ratchet.protocol import replays
 from ratchet.protocol.repair import detached_sinks
 from ratchet.protocol.revise import check_cut, check_place, check_sent, erased_of
@@ -41,27 +47,54 @@ class Asked:
     dry_run: bool = False
     repairs: tuple[str, ...] = ()
     """The detached direct sinks that the revisions are limited to, if a full replay is impossible."""
+    period: Period | None = None
+    timezone: str | None = None
+    since: datetime | None = None
+    """When the replay was requested. None if any result of the current code satisfies it."""
+    dismissed: tuple[int, ...] = ()
+    """The transactions whose failed revisions are no longer reported as given up."""
+    notes: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    """The reasons why part of the selection is not done."""
+    committed: int | None = None
+    """The number of replays that have committed, if the caller waited for them."""
 
 
 def lines_of(done: Asked) -> list[str]:
     """What a person reads of it."""
-    said = _lines_of(done)
+    period = [f"{done.pipeline}: period {done.period.describe(done.timezone or 'UTC')}"] if done.period else []
+    said = [*period, *_lines_of(done), *describe_gaps(done.pipeline, done.notes, done.problems)]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
 def _lines_of(done: Asked) -> list[str]:
     named = f"{done.pipeline}: {spans(done.txids)}"
     if done.is_taken_back:
-        return [f"{named}: replay cancelled; {done.waiting:,} still queued"]
+        lines = [f"{named}: replay cancelled; {done.waiting:,} still queued"] if done.txids else []
+        if done.dismissed:
+            lines.append(
+                f"{done.pipeline}: {spans(done.dismissed)}: dismissed the replay that was given up; the old rows remain"
+            )
+        return lines
     said = [f"{done.pipeline}: transaction {txid} is skipped: {why}" for txid, why in done.left_out]
+    total = len(done.txids) + len(done.before)
+    if not total:
+        return [*said, f"{done.pipeline}: {'nothing was queued' if done.problems else 'nothing is stale'}"]
+    if done.committed is not None:
+        outcome = "committed" if done.problems else "committed and delivered"
+        return [*said, f"{done.pipeline}: {done.committed:,} of {counted(total, 'replay')} {outcome}"]
     if done.before:
         said.append(f"{done.pipeline}: {spans(done.before)}: a revision is already queued")
     if done.txids:
         said.append(f"{named}: queued a revision, with code version {done.code}")
     if done.repairs:
         said.append(f"{done.pipeline}: {describe_repair(done.repairs)}")
-    how = "runs process them one at a time, after live transactions; the previous results remain until then"
+    how = "runs process them beside live data; the previous results remain until then"
     return [*said, f"{done.pipeline}: {counted(done.waiting, 'revision is', 'revisions are')} queued; {how}"]
+
+
+def describe_gaps(pipeline: str, notes: Iterable[str], problems: Iterable[str]) -> list[str]:
+    return [*(f"{pipeline}: {note}" for note in notes), *(f"{pipeline}: INCOMPLETE: {each}" for each in problems)]
 
 
 def describe_repair(sinks: Iterable[str]) -> str:
@@ -92,32 +125,51 @@ def ask(
     voided: bool = False,
     dry_run: bool = False,
 ) -> Asked:
-    """Ask for a revision of each of the transactions `first` to `last`; runs begin them, one at a time.
+    """Ask for a revision of each of the transactions `first` to `last`.
 
     A voided one is left out unless `voided`: whoever voided it did not want its records. Raises NotRevisable, and asks
     for nothing, where the range goes beyond the head or into what is merged or expired, or nothing of it is left.
     """
+    asked = ask_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
+    if not asked.txids and not asked.before:
+        why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in asked.left_out[:3])
+        raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
+    return asked
+
+
+def ask_each(
+    ledger: Ledger,
+    spec: Pipeline,
+    selected: Sequence[int],
+    reason: str,
+    who: str,
+    *,
+    voided: bool = False,
+    stale: bool = False,
+    dry_run: bool = False,
+) -> Asked:
+    """Queue a replay of each of the sorted txids. With `stale`, omit those that the current code has taken up."""
     txids: list[int] = []
     before: list[int] = []
     left_out: list[tuple[int, str]] = []
     repairs: set[str] = set()
-    waiting = 0
-    for part in _parts(first, last):
+    with ledger.begin() as conn:
+        since = None if stale else conn.execute(select(func.clock_timestamp())).scalar_one()
+        waiting = replays.waiting(conn, spec.name)
+    for part in batches(selected, STEP):
         with ledger.begin(dry_run=dry_run) as conn:
             line = _lock(conn, spec)
-            check_place(conn, spec, line, first)
-            check_place(conn, spec, line, last)
+            check_place(conn, spec, line, selected[0])
+            check_place(conn, spec, line, selected[-1])
             wanted, refused = _revisable(conn, spec, part, voided=voided)
+            needed = _still_stale(conn, spec, wanted) if stale else wanted
             if detached_sinks(conn, spec):
                 repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
-            asked = replays.ask(conn, spec, wanted, who, reason)
+            asked = replays.ask(conn, spec, needed, who, reason)
             waiting = replays.waiting(conn, spec.name)
         txids += asked
         before += sorted(set(wanted) - set(asked))
         left_out += refused
-    if not txids and not before:
-        why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in left_out[:3])
-        raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
     return Asked(
         spec.name,
         tuple(txids),
@@ -127,23 +179,52 @@ def ask(
         code=spec.code_hash,
         dry_run=dry_run,
         repairs=tuple(sorted(repairs)),
+        since=since,
     )
 
 
 def take_back(
     ledger: Ledger, spec: Pipeline, first: int, last: int, reason: str, who: str, *, dry_run: bool = False
 ) -> Asked:
-    """Take back what was asked for of the transactions `first` to `last` and is not begun."""
-    gone: list[int] = []
-    waiting = 0
-    for part in _parts(first, last):
+    """Cancel the queued revisions of transactions `first` to `last`, and dismiss those that were given up."""
+    with ledger.begin() as conn:
+        _lock(conn, spec)
+        txids = [txid for txid in cancellable(conn, spec.name) if first <= txid <= last]
+    asked = cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
+    if not asked.txids and not asked.dismissed:
+        raise IllegalMove(f"{spec.name}: no revision of transactions {first} to {last} is queued")
+    return asked
+
+
+def cancellable(conn: Connection, pipeline: str) -> list[int]:
+    """Return the transactions with a revision that is queued or given up."""
+    c, r = transactions.c, schema.replays.c
+    failed = select(c.txid).where(c.pipeline == pipeline, is_given_up(), ~is_dismissed())
+    return sorted(conn.execute(failed.union(select(r.txid).where(r.pipeline == pipeline))).scalars())
+
+
+def cancel_each(
+    ledger: Ledger, spec: Pipeline, txids: Sequence[int], reason: str, who: str, *, dry_run: bool = False
+) -> Asked:
+    """Like `take_back`, for any sorted txids."""
+    cancelled, dismissed, c = list[int](), list[int](), transactions.c
+    with ledger.begin() as conn:
+        waiting = replays.waiting(conn, spec.name)
+    for part in batches(txids, STEP):
         with ledger.begin(dry_run=dry_run) as conn:
             _lock(conn, spec)
-            gone += replays.forget(conn, spec.name, part[0], part[-1], who, reason)
+            for txid in part:
+                cancelled += replays.forget(conn, spec.name, txid, txid, who, reason)
+            failed = select(transactions).where(
+                c.pipeline == spec.name, is_selected(c.txid, part), is_given_up(), ~is_dismissed()
+            )
+            for row in Transaction.all(conn.execute(failed.order_by(c.txid).with_for_update())):
+                history.record(conn, row, who=who, move=DISMISS, detail={"why": reason})
+                dismissed.append(row.txid)
             waiting = replays.waiting(conn, spec.name)
-    if not gone:
-        raise IllegalMove(f"{spec.name}: no revision of transactions {first} to {last} is queued")
-    return Asked(spec.name, tuple(gone), (), (), waiting, is_taken_back=True, dry_run=dry_run)
+    return Asked(
+        spec.name, tuple(cancelled), (), (), waiting, is_taken_back=True, dry_run=dry_run, dismissed=tuple(dismissed)
+    )
 
 
 def revisable(
@@ -159,13 +240,11 @@ def revisable(
 
 
 def _revisable(
-    conn: Connection, spec: Pipeline, part: range, *, voided: bool
+    conn: Connection, spec: Pipeline, part: Sequence[int], *, voided: bool
 ) -> tuple[list[int], list[tuple[int, str]]]:
     c = transactions.c
     erased = erased_of(conn, spec, part[0], part[-1])
-    query = select(c.txid, c.state, c.reason).where(
-        c.pipeline == spec.name, c.revision == 0, c.txid.between(part[0], part[-1])
-    )
+    query = select(c.txid, c.state, c.reason).where(c.pipeline == spec.name, c.revision == 0, is_selected(c.txid, part))
     wanted: list[int] = []
     left_out: list[tuple[int, str]] = []
     for txid, state, reason in conn.execute(query.order_by(c.txid)).all():
@@ -185,9 +264,9 @@ def _revisable(
     return wanted, left_out
 
 
-def _parts(first: int, last: int) -> Iterator[range]:
-    for start in range(first, last + 1, STEP):
-        yield range(start, min(start + STEP, last + 1))
+def _still_stale(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> list[int]:
+    running = running_now(conn, spec, txids)
+    return [txid for txid, each in summaries(conn, spec, txids).items() if each.stale and txid not in running]
 
 
 def _lock(conn: Connection, spec: Pipeline) -> Line:

@@ -1,0 +1,201 @@
+"""`ratchet replay`: process committed transactions again."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import partial
+from time import sleep
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from ratchet.commands.context import (
+    JSON,
+    NAME,
+    REASON,
+    check_order,
+    kafka_properties,
+    ledger_of_environment,
+    print_done,
+    who,
+)
+from ratchet.commands.output import print_lines
+from ratchet.commands.progress import progress
+from ratchet.commands.retained_offsets import retained_offsets
+from ratchet.errors import NotRevisable, RatchetError
+from ratchet.operate.reason import reason_given
+
+if TYPE_CHECKING:
+    from ratchet.ledger.connection import Ledger
+    from ratchet.ledger.period import Period
+    from ratchet.operate.replay import Asked
+    from ratchet.operate.replay_plan import Selection
+    from ratchet.spec.pipeline import Pipeline
+
+POLL_SECONDS = 1.0
+
+
+def _txid(flag: str, text: str) -> int:
+    try:
+        txid = int(text)
+    except ValueError:
+        raise typer.BadParameter(f"{text!r} is not a transaction id. For a date, use {flag}-time.") from None
+    if txid < 1:
+        raise typer.BadParameter("Transaction ids start at 1.")
+    return txid
+
+
+def _first_txid(text: str) -> int:
+    return _txid("--from", text)
+
+
+def _last_txid(text: str) -> int:
+    return _txid("--to", text)
+
+
+def replay(
+    name: Annotated[str, NAME],
+    first: Annotated[
+        int | None, typer.Option("--from", help="The first transaction.", parser=_first_txid, metavar="TXID")
+    ] = None,
+    reason: Annotated[str | None, REASON] = None,
+    last: Annotated[
+        int | None,
+        typer.Option("--to", help="The last transaction.", parser=_last_txid, metavar="TXID", show_default="the first"),
+    ] = None,
+    voided: Annotated[bool, typer.Option("--voided", help="Include voided transactions.")] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", help="Cancel queued replays, and dismiss those that were given up.")
+    ] = False,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Preview the transactions and, with Spark Connect, the changed rows.")
+    ] = False,
+    as_json: Annotated[bool, JSON] = False,
+    from_time: Annotated[
+        str | None, typer.Option(help="The start of a period of Kafka timestamps, such as 2026-03-02 or yesterday.")
+    ] = None,
+    to_time: Annotated[
+        str | None, typer.Option(help="The end of the period; a day or month is included whole.", show_default="now")
+    ] = None,
+    timezone: Annotated[
+        str | None, typer.Option(help="The time zone of the dates, such as Europe/Berlin.", show_default="the spec's")
+    ] = None,
+    stale: Annotated[bool, typer.Option("--stale", help="Select only transactions from older code.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the replays are committed and delivered.")] = False,
+) -> None:
+    """Process committed transactions again with the current code, and replace their results.
+
+    Select them with --from-time, --from or --stale.
+    If part of a period or some stale transactions cannot be replayed, the rest is queued and the exit status is 1.
+    """
+    from ratchet.commands.replay_preview import preview
+    from ratchet.operate import replay_plan
+    from ratchet.operate.dates import parse_period, parse_zone
+    from ratchet.operate.replay_plan import Selection
+    from ratchet.spec.loading import load_pipeline
+
+    by_txid, by_date = first is not None, from_time is not None
+    mistakes = {
+        "Select by date or by txid, not both.": (by_txid or last) and (by_date or to_time is not None),
+        "--to needs --from.": last and not by_txid,
+        "--to-time needs --from-time.": to_time is not None and not by_date,
+        "Select transactions with --from-time, --from or --stale.": not (by_txid or by_date or stale),
+        "Voided transactions are never stale. Omit --stale or --voided.": stale and voided,
+        "--wait cannot be combined with --dry-run or --cancel.": wait and (dry_run or cancel),
+    }
+    if message := next((message for message, applies in mistakes.items() if applies), None):
+        raise typer.BadParameter(message)
+    if first and last:
+        check_order(first, last)
+    spec = load_pipeline(name)
+    zone = spec.timezone if timezone is None else parse_zone(timezone).key
+    period = None if from_time is None else parse_period(from_time, to_time, zone)
+    selection = Selection(period, stale, voided, range(first, (last or first) + 1) if first else None, zone)
+    if reason is None and not dry_run:
+        raise typer.BadParameter("say why; it is kept in the history", param_hint="--reason")
+    reason = "dry run" if dry_run else reason_given(reason or "")
+    with ledger_of_environment() as ledger:
+        if period:
+            _scan(ledger, spec, period)
+        if cancel:
+            _report(replay_plan.cancel(ledger, spec, selection, reason, who(), dry_run=dry_run), as_json)
+        elif dry_run:
+            preview(ledger, spec, selection, as_json=as_json)
+        else:
+            asked = _queue(ledger, spec, selection, reason)
+            _report(_wait(ledger, spec, asked) if wait else asked, as_json)
+
+
+def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
+    """Read the time ranges that the ledger lacks. Those that stay unknown make the replay incomplete."""
+    from ratchet.ledger.transactions import read_line
+    from ratchet.protocol.time_ranges import overlapping
+
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+        if line is None or not overlapping(conn, spec, line, period).unknown:
+            return
+    from ratchet.operate.time_scan import scan
+
+    with progress(f"{spec.name}: reading timestamps") as reporter:
+        try:
+            scan(ledger, spec, kafka_properties(), period, reporter.at)
+        except RatchetError as error:
+            reporter.say(f"{spec.name}: could not read the timestamps of older transactions: {error}")
+
+
+def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) -> Asked:
+    from ratchet.operate.replay import ask
+    from ratchet.operate.replay_plan import plan, queue
+
+    if selection.txids and not selection.stale:
+        return ask(ledger, spec, selection.txids[0], selection.txids[-1], reason, who(), voided=selection.voided)
+    with ledger.snapshot() as conn:
+        planned = plan(conn, spec, selection, partial(retained_offsets, spec))
+    return queue(ledger, spec, planned, reason, who())
+
+
+def _wait(ledger: Ledger, spec: Pipeline, asked: Asked) -> Asked:
+    from ratchet.operate import replay_progress
+    from ratchet.operate.replay import lines_of
+    from ratchet.operate.replay_plan import KAFKA_UNCHECKED
+    from ratchet.operate.snapshot.versions import summaries
+    from ratchet.protocol.replays import waiting
+
+    txids = sorted((*asked.txids, *asked.before))
+    if not txids:
+        return asked
+    hint = f"{spec.name}: waiting; its DAG and the maintenance DAG must be unpaused. Ctrl-C leaves the replays queued."
+    print_lines([*lines_of(asked), hint], err=True)
+    shown, warning = 0, None
+    with progress(f"{spec.name}: replaying", len(txids)) as reporter:
+        while True:
+            with ledger.snapshot() as conn:
+                state = replay_progress.progress(conn, spec, txids, asked.since)
+            if state.is_finished:
+                break
+            for _ in range(shown, state.committed):
+                reporter.step()
+            if state.warning and state.warning != warning:
+                reporter.say(f"{spec.name}: {state.warning}")
+            shown, warning = max(shown, state.committed), state.warning
+            activity = f"delivering to {', '.join(state.undelivered)}" if state.undelivered else "replaying"
+            reporter.at(f"{spec.name}: {activity}")
+            sleep(POLL_SECONDS * (1 + len(txids) // 5_000))
+    with ledger.snapshot() as conn:
+        # Voided transactions have no result, and are left out on purpose.
+        skipped = summaries(conn, spec, [txid for txid, _ in asked.left_out])
+        problems = *asked.problems, *state.problems, *(f"transaction {txid} was skipped" for txid in skipped)
+        notes = tuple(note for note in asked.notes if note != KAFKA_UNCHECKED)
+        return replace(
+            asked, committed=state.committed, notes=notes, problems=problems, waiting=waiting(conn, spec.name)
+        )
+
+
+def _report(asked: Asked, as_json: bool) -> None:
+    from ratchet.operate.replay import lines_of
+
+    print_done(asked, lines_of(asked), as_json)
+    if asked.problems:
+        action = "cancellation" if asked.is_taken_back else "replay"
+        raise NotRevisable(f"{asked.pipeline}: the {action} is incomplete: {asked.problems[0]}")

@@ -1,0 +1,73 @@
+"""`ratchet status`: show the state of one pipeline or of all."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+from functools import partial
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from ratchet.commands.context import JSON, NAME, ledger_of_environment, print_json
+from ratchet.commands.output import print_lines
+from ratchet.commands.retained_offsets import retained_offsets
+from ratchet.errors import RatchetError
+
+if TYPE_CHECKING:
+    from sqlalchemy import Connection
+
+    from ratchet.operate.snapshot.status import Status
+    from ratchet.spec.pipeline import Pipeline
+
+_LISTED = 10
+_EXAMINED_IN_LIST = 500
+
+
+def status(
+    name: Annotated[str | None, NAME] = None,
+    as_json: Annotated[bool, JSON] = False,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Examine every transaction for older code; slow on a long history.")
+    ] = False,
+    last: Annotated[
+        int | None,
+        typer.Option(help="How many of the newest transactions to list.", min=0, show_default="10 for one pipeline"),
+    ] = None,
+) -> None:
+    """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
+    from ratchet.operate.snapshot.status import statuses
+    from ratchet.operate.snapshot.words import lines_of
+    from ratchet.spec.loading import load_pipeline, load_pipelines
+
+    specs = [load_pipeline(name)] if name else list(load_pipelines().values())
+    listed = (_LISTED if name else 0) if last is None else last
+    with ledger_of_environment() as ledger, ledger.snapshot() as conn:
+        by_name = statuses(conn, [spec.name for spec in specs])
+        results = [
+            _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
+            for spec in specs
+        ]
+    if as_json:
+        print_json([{**asdict(each), "said": lines_of(each)} for each in results])
+    else:
+        print_lines(line for each in results for line in lines_of(each))
+
+
+def _with_versions(
+    conn: Connection, spec: Pipeline, state: Status, listed: int, *, alone: bool, everything: bool
+) -> Status:
+    from ratchet.operate.snapshot.staleness import LIMIT, staleness
+    from ratchet.operate.snapshot.versions import summaries
+
+    if not state.head:
+        return state
+    try:
+        _ = spec.code_hash
+    except RatchetError as error:
+        # A broken deployment is when the rest of the status is needed most.
+        print_lines([f"{spec.name}: not examined for older code: {error}"], err=True)
+        return state
+    offsets, limit = (partial(retained_offsets, spec), LIMIT) if alone else (None, _EXAMINED_IN_LIST)
+    newest = summaries(conn, spec, range(max(state.head - listed, 0) + 1, state.head + 1))
+    result = staleness(conn, spec, offsets, None if everything else limit)
+    return replace(state, staleness=result, transactions=tuple(newest.values()))

@@ -1,0 +1,230 @@
+"""Selects transactions by txid, date or staleness, and previews, queues or cancels their replay."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.errors import IllegalMove, NotRevisable
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
+from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import slices, transactions
+from ratchet.ledger.states import State
+from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import counted
+from ratchet.operate import replay
+from ratchet.operate.difference import Difference
+from ratchet.operate.replay import Asked, spans
+from ratchet.operate.snapshot.replay_limits import Offsets, ReplayLimits
+from ratchet.operate.snapshot.staleness import stale_transactions
+from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
+from ratchet.protocol import replays
+from ratchet.protocol.applied import voted
+from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.sinks.lookup import sinks_of
+from ratchet.spec.pipeline import Pipeline
+
+LISTED = 100
+KAFKA_UNCHECKED = "not checked: whether Kafka still has the records"
+
+
+@dataclass(frozen=True)
+class Selection:
+    """The transactions of a period, of a txid range, or all. `timezone` replaces the spec's in the output."""
+
+    period: Period | None = None
+    stale: bool = False
+    voided: bool = False
+    txids: range | None = None
+    timezone: str | None = None
+
+
+@dataclass(frozen=True)
+class ReplayPlan:
+    """The transactions that a replay would process, `txids`, of which `pending` are already queued.
+
+    `transactions` describes the first 100, and `rows` counts the current rows of all by sink. `problems` lists the
+    parts of the selection that cannot be replayed. `differences` is None unless Spark has computed the new rows.
+    """
+
+    pipeline: str
+    timezone: str
+    period: Period | None
+    code: str
+    at: datetime
+    stale: bool
+    txids: tuple[int, ...]
+    pending: tuple[int, ...]
+    transactions: tuple[Summary, ...]
+    rows: dict[str, int]
+    notes: tuple[str, ...]
+    problems: tuple[str, ...]
+    differences: tuple[Difference, ...] | None = None
+
+
+def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offsets | None = None) -> ReplayPlan:
+    """Preview a replay from the ledger. Raises NotRevisable if the period or txid range has no transactions."""
+    line, timezone = _line(conn, spec), selection.timezone or spec.timezone
+    candidates, notes, problems = _candidates(conn, spec, line, selection)
+    limits = ReplayLimits(conn, spec, line, offsets, allow_repairs=not selection.stale)
+    by_reason: dict[str | None, list[int]] = {}
+    for txid, reason in _examine(limits, candidates, stale=selection.stale):
+        by_reason.setdefault(reason, []).append(txid)
+    txids = by_reason.pop(None, [])
+    problems += [
+        f"{spans(some)} cannot be replayed, because {why}; the old rows remain" for why, some in by_reason.items()
+    ]
+    if txids and not limits.kafka_checked:
+        notes.append(KAFKA_UNCHECKED)
+    return ReplayPlan(
+        spec.name,
+        timezone,
+        selection.period,
+        spec.code_hash,
+        conn.execute(select(func.clock_timestamp())).scalar_one(),
+        selection.stale,
+        tuple(txids),
+        tuple(sorted(replays.queued(conn, spec.name, txids))),
+        tuple(summaries(conn, spec, txids[:LISTED]).values()),
+        _rows(conn, spec, txids),
+        tuple(notes),
+        tuple(problems),
+    )
+
+
+def describe(preview: ReplayPlan) -> list[str]:
+    name = preview.pipeline
+    lines = [f"{name}: period {preview.period.describe(preview.timezone)}"] if preview.period else []
+    if preview.txids:
+        lines.append(f"{name}: would replay {spans(preview.txids)} with code version {preview.code}")
+        lines += [f"  {describe_summary(each, preview.timezone)}" for each in preview.transactions]
+        if len(preview.txids) > LISTED:
+            lines.append(f"  and {counted(len(preview.txids) - LISTED, 'more transaction')}")
+        lines.append(f"{name}: rows now: {', '.join(f'{rows:,} in {sink}' for sink, rows in preview.rows.items())}")
+    else:
+        lines.append(f"{name}: nothing would be replayed")
+    if preview.pending:
+        lines.append(f"{name}: already queued: {spans(preview.pending)}")
+    return lines + replay.describe_gaps(name, preview.notes, preview.problems)
+
+
+def queue(
+    ledger: Ledger, spec: Pipeline, preview: ReplayPlan, reason: str, who: str, *, dry_run: bool = False
+) -> Asked:
+    """Queue a plan's transactions. The replay is incomplete if the result has `problems`."""
+    asked = replay.ask_each(ledger, spec, preview.txids, reason, who, voided=True, stale=preview.stale, dry_run=dry_run)
+    skipped = [f"{spans(txid for txid, _ in asked.left_out)} could not be queued"] if asked.left_out else []
+    problems = (*preview.problems, *skipped)
+    return replace(asked, period=preview.period, timezone=preview.timezone, notes=preview.notes, problems=problems)
+
+
+def cancel(
+    ledger: Ledger, spec: Pipeline, selection: Selection, reason: str, who: str, *, dry_run: bool = False
+) -> Asked:
+    """Cancel the selected replays that are queued, and dismiss those that were given up.
+
+    Raises IllegalMove if there are none.
+    """
+    timezone, period, problems = selection.timezone or spec.timezone, selection.period, list[str]()
+    with ledger.snapshot() as conn:
+        line = _line(conn, spec)
+        txids = [txid for txid in replay.cancellable(conn, spec.name) if txid in (selection.txids or [txid])]
+        if selection.stale:
+            txids = [txid for txid, each in summaries(conn, spec, txids).items() if each.stale]
+        if period:
+            overlap = overlapping(conn, spec, line, period)
+            if unknown := sorted(set(txids) & set(overlap.unknown)):
+                problems.append(_why_unknown(spec, unknown, " --cancel"))
+            txids = sorted(set(txids) & {*overlap.committed, *overlap.voided})
+    asked = replay.cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
+    if not (asked.txids or asked.dismissed or problems):
+        selected = period.describe(timezone) if period else "the selected transactions"
+        raise IllegalMove(
+            f"{spec.name}: no replay of {selected} is queued or given up. See `ratchet status {spec.name}`."
+        )
+    return replace(asked, period=period, timezone=timezone, problems=tuple(problems))
+
+
+def _line(conn: Connection, spec: Pipeline) -> Line:
+    if line := read_line(conn, spec.name):
+        return line
+    raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
+
+
+def _candidates(
+    conn: Connection, spec: Pipeline, line: Line, selection: Selection
+) -> tuple[Sequence[int], list[str], list[str]]:
+    """Return the selected txids in order, notes, and problems."""
+    if selection.period:
+        return _of_period(conn, spec, line, selection, selection.period)
+    if txids := selection.txids:
+        wanted, left_out = replay.revisable(conn, spec, line, txids[0], txids[-1], voided=selection.voided)
+        if selection.stale:
+            return txids, [], []
+        return wanted, [f"transaction {txid} is left out: {why}" for txid, why in left_out], []
+    notes = [f"not examined: transactions up to {line.pruned}, which are pruned"] if line.pruned else []
+    return range(line.pruned + 1, line.head + 1), notes, []
+
+
+def _of_period(
+    conn: Connection, spec: Pipeline, line: Line, selection: Selection, period: Period
+) -> tuple[Sequence[int], list[str], list[str]]:
+    overlap, notes, problems = overlapping(conn, spec, line, period), list[str](), list[str]()
+    undated = _undated_voids(conn, line, period)
+    if overlap == Overlap() and not undated:
+        raise NotRevisable(
+            f"{spec.name}: no committed transaction has records from "
+            f"{period.describe(selection.timezone or spec.timezone)}. Check the dates against "
+            f"`ratchet status {spec.name}`."
+        )
+    unknown = overlap.unknown
+    if selection.stale:
+        unknown = [txid for txid, each in summaries(conn, spec, unknown).items() if each.stale]
+    if overlap.pruned:
+        problems.append("pruned transactions may have records from this period, and their rows remain; start later")
+    if unknown:
+        problems.append(_why_unknown(spec, unknown))
+    if selection.voided:
+        problems += [_why_unknown(spec, undated, " --voided")] if undated else []
+        return sorted((*overlap.committed, *overlap.voided)), notes, problems
+    if voided := {*overlap.voided, *undated}:
+        (notes if overlap.committed else problems).append(f"left out as voided: {spans(voided)}")
+    return overlap.committed, notes, problems
+
+
+def _undated_voids(conn: Connection, line: Line, period: Period) -> list[int]:
+    """Return the voided transactions that may have records from the period. Accepted losses have no slices."""
+    c, s = transactions.c, slices.c
+    count = select(func.count()).where(s.pipeline == c.pipeline, s.txid == c.txid, s.epoch == c.epoch).scalar_subquery()
+    query = select(c.txid).where(c.pipeline == line.pipeline, c.state == State.VOIDED, c.txid <= line.head)
+    txids = conn.execute(query.where(c.txn_time >= period.start, count > 0)).scalars().all()
+    return sorted(set(txids) - time_ranges_of(conn, line.pipeline, txids).keys()) if txids else []
+
+
+def _why_unknown(spec: Pipeline, txids: Sequence[int], option: str = "") -> str:
+    return (
+        f"the time range of {spans(txids)} is unknown and may overlap this period; select by txid with "
+        f"`ratchet replay {spec.name} --from {txids[0]} --to {txids[-1]}{option} --reason …`"
+    )
+
+
+def _examine(limits: ReplayLimits, txids: Sequence[int], *, stale: bool) -> Iterator[tuple[int, str | None]]:
+    """Yield each transaction to replay, with the reason if that is impossible."""
+    if stale:
+        yield from ((span.first, span.why_not) for span in stale_transactions(limits, txids))
+        return
+    for batch in batches(txids):
+        reasons = limits.reasons(batch, summaries(limits.conn, limits.spec, batch))
+        yield from ((txid, reasons.get(txid)) for txid in batch)
+
+
+def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[str, int]:
+    wanted = set(txids)
+    return {
+        sink.name: sum(each.rows for each in voted(conn, spec.name, sink, txids[0], txids[-1]) if each.txid in wanted)
+        for sink in (sinks_of(spec) if txids else ())
+    }
