@@ -23,12 +23,13 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import direct_schemas, table_widths
+from ratchet.operate import direct_schemas, missing_history, table_widths
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import patiently
 from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.roles import Granted, check_owner, grant
+from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.follow import Open
 from ratchet.sinks import catalog, indexes, tables
 from ratchet.sinks.lookup import sinks_of
@@ -61,6 +62,8 @@ class Migrated:
     roles: tuple[Granted, ...]
     refused: tuple[Refused, ...] = ()
     dry_run: bool = False
+    incomplete: tuple[tuple[str, str], ...] = ()
+    """(pipeline, sink) for each new sink, or sink with new columns, that earlier transactions have not filled."""
 
     @property
     def indexes(self) -> list[tuple[str, str]]:
@@ -87,6 +90,11 @@ def lines_of(done: Migrated) -> list[str]:
     else:
         ledger = "up to date" if done.before == done.after else f"upgraded from {done.before} to {done.after}"
     said = [f"ledger: {ledger}", *map(str, done.sinks), *map(str, done.roles)]
+    said += [
+        f"{pipeline}: {sink}: earlier transactions have not filled what was added; after deploying the spec, run "
+        f"`{stale_command(pipeline)}`"
+        for pipeline, sink in done.incomplete
+    ]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
@@ -166,6 +174,7 @@ def _migrate(
         _upgrade(conn, before, who, say)
     made: list[Made] = []
     refused: list[Refused] = []
+    incomplete: list[tuple[str, str]] = []
     for spec in specs:
         try:
             if spec.name in too_wide:
@@ -173,7 +182,9 @@ def _migrate(
             with conn.begin_nested():
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)
+                changes, sinks = missing_history.additions(conn, spec, changes)
             made += changes
+            incomplete += [(spec.name, sink) for sink in sinks]
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:
             # Statements about names are the driver's own, and so is what they say.
             cause = getattr(error, "orig", None) or error
@@ -187,7 +198,7 @@ def _migrate(
     for pipeline, table in format1_sinks.pending(conn):
         say(f"{pipeline}: {table} stays readable in format 1 until you migrate a spec that declares it")
     granted = grant(conn, specs, pipeline_role, reader_role)
-    return Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
+    return Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused), incomplete=tuple(incomplete))
 
 
 def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:
