@@ -129,19 +129,16 @@ def replay(
 def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
     """Read the time ranges that the ledger lacks. Those that stay unknown make the replay incomplete."""
     from ratchet.ledger.transactions import read_line
+    from ratchet.operate.time_scan import scan
     from ratchet.protocol.time_ranges import overlapping
 
-    with ledger.snapshot() as conn:
-        line = read_line(conn, spec.name)
-        if line is None or not overlapping(conn, spec, line, period).unknown:
-            return
-    from ratchet.operate.time_scan import scan
-
-    with progress(f"{spec.name}: reading timestamps") as reporter:
-        try:
-            scan(ledger, spec, kafka_properties(), period, reporter.at)
-        except RatchetError as error:
-            reporter.say(f"{spec.name}: could not read the timestamps of older transactions: {error}")
+    try:
+        with progress(f"{spec.name}: reading timestamps") as reporter:
+            scan(ledger, spec, kafka_properties(), period, reporter.say)
+    except RatchetError as error:
+        with ledger.snapshot() as conn:
+            if (line := read_line(conn, spec.name)) and overlapping(conn, spec, line, period).unknown:
+                print_lines([f"{spec.name}: could not read the timestamps of older transactions: {error}"], err=True)
 
 
 def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) -> Asked:

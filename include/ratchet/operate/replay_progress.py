@@ -15,7 +15,7 @@ from ratchet.operate.replay import spans
 from ratchet.operate.requests.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.operate.snapshot.words import destination_of, halt_of, unattended_of
+from ratchet.operate.snapshot.words import destination_of, unattended_of
 from ratchet.protocol import replays
 from ratchet.protocol.halt import why_refused
 from ratchet.spec.pipeline import Pipeline
@@ -52,7 +52,7 @@ def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: date
     pending |= {row.txid for row in replays.running(conn, spec.name, remaining) if row.releases is None}
     status = statuses(conn, [spec.name])[spec.name]
     problems = _failures(status, set(remaining) - pending, spec.code_hash)
-    blockers = [halt] if pending and (halt := halt_of(status)) else []
+    blockers: list[str] = []
     undelivered: list[str] = []
     c = schema.steps.c
     last = (
