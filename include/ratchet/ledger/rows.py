@@ -241,6 +241,7 @@ class DestinationRow(_Row):
     direct: bool = False
     publishing: int | None = None
     cleanup_error: str | None = None
+    gap_step: int | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:

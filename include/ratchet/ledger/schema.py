@@ -445,6 +445,7 @@ destinations = Table(
     ),
     Column("publishing", BigInteger, comment="the last step whose publication may have begun"),
     Column("cleanup_error", Text, comment="why obsolete staged data could not be removed"),
+    Column("gap_step", BigInteger, comment="the last step that it may have missed; null if it was rebuilt since"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )
@@ -552,6 +553,9 @@ exchanged = Table(
     Column("txid", BigInteger, nullable=False),
     Column("revision", Integer, nullable=False, comment="which has taken the rows away"),
     Column("key", ARRAY(Text), nullable=False, comment="the texts of the key's columns, in their order"),
+    Column(
+        "changed", Boolean, comment="true for a key whose row the revision changed; null for a key of the old delta"
+    ),
     Index("exchanged_of_tables", "pipeline", "schema", "name", "txid", "revision"),
     comment="keys of rows that a revision has taken away, for destinations; as long as deltas can be told apart",
 )

@@ -7,8 +7,23 @@ from sqlalchemy.dialects.postgresql import ARRAY, JSONB
 revision = "0008_backfills"
 down_revision = "0007_destination_checks"
 
+# Earlier releases did not record where a gap ended, so it extends to the destination's current position.
+_GAPS = """
+update ratchet.destinations d set gap_step = step where since > 0 and (
+    select starts_with(detail ->> 'why', 'anew') from ratchet.events e
+    where e.pipeline = d.pipeline and e.txid >= d.since and move = 'attach'
+        and detail ->> 'destination' = d.destination and detail ->> 'why' ~ '^(anew|from here)'
+    order by id desc limit 1
+) is not true
+"""
+
 
 def upgrade() -> None:
+    changed = "true for a key whose row the revision changed; null for a key of the old delta"
+    op.add_column("exchanged", Column("changed", Boolean, comment=changed), schema="ratchet")
+    gap = "the last step that it may have missed; null if it was rebuilt since"
+    op.add_column("destinations", Column("gap_step", BigInteger, comment=gap), schema="ratchet")
+    op.execute(_GAPS)
     for name in ("earliest", "latest"):
         column = Column(name, DateTime(timezone=True), comment=f"the {name} Kafka timestamp of its records")
         op.add_column("slices", column, schema="ratchet")
