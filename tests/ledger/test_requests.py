@@ -14,6 +14,7 @@ from ratchet.operate import destinations, erase, pauses, replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.protocol.begun import Begun
+from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.testing import Record, Sandbox
@@ -43,12 +44,12 @@ class Runs(Sandbox):
         runner.submit(runner.plan_period(Period(day(number), day(number + 1)), since, load=True), "a test")
         return runner
 
-    def work(self, runner):
-        def process(begun):
-            if isinstance(work := take_try(self._ledger, self.spec, begun.claim, 0), SliceWork):
-                process_slice(self._ledger, self.spec, work, partial(self._job, work))
+    def process(self, begun):
+        if isinstance(work := take_try(self._ledger, self.spec, begun.claim, 0), SliceWork):
+            process_slice(self._ledger, self.spec, work, partial(self._job, work))
 
-        return runner.work(process, self._open)
+    def work(self, runner, attempt=1):
+        return runner.work(self.process, self._open, attempt)
 
     def settle(self, runner):
         outcome = finish(self._ledger, runner.spec, runner.run, runner.request())
@@ -133,6 +134,24 @@ def test_incomplete_backfill_fails(loaded, tmp_path, cause):
             box.commit()
     succeeded, summary = box.complete(runner)
     assert not succeeded and cause in summary, summary
+
+
+def test_transaction_prepared_before_the_request_is_replayed(loaded):
+    box = loaded([1])
+    box._records += records(2)
+    box.process(live := box.runner("live").begin())
+    runner = box.backfill(2)
+    assert box.work(runner).run_id == "live"
+    commit(box._ledger, box.spec, live.claim)
+    assert box.complete(runner)[0] and box.replayed() == [2]
+
+
+def test_later_try_fences_an_earlier_one(loaded):
+    box = loaded([1], [1])
+    runner = box.backfill(1)
+    with pytest.raises(Fenced, match="try 2"):
+        runner.work(lambda begun: (box.work(runner, attempt=2), box.process(begun)), box._open)
+    assert box.settle(runner)[0] and box.replayed() == [1, 2]
 
 
 def test_unknown_time_range_fails(loaded):

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from time import monotonic
 from typing import Any
 
-from airflow.sdk.exceptions import AirflowFailException
+from airflow.sdk.exceptions import AirflowFailException, TaskDeferred
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.outlets import tell
 from ratchet.airflow.run import run_of, summarize, withheld
+from ratchet.airflow.started import waiting_slices
 from ratchet.airflow.trigger import ClaimTrigger
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger import requests
@@ -27,6 +29,8 @@ from ratchet.protocol.follow import follow
 from ratchet.spec.pipeline import Pipeline
 
 RECHECK_SECONDS = 60
+SLOT_SECONDS = 30
+"""After this long, a task gives up its worker slot between transactions if other slices are waiting."""
 
 
 def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
@@ -40,7 +44,7 @@ def work(
     """Do as much of the request as possible, and return the trigger to defer on if another run holds the rest."""
     from ratchet.source.kafka import Kafka
 
-    log = get_logger()
+    log, started, attempt = get_logger(), monotonic(), context["ti"].try_number
 
     def process(begun: Begun) -> None:
         with about(begun.claim):
@@ -48,14 +52,21 @@ def work(
             for part in begun.slices:
                 process_slice(begun.claim, part.number, part.name)
 
+    def share_slot() -> None:
+        if monotonic() - started > SLOT_SECONDS and waiting_slices(spec.name):
+            log.info("Other tasks are waiting for a worker slot, so this task continues after them.")
+            # There is no transaction 0, so the trigger fires at once.
+            raise TaskDeferred(trigger=ClaimTrigger(spec.ledger, spec.name, 0, 0, 0, 1), method_name="execute")
+
     kafka = connections.kafka_properties(spec.kafka)
     try:
         with withheld(spec), Kafka(kafka) as brokers:
-            blocker = runner_of(context, ledger, spec, brokers, kafka).work(process, connections.opener(spec))
+            runner = runner_of(context, ledger, spec, brokers, kafka)
+            blocker = runner.work(process, connections.opener(spec), attempt, share_slot)
     except RatchetError as error:
-        will_retry = isinstance(error, WORTH_ANOTHER_TRY) and context["ti"].try_number <= context["ti"].max_tries
+        will_retry = isinstance(error, WORTH_ANOTHER_TRY) and attempt <= context["ti"].max_tries
         request = None if will_retry else request_of(context, ledger, spec)
-        if request is None:
+        if request is None or request.attempt > attempt:
             raise
         failure = f"{clause(error)} ({error.code})."
         with ledger.begin() as conn:

@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 
 START = datetime(2025, 1, 1, tzinfo=UTC)
 """Where a DAG starts: fixed, as Airflow asks for a date; with catchup off it means nothing."""
-_ENDED = ("success", "failed")
+_INACTIVE = ("success", "failed", "queued")
+"""A queued run with a claim was cleared, and may need the slot of a run that waits for that claim."""
 
 
 def run_of(context: Any) -> Run:
@@ -32,7 +33,7 @@ def run_of(context: Any) -> Run:
 
 
 def activity(task_instance: Any) -> IsActive:
-    """A function that asks Airflow whether a run is queued or running; only a clear no counts as no."""
+    """A function that asks Airflow whether a run is running; only a clear no counts as no."""
 
     def is_active(dag_id: str, run_id: str) -> bool:
         try:
@@ -42,7 +43,7 @@ def activity(task_instance: Any) -> IsActive:
                 return False
             get_logger().warning(f"run {run_id} counts as active: Airflow does not say what became of it")
             return True
-        return str(getattr(state, "value", state)) not in _ENDED
+        return str(getattr(state, "value", state)) not in _INACTIVE
 
     return is_active
 

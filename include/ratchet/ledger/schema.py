@@ -495,6 +495,7 @@ requests = Table(
     Column("notes", ARRAY(Text), nullable=False),
     Column("failure", Text, comment="why the request cannot succeed"),
     Column("serial", Boolean, nullable=False, comment="whether one task processes all of it"),
+    Column("attempt", Integer, nullable=False, comment="the latest try of that task, which fences earlier ones"),
     Column("ended_at", DateTime(timezone=True)),
     comment="the replays and loads that a DAG run must finish before it succeeds",
 )

@@ -112,11 +112,12 @@ def note_planned(conn: Connection, line: Line, request: Request) -> Request:
     if request.unplanned is None:
         return request
     ends = {int(partition): offset for partition, offset in request.unplanned.items()}
-    planned = course_of(conn, line).previous
-    if any(planned.get(partition, 0) < offset for partition, offset in ends.items()):
+    course = course_of(conn, line)
+    # While another source waits, Kafka's offsets may be those of a different log.
+    if course.until is not None or any(course.previous.get(partition, 0) < end for partition, end in ends.items()):
         return request
     last = taken_by(conn, line, ends) or (0 if line.source == sources.FIRST else line.last_txid)
-    return requests.change(conn, request, unplanned=None, until_txid=last)
+    return requests.change(conn, request, unplanned=None, until_txid=max(last, request.until_txid))
 
 
 def _full(spec: Pipeline, line: Line) -> Skipped:

@@ -25,7 +25,7 @@ from ratchet.ledger.requests import Request
 from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
-from ratchet.ledger.work import Claim, Run, clause, utc
+from ratchet.ledger.work import Claim, Run, clause, counted, utc
 from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sizing, sources, tombstones
 from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen, load_for, note_planned
 from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
@@ -227,7 +227,7 @@ def _for_request(
     request = requests.of_run(conn, spec.name, run)
     held = [row for row in claims.held_by(conn, spec.name, run) if not (row.revision and row.halted_at)]
     if request is None or request.ended_at or any(row.clear_number > run.clear_number for row in held):
-        raise Fenced(f"{spec.name}: run {run.run_id} has ended or was cleared, so this attempt is obsolete")
+        raise Fenced(f"{spec.name}: run {run.run_id} has already ended or was cleared. Clear it to repeat its work.")
     request = note_planned(conn, line, request)
     for row in held:
         if row.clear_number < run.clear_number:
@@ -294,9 +294,8 @@ def _is_requested(conn: Connection, revision: Transaction) -> bool:
 
 def _waits(conn: Connection, line: Line, txid: int) -> Skipped:
     """The revision of a cleared run waits for the one that is going on."""
-    said = f"{replays.waiting(conn, line.pipeline)} wait, one at a time is worked on, live transactions go first"
-    why = f"{line.pipeline}: a revision of transaction {txid} is asked for; {said}; a later run does it"
-    return Skipped(Skip.REPLAY_WAITS, f"{why}, and until then the old result stays")
+    queue = counted(replays.waiting(conn, line.pipeline), "replay is", "replays are")
+    return Skipped(Skip.REPLAY_WAITS, f"{line.pipeline}: queued a replay of transaction {txid}; {queue} waiting")
 
 
 def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Binding) -> Begun | Skipped:

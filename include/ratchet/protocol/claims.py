@@ -29,7 +29,7 @@ from ratchet.protocol.tombstones import Term
 from ratchet.spec.pipeline import Pipeline
 
 IsActive = Callable[[str, str], bool]
-"""(dag_id, run_id) → whether Airflow still has the run queued or running."""
+"""(dag_id, run_id) → whether Airflow still has the run running."""
 
 
 def claim_of(ledger: Ledger, run: Run) -> Claim:

@@ -1,4 +1,4 @@
-"""Replays: revisions that are asked for and wait, so that one at a time is worked on beside the live transactions."""
+"""The queue of replays and releases that are requested but not yet begun."""
 
 from __future__ import annotations
 

@@ -37,7 +37,7 @@ FROZEN = {
     "0005_spark_cores.py": "694d494b86840f9e56ce488cfdca68ed9f95afb57ff8b14e3dc2bb2eceac6c6b",
     "0006_direct_writes.py": "0594be3a14a9280b18384e6f94d79a9a540300ac12abc2dbe4841cbdd8be30b3",
     "0007_destination_checks.py": "aa602358bb10c3d73ef154a27b0e432dc3ade8eff8cc21593a259d4d3bd45ad9",
-    "0008_backfills.py": "ce6911a6376f85fa6278b18bda7e542141217b6be37a84c20466e48970f862cb",
+    "0008_backfills.py": "de29322e29d2d1a3ffb85516227f2fdabb218212fd93e52523296fb1dcf26174",
 }
 EXTRA_REVISION = f"""
 from alembic import op

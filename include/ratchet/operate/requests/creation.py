@@ -40,7 +40,8 @@ def for_period(
     line = read_line(conn, spec.name)
     overlap = overlapping(conn, spec, line, period) if line else Overlap()
     txids, notes = set(overlap.committed), list[str]()
-    if load is None and overlap == Overlap():
+    prepared = _last_prepared(conn, line, period) if line else 0
+    if load is None and overlap == Overlap() and not prepared:
         raise NotRevisable(
             f"{spec.name}: no committed transaction has records from {period.describe(spec.timezone)}. Check the "
             f"dates against `ratchet status {spec.name}`."
@@ -59,6 +60,7 @@ def for_period(
         period_start=period.start,
         period_end=period.end,
         unplanned=None if load is None else {str(partition): offset for partition, offset in load.items()},
+        until_txid=prepared,
         notes=notes,
         failure=_why_incomplete(spec, overlap),
     )
@@ -79,7 +81,9 @@ def for_clear(conn: Connection, spec: Pipeline, run: Run) -> Request | None:
 def for_queue(conn: Connection, spec: Pipeline, run: Run, claim: Claim) -> Request | None:
     """Batch a small replay with those queued behind it, because a DAG run costs more than such a replay."""
     first = read_transaction(conn, spec.name, claim.txid, claim.revision)
-    if first.releases is not None:
+    # A timeout that the user chose for one transaction would cut a batch short.
+    has_timeout = spec.airflow.given.get("dagrun_timeout") or spec.airflow.default_args.given.get("execution_timeout")
+    if first.releases is not None or has_timeout:
         return None
     r, t = schema.replays.c, schema.transactions.c
     query = (
@@ -112,6 +116,32 @@ def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: s
             replays.ask(conn, spec, needed, str(run), reason)
     with ledger.begin() as conn:
         requests.store(conn, request)
+
+
+def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
+    """Add the period's transactions that began before the request but committed after it, and return if any did."""
+    if request.period is None or request.since is None:
+        return False
+    with ledger.begin() as conn:
+        line = lock_pipeline(conn, spec.name)
+        if line is None:
+            return False
+        later = sorted(set(overlapping(conn, spec, line, request.period, request.head).committed) - set(request.txids))
+        settled = up_to_date(conn, spec, later, request.since) | _current_and_final(
+            conn, spec, line, later, request.since
+        )
+        if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
+            reason = "it was processed before its period was requested"
+            replays.ask(conn, spec, _needed(conn, spec, line, added, request.since), str(run), reason)
+            requests.change(conn, request, txids=sorted([*request.txids, *added]))
+    return bool(added)
+
+
+def _last_prepared(conn: Connection, line: Line, period: Period) -> int:
+    """Return the last uncommitted transaction that is known to have records from the period, or 0."""
+    c = schema.time_ranges.c
+    overlaps = c.pipeline == line.pipeline, c.txid > line.head, c.earliest < period.end, c.latest >= period.start
+    return conn.execute(select(func.max(c.txid)).where(*overlaps)).scalar() or 0
 
 
 def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], since: datetime | None) -> list[int]:

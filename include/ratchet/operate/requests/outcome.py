@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from sqlalchemy import Connection, func, or_, select
+from sqlalchemy import Connection, exists, func, or_, select
 
 from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request, among
-from ratchet.ledger.schema import transactions
+from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause
@@ -74,7 +74,7 @@ def own_commits(conn: Connection, request: Request) -> list[tuple[int, int]]:
         or_(among(c.txid, request.txids), c.txid > request.head),
         c.txid >= min([*request.txids, request.head]),
         c.run_id == request.run_id,
-        c.clear_number == request.clear_number,
+        c.committed_at >= request.since if request.since else c.clear_number == request.clear_number,
         c.state == State.COMMITTED,
     )
     return [(txid, revision) for txid, revision in conn.execute(query)]
@@ -94,10 +94,20 @@ def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
         changes = ", ".join(f"{name} {before[name]:,} → {rows:,}" for name, rows in after.items())
         lines.append(f"Rows before and after: {changes}.")
     line = read_line(conn, spec.name)
-    loaded = range(request.head + 1, min(request.until_txid, line.head if line else 0) + 1)
+    c, last = transactions.c, min(request.until_txid, line.head if line else 0)
+    originals = select(c.txid).where(c.pipeline == spec.name, c.revision == 0).order_by(c.txid)
+    new = c.txid.between(request.head + 1, last)
+    loaded = conn.execute(originals.where(new, c.state == State.COMMITTED)).scalars().all()
+    voided: Sequence[int] = ()
+    if request.period_start:
+        has_range = exists().where(time_ranges.c.pipeline == c.pipeline, time_ranges.c.txid == c.txid)
+        may_overlap = new | (~has_range & (c.txn_time >= request.period_start))
+        voided = conn.execute(originals.where(may_overlap, c.state == State.VOIDED)).scalars().all()
+    if voided:
+        lines.append(f"Voided or accepted as lost, and possibly from this period: {spans(voided)}.")
     if loaded and request.kind == "backfill":
         lines.append(f"Loaded {spans(loaded)}. New rows: {_listed(_rows(conn, spec, loaded))}.")
-    elif not request.txids and not request.failure and not request.notes:
+    elif not (request.txids or request.failure or request.notes or voided):
         lines.append("No transaction has records from this period.")
     return lines
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from itertools import islice
 
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, and_, func, select, true
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import schema, steps
@@ -52,7 +52,7 @@ def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: da
     """
     c = transactions.c
     query = (
-        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at, c.committed_at)
+        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at)
         .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
         .order_by(c.revision)
     )
@@ -62,7 +62,7 @@ def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: da
         txid
         for txid, row in newest.items()
         if row.code_hash == code and row.decoder_version >= decoder
-        if since is None or (row.opened_at if row.revision else row.committed_at) >= since
+        if since is None or row.opened_at >= since
     }
 
 
@@ -114,7 +114,7 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or 'clear this whole run to load them')}."
     if request.period:
         later = overlapping(conn, spec, line, request.period, after=request.head).committed
-        if stale := set(later) - up_to_date(conn, spec, later, None):
+        if stale := set(later) - set(request.txids) - up_to_date(conn, spec, later, None):
             yield f"Another code version loaded {spans(stale)} meanwhile. Finish the deployment and clear this run."
     yield from _undelivered(conn, spec, request)
 
@@ -148,9 +148,16 @@ def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, 
 
 
 def _undelivered(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str]:
-    c = schema.steps.c
-    wanted = among(c.txid, [*request.txids, request.until_txid])
-    last = conn.execute(select(func.max(c.step)).where(c.pipeline == spec.name, wanted)).scalar() or 0
+    s, t = schema.steps.c, transactions.c
+    # The first commit that satisfies the request counts. A later one may still be on its way.
+    commits = select(func.min(s.step)).join(
+        transactions, and_(t.pipeline == s.pipeline, t.txid == s.txid, t.revision == s.revision)
+    )
+    replayed = among(s.txid, request.txids) & (t.code_hash == spec.code_hash) & t.releases.is_(None)
+    replayed &= t.opened_at >= request.since if request.since else true()
+    commits = commits.where(s.pipeline == spec.name).group_by(s.txid)
+    loaded = s.txid.between(request.head + 1, request.until_txid)
+    last = max((step for each in (replayed, loaded) for step in conn.execute(commits.where(each)).scalars()), default=0)
     declared = {each.address for sink in spec.sinks for each in sink.destinations}
     for each in steps.destinations_of(conn, spec.name):
         if each.step >= last or each.destination not in declared:

@@ -11,8 +11,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 
-from ratchet.errors import Fenced
-from ratchet.ledger import migrations, requests
+from sqlalchemy import func
+
+from ratchet.errors import Fenced, IllegalMove
+from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import Request
@@ -35,6 +37,7 @@ from ratchet.sinks import layout
 from ratchet.source.offsets import KnownLogs
 from ratchet.spec.pipeline import Pipeline
 
+_MAX_IDLE_ROUNDS = 20
 _LEFT_TO_OTHERS = (Skip.ADOPTED, Skip.COMMITTED_BY_ANOTHER, Skip.REPLAY_WAITS, Skip.COMMITTED_BEFORE)
 
 
@@ -81,28 +84,51 @@ class Runner:
             request = requests.change(conn, request, serial=not is_alone)
         return begun if is_alone else request
 
-    def work(self, process: Callable[[Begun], None], opens: Open) -> Transaction | None:
-        """Process and commit the request's transactions in turn.
+    def work(
+        self,
+        process: Callable[[Begun], None],
+        opens: Open,
+        attempt: int = 1,
+        between: Callable[[], None] = lambda: None,
+    ) -> Transaction | None:
+        """Process and commit the request's transactions in turn, and call `between` after each.
 
         Returns another run's transaction to wait for before calling again, or None if nothing more can be done.
+
+        Raises:
+            Fenced: The run has ended, or a later `attempt` of the same task has started.
         """
         request = self._stored()
-        while True:
+        with self.ledger.begin() as conn:
+            requests.change(conn, request, attempt=func.greatest(schema.requests.c.attempt, attempt))
+        idle_rounds = 0
+        while idle_rounds < _MAX_IDLE_ROUNDS:
+            idle_rounds += 1
+            if (request := self._stored()).attempt != attempt:
+                raise Fenced(f"{self.spec.name}: try {request.attempt} of this task has taken over")
             begun = self._claim_next(request)
             if isinstance(begun, Begun):
-                process(begun)
-                self._commit(request, begun.claim, opens)
+                try:
+                    process(begun)
+                    self._commit(request, begun.claim, opens)
+                except Fenced as error:
+                    # An overlapping try of this task shares its claims.
+                    get_logger().warning(str(error))
+                    continue
+                idle_rounds = 0
+                between()
                 continue
             request = self._stored()
             with self.ledger.snapshot() as conn:
                 progress = progress_of(conn, self.spec, request)
-            if not progress.has_work:
-                return None
             blocker = progress.blocker
+            if not progress.has_work and not creation.extend(self.ledger, self.spec, self.run, request):
+                return None
             if blocker and blocker.state == State.VOIDED:
                 move_on(self.ledger, self.spec)
             elif blocker and blocker.run_id != self.run.run_id:
                 return blocker
+        raise IllegalMove(f"{self.spec.name}: the run makes no progress. Check `ratchet status`, and clear the run.")
 
     def _begin(
         self,
@@ -130,8 +156,9 @@ class Runner:
         return self._begin(request.period_end if request.kind == "backfill" else None, for_request=True)
 
     def _stored(self) -> Request:
-        if request := self.request():
-            return request
+        with self.ledger.begin() as conn:
+            if request := requests.of_run(conn, self.spec.name, self.run):
+                return request
         raise Fenced(f"{self.spec.name}: the ledger has no request of run {self.run}. Clear the whole run.")
 
     def _ends(self, period: Period) -> dict[int, int]:
@@ -173,6 +200,12 @@ class Runner:
             progress = progress_of(conn, self.spec, request)
             binding = claims.binding_of(conn, self.run)
             is_queued = bool(replays.queued(conn, self.spec.name, progress.pending))
+            # A load that began before the request has to be replayed after its commit.
+            load = (
+                read_transaction(conn, self.spec.name, request.head + 1) if request.until_txid > request.head else None
+            )
+        if load and request.since and load.opened_at < request.since:
+            return False
         if binding is None or binding.token != claim or is_queued:
             return False
         if claim.revision:
