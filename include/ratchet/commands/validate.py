@@ -11,7 +11,7 @@ from rich.text import Text
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
-from ratchet.operate.spec_warnings import warnings_of
+from ratchet.operate.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
 from ratchet.spec.diagnosis import diagnose
 from ratchet.spec.loading import none_found, read_specs
@@ -36,7 +36,7 @@ def validate_specs() -> None:
         kind = kind_of(spec)
         transform = f"{spec.transform} over {kind}" if isinstance(spec.transform, str) else str(kind)
         typer.echo(f"{spec.name}: {spec.source.title} → {transform} → {', '.join(s.name for s in spec.sinks)}")
-        for warning in warnings_of(spec):
+        for warning in (*warnings_of(spec), *changelog_warnings(spec, specs.values())):
             typer.echo(f"warning: {warning}", err=True)
     if errors:
         print_lines((Text.assemble((f"error {each.code}:", "red"), f" {each}") for each in errors[:-1]), err=True)

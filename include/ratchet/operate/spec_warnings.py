@@ -2,13 +2,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+from ratchet.destinations.kafka.config import KafkaTopicConfig
 from ratchet.formats.debezium import Debezium
+from ratchet.sinks.accumulate import Accumulate
+from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
 
 FEW_RECORDS = 1_000
+
+
+def changelog_warnings(spec: Pipeline, project: Iterable[Pipeline]) -> Iterator[str]:
+    """Yield a message for each sink that sums or counts the records of a keyed sink's topic.
+
+    Topics are matched by name, because different connections can lead to the same cluster.
+    """
+    totals = [sink for sink in spec.sinks if isinstance(sink, Accumulate) and (sink.sum or sink.count)]
+    changelogs = [
+        (other, sink, destination.name)
+        for other in project
+        for sink in other.sinks
+        if isinstance(sink, Keyed)
+        for destination in sink.destinations
+        if isinstance(destination, KafkaTopicConfig) and spec.source.wants(destination.name)
+    ]
+    for total in totals:
+        for other, sink, topic in changelogs:
+            cause = "is updated" if sink.updates_keys else "a replay or release corrects"
+            yield (
+                f"{spec.name}: sink {total.name!r} adds up topic {topic!r}, the changelog of sink {sink.name!r} in "
+                f"pipeline {other.name}, so every row that {cause} is counted again. Aggregate {sink.name!r} in a SQL "
+                "view instead, or load the topic into an Upsert and aggregate that."
+            )
 
 
 def warnings_of(spec: Pipeline) -> Iterator[str]:
