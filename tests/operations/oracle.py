@@ -70,6 +70,8 @@ class Change:
     replaces: bool
     rows: list[Row]
     keys: set[object] | None
+    changed: set[object] | None = None
+    """The keys whose rows differ, for a revision that need not send the others."""
 
 
 @dataclass
@@ -81,6 +83,8 @@ class Link:
     revisable: bool
     attached: bool = True
     skipped: set[Row] = field(default_factory=set)
+    gap: tuple[int, int] = (0, 0)
+    """The last commit sequence number and txid that it may have missed."""
 
 
 @dataclass
@@ -153,7 +157,16 @@ class Oracle:
 
     def link(self, store: str, sink: str, revisable: bool) -> None:
         self.db.links[store] = Link(sink, len(self.db.log), revisable or self.db.sinks[sink].kind in KEYED)
+        self.db.links[store].gap = self._position()
         self.stores.setdefault(store, Store(len(self.db.log)))
+
+    def _position(self) -> tuple[int, int]:
+        return len(self.db.log), min(self.unfinished(), default=len(self.db.plans) + 1) - 1
+
+    def _lacks(self, link: Link, txid: int, step: int) -> bool:
+        """Whether a destination missed a transaction, and no replay up to `step` has sent it."""
+        sent = [changes[link.sink] for changes in self.db.log[link.gap[0] : step] if link.sink in changes]
+        return txid <= link.gap[1] and not any(change.replaces and change.txid == txid for change in sent)
 
     def plan(self) -> None:
         self.db.plans[len(self.db.plans) + 1] = self.unplanned()
@@ -209,7 +222,7 @@ class Oracle:
         rows = [row._replace(txid=txid) for row in records.values() if row]
         self._audit(-1)
         replaces = revision > 0 and not is_release
-        changes = {name: self._apply(name, txid, replaces, rows) for name in self.declared_sinks()}
+        changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in self.declared_sinks()}
         self._audit(+1)
         if db.links:
             db.log.append(changes)
@@ -218,15 +231,18 @@ class Oracle:
         for row in self.db.sinks[AUDITED].rows() if self.db.committer else ():
             self.db.balances[row.city] += sign * row.amount
 
-    def _apply(self, name: str, txid: int, replaces: bool, rows: list[Row]) -> Change:
+    def _apply(self, name: str, txid: int, replaces: bool, rows: list[Row], is_release: bool = False) -> Change:
         sink = self.db.sinks[name]
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
+        before, same_columns = set(sink.rows()), sink.txids.get(txid, sink.has_note) == sink.has_note
         sink.txids[txid] = sink.has_note
         sink.inputs = [row for row in sink.inputs if row not in old] + new
         if sink.kind in KEYED:
             keys = set(map(sink.key, old + new))
-            return Change(txid, False, [row for row in sink.rows() if sink.key(row) in keys], keys)
+            is_partial = is_release or (replaces and same_columns)
+            changed = set(map(sink.key, before ^ set(sink.rows()))) if is_partial else None
+            return Change(txid, replaces, [row for row in sink.rows() if sink.key(row) in keys], keys, changed)
         for changes in self.db.log:
             if replaces and name in changes and changes[name].txid == txid:
                 # A destination that is behind never receives the replaced rows.
@@ -240,9 +256,14 @@ class Oracle:
             return
         assert not store.diverged, f"{name} received a delivery although it has commits of another ledger"
         due = [changes[link.sink] for changes in self.db.log[store.step : step] if link.sink in changes]
+        whole = {c.txid for c in due if c.changed is None or self._lacks(link, c.txid, store.step)}
         for change in due:
+            if change.txid not in whole:
+                store.rows = [row for row in store.rows if sink.key(row) not in change.changed]
+                store.rows += [r for r in change.rows if sink.key(r) in change.changed and r not in link.skipped]
+                continue
             # A First does not send rows that are older than every transaction of the delivery.
-            omitted = [row for row in change.rows if sink.kind == "First" and all(row.txid < c.txid for c in due)]
+            omitted = [row for row in change.rows if sink.kind == "First" and row.txid < min(whole)]
             if change.keys is not None:
                 keys = change.keys.difference(map(sink.key, omitted))
                 store.rows = [row for row in store.rows if sink.key(row) not in keys]
@@ -260,6 +281,7 @@ class Oracle:
             foreign = [row for row in store.rows if row.txid is None]
             store.rows = foreign + [row for row in self.sink_of(name).rows() if row not in link.skipped]
             store.unaudited = False
+        link.gap = (0, 0) if rebuild else self._position()
         link.step = store.step = len(self.db.log)
         store.diverged, store.reused = False, set()
 

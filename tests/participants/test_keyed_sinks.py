@@ -134,7 +134,7 @@ def test_destinations_get_only_changed_winners(sandbox, tmp_path):
     box.commit(events(("c", 7)))
     assert delivered() == []
     box.replay(2, events(("a", 8), ("b", 9), ("e", 10), ("late", 6)))
-    assert delivered() == [("c", 7, 3), ("d", None, None), ("e", 10, 2), ("late", 6, 2)]
+    assert delivered() == [("c", 7, 3), ("d", None, None), ("e", 10, 2)]
     box.deploy(spec("bigint"))
     box.release(1)
     assert delivered() == [("late", 2**40, 1)] and box.verify() == []

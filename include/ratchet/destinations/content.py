@@ -233,6 +233,7 @@ class Puts(Content):
 
     delta: Relation
     txids: tuple[int, ...]
+    """The transactions of which every touched key is sent."""
     writers: tuple[int, ...]
     """The writers whose deltas count for these transactions."""
     pipeline: str
@@ -240,35 +241,55 @@ class Puts(Content):
     """The range of steps, exclusive at the start and inclusive at the end."""
     since: int = field(default=0, kw_only=True)
     """Rows of transactions before this one are omitted, because the steps had only duplicates of their keys."""
+    revised: tuple[int, ...] = field(default=(), kw_only=True)
+    """The transactions of which only the keys that their revisions changed are sent, regardless of `since`."""
+    skipped_deletions: tuple[str, ...] = field(default=(), kw_only=True)
+    """The identities of keys whose deletion the destination missed. A revision that touches one offers it again."""
 
     @property
-    def _replaced_keys(self) -> sql.Composed:
-        """A SELECT for the keys of deltas that revisions in these steps have replaced."""
+    def _key_names(self) -> sql.Composed:
+        return sql.SQL(", ").join(sql.Identifier(column.name) for column in self.key)
+
+    def _logged_keys(self, txids: Sequence[int]) -> sql.Composed:
+        """A SELECT for the keys that these steps' revisions of the transactions have logged."""
         key_parts = [
             sql.SQL("(key)[{}]::{}").format(number, sql.SQL(_type_of(column)))
             for number, column in enumerate(self.key, 1)
         ]
         return sql.SQL(
             "select {} from ratchet.exchanged join ratchet.steps using (pipeline, txid, revision) where pipeline = {} "
-            "and schema = {} and name = {} and step > {} and step <= {}"
-        ).format(sql.SQL(", ").join(key_parts), self.pipeline, *self.relation, *self.steps)
+            "and schema = {} and name = {} and step > {} and step <= {} and txid = any({}::bigint[])"
+        ).format(sql.SQL(", ").join(key_parts), self.pipeline, *self.relation, *self.steps, list(txids))
+
+    def _touched_keys(self, txids: Sequence[int]) -> sql.Composed:
+        """A SELECT for the keys in the transactions' current and replaced deltas."""
+        return sql.SQL(
+            "select {} from {} where _txid = any({}::bigint[]) and _writer = any({}::bigint[]) union {}"
+        ).format(
+            self._key_names, sql.Identifier(*self.delta), list(txids), list(self.writers), self._logged_keys(txids)
+        )
+
+    def _with_state(self, keys: sql.Composable) -> sql.Composed:
+        join = sql.SQL("({}) touched left join {} using ({})")
+        return join.format(keys, sql.Identifier(*self.relation), self._key_names)
 
     @property
     def _rows(self) -> sql.Composed:
-        names = sql.SQL(", ").join(sql.Identifier(column.name) for column in self.key)
-        return sql.SQL(
-            "(select {} from {} where _txid = any({}::bigint[]) and _writer = any({}::bigint[]) union {}) touched "
-            "left join {} using ({}){}"
-        ).format(
-            names,
-            sql.Identifier(*self.delta),
-            list(self.txids),
-            list(self.writers),
-            self._replaced_keys,
-            sql.Identifier(*self.relation),
-            names,
-            sql.SQL(" where _txid is null or _txid >= {}").format(self.since) if self.since else sql.SQL(""),
-        )
+        rows = self._with_state(self._touched_keys(self.txids))
+        if self.since:
+            rows += sql.SQL(" where _txid is null or _txid >= {}").format(self.since)
+        if not self.revised:
+            return rows
+        changed = self._logged_keys(self.revised) + sql.SQL(" and changed")
+        keys = sql.SQL("select {} from {} union {}").format(self._key_names, rows, changed)
+        if self.skipped_deletions:
+            keys += sql.SQL(" union select {} from {} where _txid is null and {} = any({}::text[])").format(
+                self._key_names,
+                self._with_state(self._touched_keys(self.revised)),
+                row_ids.identity(self.key),
+                list(self.skipped_deletions),
+            )
+        return self._with_state(keys)
 
 
 @dataclass(frozen=True)

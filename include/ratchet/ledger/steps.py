@@ -142,7 +142,7 @@ def register(conn: Connection, line: Line | None, named: Mapping[str, object]) -
     pipeline, destination, sink, can_revise, direct.
     """
     after = {"step": line.step if line else 0, "since": line.head if line else 0}
-    conn.execute(insert(destinations).values(**named, **after, token=new_token()))
+    conn.execute(insert(destinations).values(**named, **after, gap_step=after["step"], token=new_token()))
 
 
 def declare(conn: Connection, pipeline: str, address: str, *, can_revise: bool) -> None:

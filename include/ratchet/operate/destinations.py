@@ -197,6 +197,8 @@ def attach(
             cancels = with_skipped and how is How.ANEW
             if cancels:
                 back["skips"] = []
+            if how is not How.ON:
+                back["gap_step"] = last if how is How.FROM_HERE else None
             reached = {"step": to.step, "token": to.token, "started": at is not None or how is not How.ON}
             _set(conn, of, **back, **reached, since=since, reached_at=func.clock_timestamp())
             _record(conn, now, of, who, "attach", f"{how}{', with skipped rows' if cancels else ''}: {reason}", **lost)

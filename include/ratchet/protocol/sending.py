@@ -22,6 +22,7 @@ from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt import command_for
+from ratchet.protocol.resends import needs_all_keys
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
 from ratchet.sinks import delta, erasures
 from ratchet.sinks.port import Sink
@@ -120,8 +121,9 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
     # Of what a later revision has replaced the keys are noted beside the deltas.
     there = [one for one in touching if one.revision >= newest.get(one.txid, 0)]
     writers = tuple(writer for one in there for vote in one.votes for writer in vote.writers)
-    txids = tuple({one.txid: None for one in there})
-    _check_deltas(conn, of, sink, txids, writers, sum(vote.rows for one in there for vote in one.votes))
+    all_txids = tuple({one.txid: None for one in there})
+    _check_deltas(conn, of, sink, all_txids, writers, sum(vote.rows for one in there for vote in one.votes))
+    txids = tuple({one.txid: None for one in touching if needs_all_keys(conn, of, sink, one.txid, one.revision)})
     noted = voted_of(conn, of.pipeline, sink, touching[-1].txid) if touching else None
     fields = (noted and noted.columns) or sink.declared
     return Puts(
@@ -131,6 +133,8 @@ def _puts(conn: Connection, of: DestinationRow, sink: Sink, line: Line, after: i
         fields,
         delta=sink.home,
         txids=txids,
+        revised=tuple(sorted(set(all_txids) - set(txids))),
+        skipped_deletions=tuple(row_ids.identity_of(skip.row) for skip in of.skips if not row_ids.txid_of(skip.row)),
         writers=writers,
         pipeline=of.pipeline,
         steps=(after, last.step),

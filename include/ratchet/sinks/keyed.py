@@ -29,7 +29,7 @@ from sqlalchemy.exc import IntegrityError
 from ratchet.errors import StageMismatch
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
-from ratchet.sinks import delta, exchanged, fingerprints, new_keys
+from ratchet.sinks import changed_keys, delta, exchanged, fingerprints, new_keys
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.keys import count_rows, has_null, key_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
@@ -240,8 +240,15 @@ class Keyed(Sink, frozen=True):
             since = since.cte("since").prefix_with("MATERIALIZED")
             for same_key in same_keys(since, wanted, self.key_names):
                 self._add(conn, left.folded, select(since).join(wanted, same_key))
-        self._put(conn, left)
-        return self._noted(of, self.fingerprint(conn, of.txid, self.written))
+        logged: dict[str, int] = {}
+        if of.awaited_as is None:
+            self._put(conn, left)
+        else:
+            before = changed_keys.RowSnapshot(conn, self.target, wanted)
+            self._put(conn, left)
+            logged[changed_keys.COUNT] = before.log_changes(of.pipeline, self.table, (of.txid, of.awaited_as))
+        left.keys.drop(conn)
+        return {**self._noted(of, self.fingerprint(conn, of.txid, self.written)), **logged}
 
     def fingerprint(self, conn: Connection, txid: int, columns: Sequence[Column]) -> int:
         """The sum of PostgreSQL's hash of each row of a delta, one a key, by the columns that it was written with."""
@@ -444,7 +451,7 @@ class Keyed(Sink, frozen=True):
         gone = select(*(keys.c[n] for n in names)).except_(select(*(anew.c[n] for n in names))).subquery("gone")
         for same_key in same_keys(into, gone, names):
             conn.execute(delete(into).where(same_key))
-        for table in (keys, touched.folded, anew):
+        for table in (touched.folded, anew):
             table.drop(conn)
 
 
