@@ -227,7 +227,7 @@ def test_a_run_is_named_by_its_clear_number_too():
 @pytest.mark.parametrize(
     "answer, active",
     [
-        ("queued", True),
+        ("queued", False),
         ("running", True),
         ("success", False),
         ("failed", False),

@@ -30,7 +30,7 @@ class Transactions(AirflowPlugin):
     fastapi_apps = [{"app": page, "url_prefix": "/ratchet", "name": "ratchet"}]
     # Where Airflow's UI shows it: beside the DAGs, at each DAG and at each run.
     external_views = [
-        {"name": "Transactions", "href": "/ratchet/", "url_route": "transactions", "destination": "nav"},
+        {"name": "Pipelines", "href": "/ratchet/", "url_route": "transactions", "destination": "nav"},
         {"name": "Transactions", "href": "/ratchet/#/{DAG_ID}", "url_route": "of_dag", "destination": "dag"},
         {
             "name": "Transaction",

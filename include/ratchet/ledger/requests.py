@@ -10,6 +10,7 @@ from typing import Literal
 from sqlalchemy import BigInteger, ColumnElement, Connection, func, literal, select, update
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
+from ratchet.errors import Fenced
 from ratchet.ledger.period import Period
 from ratchet.ledger.schema import requests
 from ratchet.ledger.work import Run
@@ -74,7 +75,12 @@ def store(conn: Connection, request: Request) -> None:
 def change(conn: Connection, request: Request, **values: object) -> Request:
     c = requests.c
     same = c.pipeline == request.pipeline, c.run_id == request.run_id, c.clear_number == request.clear_number
-    return Request(**conn.execute(update(requests).where(*same).values(values).returning(requests)).mappings().one())
+    row = conn.execute(update(requests).where(*same).values(values).returning(requests)).mappings().first()
+    if row is None:
+        raise Fenced(
+            f"{request.pipeline}: the ledger no longer has the request of run {request.run_id}. Clear the run."
+        )
+    return Request(**row)
 
 
 def open_runs(conn: Connection, pipeline: str) -> list[str]:

@@ -114,8 +114,13 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or 'clear this whole run to load them')}."
     if request.period:
         later = overlapping(conn, spec, line, request.period, after=request.head).committed
-        if stale := set(later) - set(request.txids) - up_to_date(conn, spec, later, None):
-            yield f"Another code version loaded {spans(stale)} meanwhile. Finish the deployment and clear this run."
+        later = sorted(set(later) - set(request.txids))
+        earlier = set(later) - up_to_date(conn, spec, later, request.since)
+        stale = {
+            txid for txid in earlier if txid <= request.until_txid and not why_not_replayable(conn, spec, line, txid)
+        }
+        if stale := stale | (set(later) - up_to_date(conn, spec, later, None)):
+            yield f"Other code or an earlier run loaded {spans(stale)}. Finish any deployment, and clear this run."
     yield from _undelivered(conn, spec, request)
 
 
