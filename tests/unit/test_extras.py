@@ -108,10 +108,8 @@ for module in {modules}:
     monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path))
     output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     failed = {line.split()[1] for line in output.splitlines() if line.startswith("FAILED")}
-    backends = [
-        f"iceberg.{name}"
-        for name in ("catalog", "client", "deletes", "files", "marks", "publisher", "staging", "types")
-    ]
-    backends += ["delta_lake.client", "delta_lake.publisher", "delta_lake.statistics"]
+    iceberg = ("catalog", "client", "deletes", "files", "login", "marks", "publisher", "reader", "staging", "types")
+    delta = ("client", "files", "log", "publisher", "reader", "relocation", "statistics")
+    backends = [f"iceberg.{name}" for name in iceberg] + [f"delta_lake.{name}" for name in delta]
     assert failed == {f"ratchet.destinations.{name}" for name in backends}, output
     assert "iceberg.catalog An Iceberg destination needs the iceberg extra" in output
