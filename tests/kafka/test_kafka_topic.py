@@ -293,7 +293,7 @@ def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     begun = start(sent.ledger, sent.spec, sent.log, "a", 1)
     do(sent.ledger, sent.spec, begun, lambda p, o: {sent.spec.sinks[0].name: [made_again(p, o)]})
     sent.commit(begun)
-    with pytest.raises(DestinationRefused, match="transaction 1 was revised, but sent records cannot be retracted"):
+    with pytest.raises(DestinationRefused, match="transaction 1 was revised, but sent records .*--from-here"):
         attach(sent.ledger, sent.spec, address, How.ON, "for the test", "me", sent.opens)
     attach(sent.ledger, sent.spec, address, How.FROM_HERE, "for the test", "me", sent.opens)
     assert sent.records("read_uncommitted") == before

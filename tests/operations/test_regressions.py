@@ -11,6 +11,12 @@ from .steps import Operator
 
 LOSS = [("die_before_delivery", (2, 2, 2), 0), ("lose_unpublished_files", "store_00")]
 SEQUENCES = {
+    "attach a custom store after a replay without it": [
+        ("deploy", [("Append", "Custom, not revisable")]),
+        ("commit_records", (2, 2, 2)),
+        ("detach", "store_00"),
+        ("replay", 1),
+    ],
     "lost files of a compacted transaction": [
         ("deploy", [(DIRECT, "Parquet files"), ("First", None)]),
         *LOSS,

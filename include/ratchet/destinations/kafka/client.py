@@ -398,8 +398,8 @@ class KafkaTopicClient(Outside):
         if row is None or row[0]:
             raise DestinationRefused(
                 f"{self._where}: transaction {change.txid} was revised, but sent records cannot be retracted; nothing "
-                f"was sent. Run `ratchet detach {self._owner.pipeline} {self._config.address} --reason …` to continue "
-                "without the destination."
+                f"was sent. Run `ratchet attach {self._owner.pipeline} {self._config.address} --from-here --reason …` "
+                "to skip its undelivered commits, or keep the destination detached."
             )
 
     @contextmanager
