@@ -37,7 +37,9 @@ class History:
     def __init__(self, driven, make_topic, reader="columnar"):
         self.driven, self.ledger, self.topics = driven, driven.ledger, [make_topic(2), make_topic(2)]
         source = Topic(self.topics, value=Json("a bigint"), reader=reader)
-        self.spec = Pipeline(name="old", source=source, sinks=[Append("rows", columns="a bigint")], slice_records=7)
+        self.spec = Pipeline(
+            name="old", source=source, sinks=[Append("rows", columns="a bigint")], max_records=100, slice_records=7
+        )
         self.expected, self.log, self._random = {}, [], Random(1)
         migrate(self.ledger.url, [self.spec])
 

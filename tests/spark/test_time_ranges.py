@@ -30,7 +30,7 @@ def test_range_includes_rejected_and_filtered_records(rig, transform, reader):
     for partition, value, seconds in [*records, (1, b'{"a": 3}', -10)]:
         producer.send(topic, value, partition=partition, timestamp_ms=(now + seconds) * 1000).get(30)
     producer.close()
-    spec = spec_of(topic, transform, reader=reader, slice_records=4)
+    spec = spec_of(topic, transform, reader=reader, max_records=100, slice_records=4)
     for work in rig.begin(spec):
         rig.check(spec, work, rig.run(spec, work))
     with rig.ledger.begin() as conn:
