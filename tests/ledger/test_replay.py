@@ -111,7 +111,7 @@ def test_of_many_cleared_runs_one_at_a_time_is_revised_and_live_transactions_go_
     assert first.how == "revised"
     skipped = [s for s in said if isinstance(s, Skipped)]
     assert {s.reason for s in skipped} == {Skip.REPLAY_WAITS} and len(skipped) == number - 1
-    assert "one at a time is worked on, live transactions go first" in skipped[-1].message
+    assert f"queued a replay of transaction {number};" in skipped[-1].message
     assert sorted([*waiting(ledger), first.claim.txid]) == list(range(1, number + 1))
     assert status(ledger, "line").replays == number - 1
     live, order, running = [], [], {f"r{first.claim.txid}": (first, 1)}
@@ -305,8 +305,7 @@ def test_asked_twice_is_asked_once_and_said(ledger, log):
     assert replay.lines_of(again) == [
         "line: transactions 2 to 3: a revision is already queued",
         f"line: transactions 1, 4 to 5: queued a revision, with code version {ONE.code_hash}",
-        "line: 5 revisions are queued; runs process them beside live data; the previous "
-        "results remain until then",
+        "line: 5 revisions are queued; runs process them beside live data; the previous results remain until then",
     ]
     gone = replay.take_back(ledger, ONE, 1, 4, "enough", "amy")
     assert (gone.txids, gone.waiting) == ((1, 2, 3, 4), 1)

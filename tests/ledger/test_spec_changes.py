@@ -75,6 +75,11 @@ def test_columns_measures_and_indexes_that_a_spec_gains_are_added_and_all_stays_
         "line: rows: added b to ratchet_delta.public.rows, added index public.rows_by_b to ratchet_delta.public.rows",
         "line: totals: added c_min to public.totals, added c_min to ratchet_delta.public.totals",
         "line: latest: added b to public.latest, added b to ratchet_delta.public.latest",
+        *(
+            f"line: {sink}: earlier transactions have not filled what was added; after deploying the spec, run "
+            "`ratchet replay line --stale --reason …`"
+            for sink in ("rows", "totals", "latest")
+        ),
     ]
     assert faults(ledger, WIDER) == []
     one(ledger, log, WIDER, "b", wider_rows)

@@ -26,7 +26,11 @@ def test_old_transactions_are_dated_compared_and_found_deleted(rig, spark_connec
         conn.execute(delete(time_ranges))
     changed = spec.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
     monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: changed)
-    env = {"RATCHET_LEDGER_URL": rig.ledger.url, "RATCHET_KAFKA": json.dumps(rig.kafka), "RATCHET_SPARK": spark_connect}
+    env = {
+        "RATCHET_LEDGER_URL": rig.ledger.url,
+        "RATCHET_KAFKA": json.dumps(rig.kafka),
+        "RATCHET_SPARK": spark_connect.spark,
+    }
 
     def ratchet(command, options="", exits=0):
         code, out, err = here([command, "p", *options.split(), "--json"], env)

@@ -81,6 +81,7 @@ def test_refusal(start, end, message):
         parse_period(start, end, BERLIN, NOW)
 
 
+@pytest.mark.all
 @given(st.datetimes(), st.text(max_size=6), st.sampled_from([BERLIN, "Europe", "", "Pacific/Apia"]))
 def test_no_other_error(timestamp, suffix, zone):
     with suppress(SettingsError):

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 
-from sqlalchemy import Connection, case, func, or_, select
+from sqlalchemy import ColumnElement, Connection, case, func, or_, select
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import topic_rows
@@ -81,7 +81,7 @@ class ReplayLimits:
 
     def _deleted(self, txids: Sequence[int]) -> Sequence[int]:
         r, lost = ranges.c, losses.c
-        conditions = [topics.c.topic_id.not_in([each.topic_id for each in self.line.topics])]
+        conditions: list[ColumnElement[bool]] = [topics.c.topic_id.not_in([each.topic_id for each in self.line.topics])]
         if self._beginning:
             # A replay does not read the offsets whose loss was accepted.
             same = (lost[name] == r[name] for name in ("pipeline", "txid", "source", "partition"))
