@@ -62,7 +62,11 @@ def test_backfill_from_the_browser(deployed, servers):
             shot(page, "trigger-form")
             page.get_by_text("Run this Dag for a range of dates").click()
             for field, day in enumerate(days):
-                page.locator("input[type=datetime-local]").nth(field).fill(f"{day}T00:00")
+                page.get_by_test_id("datetime-input").nth(field).click()
+                picker = page.get_by_placeholder("YYYY/MM/DD").filter(visible=True)
+                picker.fill(f"{day:%Y/%m/%d}")
+                page.get_by_text("Date Range", exact=True).click()
+                picker.wait_for(state="hidden")
             page.get_by_role("dialog").get_by_text("All Runs", exact=True).click()
             page.get_by_text("2 runs will be triggered").wait_for()
         finally:

@@ -35,9 +35,10 @@ def test_time_zone_reaches_the_dag_but_not_the_hash():
 
 
 @pytest.mark.parametrize("params", [{"replay_to": "2025-03-01"}, {"replay_from": " ", "preview": True}])
-def test_replay_needs_a_start(params):
-    with pytest.raises(SettingsError, match="Set replay_from"):
-        explicit_period({"params": params}, spec("a"))
+@pytest.mark.parametrize(("run_type", "message"), [("manual", "Set replay_from"), ("backfill", "its own date")])
+def test_replay_parameters_are_never_ignored(params, run_type, message):
+    with pytest.raises(SettingsError, match=message):
+        explicit_period({"params": params, "dag_run": SimpleNamespace(run_type=run_type)}, spec("a"))
 
 
 def test_request_time_comes_from_the_task_instance_id():

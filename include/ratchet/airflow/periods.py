@@ -15,6 +15,11 @@ def explicit_period(context: Any, spec: Pipeline) -> Period | None:
     """Return the dates from the trigger form. Raises SettingsError if they are incomplete, ambiguous or reversed."""
     params = context["params"]
     start, end = ((params.get(name) or "").strip() or None for name in ("replay_from", "replay_to"))
+    if context["dag_run"].run_type == "backfill" and (start or end or params.get("preview")):
+        raise SettingsError(
+            f"{spec.name}: a Backfill run replays its own date. Create the Backfill without replay_from, replay_to and "
+            "preview, and let it override the parameters of existing runs."
+        )
     if start is None:
         if end or params.get("preview"):
             raise SettingsError(f"{spec.name}: replay_to and preview need a start date. Set replay_from.")
