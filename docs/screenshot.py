@@ -65,7 +65,7 @@ def take(page: Page, url: str, picture: Picture) -> None:
     # Changing only the URL fragment would not reload the page.
     page.goto("about:blank")
     page.goto(f"{url}/{picture.path}")
-    content = page.frame_locator("iframe[title=Transactions]") if picture.path.startswith("plugin/") else page
+    content = page.frame_locator("iframe[src*=ratchet]") if picture.path.startswith("plugin/") else page
     content.locator(picture.wanted).first.wait_for()
     page.wait_for_function(STILL, polling=500)
     page.screenshot(path=HERE / picture.file)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import json
 import shutil
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from uuid import uuid4
 
 import httpx
 import psycopg
 import pytest
+from kafka import KafkaProducer
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from ratchet.dev.stack import CHECKOUT, Stack
@@ -22,9 +23,11 @@ from ratchet.dev.stack.supervisor import Supervisor
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.migrate import migrate
+from ratchet.source.kafka import Kafka
 from tests.ledger.destinations.elsewhere import SENT, lasted, without
 from tests.ledger.staging import SPEC, Log, committed, fail, prepare, start
 from tests.page.browsing import SIZES
+from tests.page.dated import Sales
 from tests.page.pipelines import MORE
 from tests.page.pipelines.secret import PIPELINE as SECRET
 from tests.page.rights import LIMITED, Rights
@@ -107,6 +110,16 @@ def more(airflow: Airflow) -> Iterator[Path]:
     yield folder
     for module in folder.glob("*.py"):
         module.unlink()
+
+
+@pytest.fixture
+def sales(ledger: Ledger, more: Path, kafka_properties: dict[str, str]) -> Iterator[Sales]:
+    """A pipeline with four days in four transactions."""
+    producer = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"])
+    with closing(producer), Kafka(kafka_properties) as brokers:
+        pipeline = Sales(ledger, more, brokers, producer)
+        pipeline.load(4)
+        yield pipeline
 
 
 As = Callable[..., httpx.Client]

@@ -26,6 +26,8 @@ READS = {
     "/openapi.json": {},
     "/pipelines/line": {},
     "/pipelines/line/transactions/1": {},
+    "/pipelines/line/staleness": {},
+    "/pipelines/line/replay-progress": {"txids": "1"},
     "/pipelines/line/runs": {"run_id": "a"},
     "/pipelines/line/letters/counts": {},
     "/pipelines/line/letters": {},

@@ -50,10 +50,10 @@ def test_a_revision_that_failed_is_given_up_and_the_line_not_halted(open_, postg
         for run in "bcd":
             assert fail(ledger, log, run).claim.revision == 1
         page = settled(open_("/ratchet/#/line/1"))
-        expect(page.get_by_role("region", name="Revisions").get_by_text("Failed", exact=True)).to_be_visible()
+        expect(page.get_by_role("region", name="Revisions").get_by_text("Given up", exact=True)).to_be_visible()
         expect(page.get_by_text("Halted (aborted)")).to_have_count(0)
         page.goto(page.url.replace("#/line/1", "#/line"))
-        expect(page.get_by_role("region", name="Transactions").get_by_text("Failed", exact=True)).to_be_visible()
+        expect(page.get_by_role("region", name="Transactions").get_by_text("Given up", exact=True)).to_be_visible()
         expect(page.get_by_text("Halted (aborted)")).to_have_count(0)
 
 
@@ -216,9 +216,11 @@ def test_nobody_is_told_to_log_in(open_, browser: Browser, airflow, line):
 
 def test_airflows_ui_shows_it_beside_the_dags(open_, line, airflow):
     page = open_("/plugin/transactions")
-    frame = page.frame_locator("iframe[title=Transactions]")
+    frame = page.frame_locator("iframe[src*=ratchet]")
     expect(frame.get_by_role("link", name="line", exact=True)).to_be_visible(timeout=60_000)
     shot(page, "in-airflow")
+    label = page.locator("a[href$='plugin/transactions']").get_by_text("Pipelines")
+    assert label.evaluate("label => label.scrollWidth <= label.clientWidth")
     frame.get_by_role("link", name="line", exact=True).click()
     frame.get_by_role("region", name="Transactions", exact=True).get_by_role("link", name="c", exact=True).first.click()
     page.wait_for_url("**/dags/dag/runs/c")

@@ -97,7 +97,7 @@ def test_a_run_is_led_to_its_transactions(as_: As, ledger, log):
     client = as_("vera")
     (of,) = client.get("/pipelines/line/runs", params={"run_id": name}).json()["runs"]
     assert (of["txid"], of["revision"], of["clear_number"], of["outcome"]) == (1, 0, 0, None)
-    assert client.get("/pipelines/line/runs", params={"run_id": "another"}).json() == {"runs": []}
+    assert client.get("/pipelines/line/runs", params={"run_id": "another"}).json() == {"runs": [], "request": None}
 
 
 def test_where_a_record_is_and_where_a_row_comes_from(as_: As, ledger, log):

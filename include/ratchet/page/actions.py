@@ -6,22 +6,24 @@ import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
 from hashlib import sha256
-from typing import Any
+from typing import Any, Self
 
 from fastapi import APIRouter, Request
 from fastapi.responses import JSONResponse
-from pydantic import BaseModel, ConfigDict, Field
+from pydantic import BaseModel, ConfigDict, Field, model_validator
 
 from ratchet.airflow.connections import kafka_properties
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import actions, destinations, pauses, release, replaced, replay
+from ratchet.operate import actions, destinations, pauses, release, replaced, replay, replay_plan
+from ratchet.operate.dates import parse_period
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.reason import reason_given
+from ratchet.page import replays
 from ratchet.page.access import MAY_MOVE, OWN_SITE, User
 from ratchet.page.queries import pipeline_cache
 from ratchet.page.responses import document, json_response
-from ratchet.page.summaries import ActionResult, summarize, summarize_replaced
+from ratchet.page.summaries import ActionResult, summarize, summarize_plan, summarize_replaced
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -70,10 +72,27 @@ class OfRange(Move):
     last: int = Field(ge=1)
 
 
-class OfReplay(OfRange):
-    """Selects a range of transactions, including voided ones if `voided` is set."""
+class OfReplay(Move):
+    """Selects a range of transactions, or those of a period, or the stale ones. `voided` includes voided ones."""
 
+    first: int | None = Field(None, ge=1)
+    last: int | None = Field(None, ge=1)
+    from_time: str | None = Field(None, max_length=100)
+    to_time: str | None = Field(None, max_length=100)
+    stale: bool = False
     voided: bool = False
+
+    @model_validator(mode="after")
+    def _check_selection(self) -> Self:
+        if (self.first is None) != (self.last is None):
+            raise ValueError("give both first and last")
+        if self.to_time is not None and self.from_time is None:
+            raise ValueError("to_time needs from_time")
+        if (self.first is not None) == (self.from_time is not None or self.stale):
+            raise ValueError("select transactions either with first and last, or with from_time or stale")
+        if self.stale and self.voided:
+            raise ValueError("voided transactions are never stale; omit stale or voided")
+        return self
 
 
 class OfRelease(Move):
@@ -147,23 +166,41 @@ def ask_for_replay(request: Request, dag_id: str, user: User, body: OfReplay) ->
 
     The API server does not run transforms, so it names the command that compares the rows.
     """
+    first, last = body.first, body.last
+    if first is None or last is None:
+        return _replay_selection(request, dag_id, user.get_name(), body)
 
     def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> replay.Asked:
-        bounds = body.first, body.last
-        return replay.ask(ledger, spec, *bounds, reason, who, voided=body.voided, dry_run=dry_run)
+        return replay.ask(ledger, spec, first, last, reason, who, voided=body.voided, dry_run=dry_run)
 
     def details(ledger: Ledger, spec: Pipeline, preview: ActionResult) -> tuple[list[str], list[str]]:
         assert isinstance(preview, replay.Asked), "it is what `act` returns"
         current = replaced.replaced(ledger, spec.name, (*preview.txids, *preview.before))
-        arguments = current, spec, body.first, body.last
+        arguments = current, spec, first, last
         return replaced.lines_of(*arguments, voided=body.voided), summarize_replaced(*arguments, voided=body.voided)
 
     return _perform(request, dag_id, user.get_name(), body, act, details)
 
 
+def _replay_selection(request: Request, dag_id: str, who: str, body: OfReplay) -> JSONResponse:
+    """Preview or queue a replay by date or staleness."""
+    spec, ledger, reason = _prepare(request, dag_id, body)
+    baseline = replays.Baseline.of(ledger, spec.name, None if body.dry_run else body.confirm)
+    period = None if body.from_time is None else parse_period(body.from_time, body.to_time, spec.timezone, baseline.at)
+    selection = replay_plan.Selection(period, body.stale, body.voided)
+    plan = replays.plan(ledger, spec, selection, baseline.head, scan=body.dry_run)
+    confirm = _digest(spec, body, [plan.txids, plan.problems, plan.code]) + baseline.suffix
+    if body.dry_run:
+        summary = summarize_plan(plan, replays.dry_run_command(spec.name, selection))
+        text = {"said": replay_plan.describe(plan), "summary": summary}
+        return json_response({**document(plan), **text, "dry_run": True, "confirm": confirm})
+    _check_confirmed(spec, body, confirm)
+    return _respond(replay_plan.queue(ledger, spec, plan, reason, who), None)
+
+
 @router.post("/cancel-replay")
 def cancel_replay(request: Request, dag_id: str, user: User, body: OfRange) -> JSONResponse:
-    """Cancel queued revisions that have not started."""
+    """Cancel queued revisions that have not started, and dismiss those that were given up."""
 
     def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> replay.Asked:
         return replay.take_back(ledger, spec, body.first, body.last, reason, who, dry_run=dry_run)
@@ -221,25 +258,31 @@ def _perform(
     request: Request, dag_id: str, who: str, body: Move, act: Act, details: PreviewDetails = lambda *_: ([], [])
 ) -> JSONResponse:
     """Preview the action, then apply it if requested and if its effect matches the confirmed one."""
-    match body:
-        case OfRange(first=int(first), last=int(last)) | OfRelease(first=int(first), last=int(last)) if last < first:
-            raise SettingsError(f"last {last} is before first {first}")
-        case _:
-            pass
+    spec, ledger, reason = _prepare(request, dag_id, body)
+    preview = act(ledger, spec, reason, who, True)
+    confirm = _digest(spec, body, _effect(ledger, preview))
+    if body.dry_run:
+        return _respond(preview, confirm, *details(ledger, spec, preview))
+    _check_confirmed(spec, body, confirm)
+    return _respond(act(ledger, spec, reason, who, False), None)
+
+
+def _prepare(request: Request, dag_id: str, body: Move) -> tuple[Pipeline, Ledger, str]:
+    """Check the arguments, and return the spec, the ledger and the reason."""
+    if isinstance(body, OfRange | OfReplay | OfRelease) and body.first and body.last and body.last < body.first:
+        raise SettingsError(f"last {body.last} is before first {body.first}")
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     ledger = pipelines.ledger(spec, waits=True)
-    reason = reason_given(body.reason or "") if not body.dry_run else body.reason or "dry run"
-    preview = act(ledger, spec, reason, who, True)
-    confirm = _digest(body, preview)
-    if body.dry_run:
-        return _respond(preview, confirm, *details(ledger, spec, preview))
+    return spec, ledger, reason_given(body.reason or "") if not body.dry_run else body.reason or "dry run"
+
+
+def _check_confirmed(spec: Pipeline, body: Move, confirm: str) -> None:
     if body.confirm != confirm:
         raise IllegalMove(
             f"{spec.name}: the action's effect differs from the confirmed preview, so nothing was changed. Preview "
             "the action again and confirm it."
         )
-    return _respond(act(ledger, spec, reason, who, False), None)
 
 
 def _respond(
@@ -261,8 +304,8 @@ def _command_output(result: ActionResult) -> list[str]:
             return destinations.lines_of(result)
 
 
-def _digest(body: Move, preview: ActionResult) -> str:
-    """Hash the arguments and their effect. The head is excluded because it advances by itself."""
+def _effect(ledger: Ledger, preview: ActionResult) -> list[object]:
+    """Return the effect that the user confirms. The head is excluded because it advances by itself."""
     match preview:
         case Outcome():
             changes = [document(replace(change, reason=None)) for change in preview.changes]
@@ -273,11 +316,18 @@ def _digest(body: Move, preview: ActionResult) -> str:
                 *(asdict(value) if value else None for value in (preview.opened, preview.lifted)),
             ]
             effect = [*effect, preview.accepted]
+        case replay.Asked(is_taken_back=True):
+            # Runs take the oldest requests while the user confirms, so only a newer request counts as a change.
+            effect = [replays.last_queued(ledger, preview.pipeline, preview.txids), preview.dismissed]
         case replay.Asked():
-            effect = [preview.is_taken_back, preview.txids, preview.before, preview.left_out, preview.code]
+            effect = [preview.txids, preview.before, preview.left_out, preview.code]
         case release.Released():
             effect = [sorted(preview.letters.items()), preview.before, preview.left_out, preview.code]
         case destinations.Moved():
             effect = [preview.destination, preview.attached]
+    return effect
+
+
+def _digest(spec: Pipeline, body: Move, effect: list[object]) -> str:
     value = body.model_dump(exclude={"dry_run", "reason", "confirm"})
-    return sha256(json.dumps([preview.pipeline, value, plain(effect)], sort_keys=True).encode()).hexdigest()[:16]
+    return sha256(json.dumps([spec.name, value, plain(effect)], sort_keys=True).encode()).hexdigest()[:16]

@@ -4,25 +4,35 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import Annotated
 
 from airflow.api_fastapi.auth.managers.models.base_user import BaseUser
 from fastapi import APIRouter, HTTPException, Query, Request
 from fastapi.responses import JSONResponse, StreamingResponse
+from pydantic import AwareDatetime
 
 from ratchet.airflow.connections import kafka_properties, spark_page
-from ratchet.errors import Fenced, RatchetError
+from ratchet.errors import Fenced, RatchetError, SpecError
+from ratchet.ledger.transactions import read_line
 from ratchet.operate.erase import key_given
+from ratchet.operate.replay_progress import progress
 from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words
 from ratchet.operate.snapshot.lag import Lag, lags, topics_asked
 from ratchet.operate.snapshot.places import origins, where
+from ratchet.operate.snapshot.staleness import staleness
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import of_run, transaction
+from ratchet.operate.snapshot.versions import summaries, time_ranges_of
 from ratchet.page.access import MAY_READ, User, editable, readable
 from ratchet.page.pipelines import Pipelines
+from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
+from ratchet.page.runs import request_view
 from ratchet.protocol.halt import command_for
 from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
@@ -99,10 +109,35 @@ def one_pipeline(
     spec = pipelines.spec(dag_id)
     page = timeline(pipelines.ledger(spec), dag_id, before, most)
     status = _status_document(spec, page.status, bool(editable(user, {dag_id})))
+    with pipelines.ledger(spec).snapshot() as conn:
+        times = time_ranges_of(conn, dag_id, [bar.txid for bar in page.bars]) if page.bars else {}
     result = document(page)
     for bar, fields in zip(page.bars, result["bars"], strict=True):  # pyright: ignore[reportArgumentType]: a list
         fields["what"] = words.what_of(bar)
+        fields["time_range"] = document(times[bar.txid]) if bar.txid in times else None
     return json_response({**result, "status": status})
+
+
+@router.get("/pipelines/{dag_id}/staleness", dependencies=[MAY_READ])
+def stale_results(request: Request, dag_id: str) -> JSONResponse:
+    """List the periods from older code and the sinks that lack history.
+
+    This is separate from the status because it contacts Kafka and reads the transform's source.
+    """
+    pipelines = pipeline_cache(request)
+    spec = pipelines.spec(dag_id)
+    with pipelines.ledger(spec).snapshot() as conn:
+        return json_response(document(staleness(conn, spec, partial(retained_offsets, spec))))
+
+
+@router.get("/pipelines/{dag_id}/replay-progress", dependencies=[MAY_READ])
+def replay_progress(request: Request, dag_id: str, txids: str, since: AwareDatetime | None = None) -> JSONResponse:
+    """Report on a replay, given its transactions in the form `1-3,7` and the `since` that the action returned."""
+    pipelines = pipeline_cache(request)
+    spec = pipelines.spec(dag_id)
+    with pipelines.ledger(spec).snapshot() as conn:
+        line = read_line(conn, dag_id)
+        return json_response(document(progress(conn, spec, parse_txids(txids, line.last_txid if line else 0), since)))
 
 
 @router.get("/pipelines/{dag_id}/transactions/{txid}", dependencies=[MAY_READ])
@@ -118,9 +153,14 @@ def one_transaction(request: Request, dag_id: str, txid: int, user: User) -> JSO
         result = transaction(pipelines.ledger(spec), dag_id, txid)
     except Fenced as error:
         return error_response(404, error.code, type(error).__name__, str(error))
+    # Without the transform's source, `stale` stays null.
+    with suppress(SpecError), pipelines.ledger(spec).snapshot() as conn:
+        if summary := summaries(conn, spec, [txid]).get(txid):
+            result = replace(result, stale=summary.stale, missing_sinks=summary.missing_sinks)
     page_of = spark_page(spec.spark)
     ids = {part.application_id for part in result.slices if part.application_id}
     more = {
+        "timezone": spec.timezone,
         "revisions": [{**document(row), "what": words.what_of(row)} for row in result.revisions],
         "spark_pages": {application: page_of(application) for application in sorted(ids)} if page_of else {},
         "may_move": dag_id in editable(user, {dag_id}),
@@ -131,10 +171,16 @@ def one_transaction(request: Request, dag_id: str, txid: int, user: User) -> JSO
 
 @router.get("/pipelines/{dag_id}/runs", dependencies=[MAY_READ])
 def transactions_of_run(request: Request, dag_id: str, run_id: str) -> JSONResponse:
-    """List a DAG run's transactions, one per clear, latest first. A skipped run has none."""
+    """List a DAG run's first transaction for each clear, latest first. A skipped run has none.
+
+    `request` has all transactions of a backfill, a replay or a cleared run, and is null for other runs.
+    """
     pipelines = pipeline_cache(request)
-    result = of_run(pipelines.ledger(pipelines.spec(dag_id)), dag_id, dag_id, run_id)
-    return json_response({"runs": [document(row) for row in result]})
+    spec = pipelines.spec(dag_id)
+    bindings = of_run(pipelines.ledger(spec), dag_id, dag_id, run_id)
+    with pipelines.ledger(spec).snapshot() as conn:
+        view = request_view(conn, spec, run_id, bindings[0].clear_number if bindings else 0)
+    return json_response({"runs": [document(row) for row in bindings], "request": document(view) if view else None})
 
 
 @router.get("/pipelines/{dag_id}/letters/counts", dependencies=[MAY_READ])
@@ -242,6 +288,7 @@ def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str
         "in_flight": status.in_flight,
         "topic": status.topic or spec.source.title,
         "sinks": [sink.name for sink in spec.sinks],
+        "timezone": spec.timezone,
         "is_private": spec.private,
         "may_move": may_move,
         "halted_why": words.halt_of(status),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
@@ -10,6 +10,7 @@ from ratchet.operate import destinations, release, replay
 from ratchet.operate.outcome import Change, Move, Opened, Outcome
 from ratchet.operate.replaced import Replaced
 from ratchet.operate.replay import spans
+from ratchet.operate.replay_plan import ReplayPlan
 from ratchet.protocol.halt import command_for
 from ratchet.protocol.sources import Cause
 from ratchet.spec.pipeline import Pipeline
@@ -33,10 +34,9 @@ def summarize(result: ActionResult) -> list[str]:
 
 def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
     """Describe the results that a replay would replace."""
-    rows = ", ".join(f"{counted(count, 'row')} in {sink}" for sink, count in sorted(current.rows.items()) if count)
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
     return [
-        f"Replaces: {rows or 'no rows'}, from {counted(current.records, 'record')}",
+        f"Replaces: {_rows(current.rows)}, from {counted(current.records, 'record')}",
         *(
             f"Previous code version of {spans(txids)}: {code}{' (unchanged)' if code == spec.code_hash else ''}"
             for code, txids in current.codes.items()
@@ -45,17 +45,35 @@ def summarize_replaced(current: Replaced, spec: Pipeline, first: int, last: int,
     ]
 
 
+def summarize_plan(plan: ReplayPlan, command: str) -> list[str]:
+    """Describe a replay by date or staleness. The dialog lists its transactions and problems separately."""
+    return [
+        *([f"Period: {plan.period.describe(plan.timezone)}"] if plan.period else []),
+        f"Replays: {spans(plan.txids)}, with code version {plan.code}",
+        *([f"Already queued: {spans(plan.pending)}"] if plan.pending else []),
+        f"Replaces: {_rows(plan.rows)}",
+        *(note[0].upper() + note[1:] for note in plan.notes),
+        f"To compare the rows first: `{command}`",
+    ]
+
+
+def _rows(rows: Mapping[str, int]) -> str:
+    return ", ".join(f"{counted(count, 'row')} in {sink}" for sink, count in sorted(rows.items()) if count) or "no rows"
+
+
 def _queue(result: replay.Asked | release.Released) -> Iterator[str]:
     if isinstance(result, release.Released):
         if result.letters:
             yield f"Queued: {counted(sum(result.letters.values()), 'dead letter')} of {spans(result.letters)}"
     elif result.txids:
         yield f"{'Cancelled' if result.is_taken_back else 'Queued'}: {spans(result.txids)}"
+    if isinstance(result, replay.Asked) and result.dismissed:
+        yield f"Dismissed: {spans(result.dismissed)}; the old rows remain"
     if result.before:
         yield f"Already queued: {spans(result.before)}"
     for txid, reason in result.left_out:
         yield f"Skipped: transaction {txid} ({reason})"
-    order = ", processed one at a time after new records" if result.waiting else ""
+    order = ", processed alongside new records" if result.waiting else ""
     yield f"Queue length: {counted(result.waiting, 'request')}{order}"
     if result.code:
         yield f"Code version: {result.code}"

@@ -1,20 +1,48 @@
 import { createContext, type ReactNode, useContext, useEffect, useRef, useState } from "react";
-import { type ActionResult, type Unfinished, postAction } from "./api";
-import { called } from "./format";
-import { Message } from "./components";
+import { type ActionResult, type QueuedReplay, type ReplayPlan, type Unfinished, postAction } from "./api";
+import { called, capitalize, counted, number } from "./format";
+import { CodeVersion, Message, Messages, Table, Times } from "./components";
+import { trackReplay } from "./tracked-replays";
 
 /** An operator action. A `destructive` one discards records or finished work. */
 export interface Action { name: string; label: string; title: string; description: string; body: Record<string, unknown>; destructive?: boolean }
 
-const Summary = ({ lines }: { lines: string[] }) => <ul>{lines.map((line) => <li key={line}><Message text={line} /></li>)}</ul>;
+function Summary({ of }: { of: ActionResult | ReplayPlan }) {
+  return (
+    <>
+      <Messages lines={of.summary} />
+      {!!of.problems?.length && <div role="alert" className="fault"><strong>Part of the selection cannot be replayed</strong><Messages lines={of.problems.map(capitalize)} /></div>}
+      {"transactions" in of && (
+        <div className="long">
+          <Table label="Transactions to replay" head={["Transaction", `Time range (${of.timezone})`, "Records", "Code version"]}>
+            {of.transactions.map((each) => (
+              <tr key={each.txid}>
+                <th scope="row">{each.txid}</th>
+                <td><Times range={each.time_range} timezone={of.timezone} /></td>
+                <td className="n">{number(each.records)}</td>
+                <td><CodeVersion code={each.code} stale={each.stale} /></td>
+              </tr>
+            ))}
+          </Table>
+          {of.txids.length > of.transactions.length && <p className="quiet">And {counted(of.txids.length - of.transactions.length, "more transaction")}.</p>}
+        </div>
+      )}
+    </>
+  );
+}
 
 const OpenDialog = createContext<(action: Action) => void>(() => undefined);
 
-/** Opens the action's preview. */
-export function ActionButton({ action, disabled }: { action: Action; disabled?: boolean }) {
+/** Opens the action's preview. With `submit`, so does Enter in the button's form. */
+export function ActionButton({ action, disabled, submit }: { action: Action; disabled?: boolean; submit?: boolean }) {
   const open = useContext(OpenDialog);
-  return <button type="button" className={action.destructive ? "destructive" : undefined} disabled={disabled} onClick={() => open(action)}>{action.label}</button>;
+  return <button type={submit ? "submit" : "button"} className={action.destructive ? "destructive" : undefined} disabled={disabled} onClick={() => open(action)}>{action.label}</button>;
 }
+
+export const dismissAction = (pipeline: string, txid: number): Action => ({
+  name: "cancel-replay", label: "Dismiss", title: `Dismiss the alert for transaction ${txid} of ${pipeline}`, body: { first: txid, last: txid },
+  description: "Removes the alert. The transaction keeps its old rows.",
+});
 
 /** The actions available for an unfinished transaction or revision. */
 export function TransactionActions({ pipeline, of }: { pipeline: string; of: Unfinished }) {
@@ -22,6 +50,7 @@ export function TransactionActions({ pipeline, of }: { pipeline: string; of: Unf
   return (
     <>
       {of.halted_at && <ActionButton action={{ name: "retry", label: "Retry", title: title("Retry"), body: { txid: of.txid }, description: "Clears the failure. The next DAG run processes this transaction again." }} />}
+      {of.waits === "clear" && <ActionButton action={dismissAction(pipeline, of.txid)} />}
       {of.revision === 0 && of.state === "OPEN" && <ActionButton action={{ name: "abort", label: "Abort", title: title("Abort"), destructive: true, body: { txid: of.txid }, description: "Discards the uncommitted output. The next DAG run processes this transaction again." }} />}
       {of.revision === 0 && <ActionButton action={{ name: "void", label: "Void", title: title("Void"), destructive: true, body: { txid: of.txid }, description: "Skips this transaction. The pipeline continues without its records." }} />}
     </>
@@ -64,7 +93,9 @@ function ActionForm({ pipeline, action, close }: { pipeline: string; action: Act
     setBusy(true);
     setError(null);
     try {
-      setResult(await postAction(pipeline, action.name, { ...action.body, dry_run: false, reason, confirm: preview?.confirm }));
+      const applied = await postAction(pipeline, action.name, { ...action.body, dry_run: false, reason, confirm: preview?.confirm });
+      setResult(applied);
+      if (action.name === "replay") trackReplay(pipeline, action.title, applied as QueuedReplay);
     } catch (failed) {
       setError((failed as Error).message);
       setPreview(await dryRun().catch(() => null));
@@ -77,11 +108,11 @@ function ActionForm({ pipeline, action, close }: { pipeline: string; action: Act
       <p>{action.description}</p>
       {error && <p role="alert" className="fault"><Message text={error} /></p>}
       {result ? (
-        <div role="status"><h3>Done</h3><Summary lines={result.summary} /></div>
+        <div role="status"><h3>{["replay", "release"].includes(action.name) ? "Queued" : "Done"}</h3><Summary of={result} /></div>
       ) : preview ? (
         <>
           <h3>Preview</h3>
-          <Summary lines={preview.summary} />
+          <Summary of={preview} />
           <p className="quiet">Nothing changes until you confirm.</p>
           <label>Reason (saved in the audit log)
             <input required value={reason} onChange={(e) => setReason(e.target.value)} maxLength={500} /></label>

@@ -1,9 +1,10 @@
 import type { ReactNode } from "react";
+import { ActionButton, TransactionActions, dismissAction } from "./actions";
 import type { Destination, Pause, Pipeline, Refusal, Unfinished } from "./api";
-import { Command, Message, Run } from "./components";
+import { Command, Message, Run, Table } from "./components";
 import { capitalize, counted, number, timestamp } from "./format";
-import { toRecord } from "./hooks";
-import { revisionCounts } from "./status";
+import { to, toRecord } from "./hooks";
+import { givenUpCounts, revisionCounts } from "./status";
 
 const Field = ({ name, children }: { name: string; children: ReactNode }) => <><dt>{name}</dt><dd>{children}</dd></>;
 const Notice = ({ children }: { children: ReactNode }) => <p role="status" className="note">{children}</p>;
@@ -40,6 +41,28 @@ function RefusalAlert({ name, destination, refusal }: { name: string; destinatio
   );
 }
 
+function GivenUpAlert({ pipeline }: { pipeline: Pipeline }) {
+  const name = pipeline.pipeline;
+  return (
+    <div role="alert" className="fault long">
+      <strong>Given up: {givenUpCounts(pipeline)}</strong>
+      <p>The old rows remain, and new records are not affected. Correct the cause and retry, or dismiss the alert.</p>
+      <Table label="Given up" head={["Transaction", "Error", ...(pipeline.may_move ? ["Actions"] : [])]}>
+        {pipeline.given_up_replays.map(({ txid, revision, reason, is_release }) => {
+          const started = pipeline.unfinished.find((each) => each.txid === txid && each.revision === revision);
+          return (
+            <tr key={`${txid}.${revision}`}>
+              <th scope="row"><a href={to(name, txid)}>{txid}</a><small>{is_release ? "Release" : "Replay"}</small></th>
+              <td className="text"><samp><Message text={reason} /></samp></td>
+              {pipeline.may_move && <td className="buttons">{started ? <TransactionActions pipeline={name} of={started} /> : <ActionButton action={dismissAction(name, txid)} />}</td>}
+            </tr>
+          );
+        })}
+      </Table>
+    </div>
+  );
+}
+
 export function PauseNotice({ name, pause }: { name: string; pause: Pause }) {
   return (
     <div role="status" className="note">
@@ -66,13 +89,11 @@ export function Alerts({ pipeline }: { pipeline: Pipeline }) {
     <>
       {halted && <HaltAlert name={name} transaction={halted} />}
       {pipeline.destinations.map((each) => each.refusal && <RefusalAlert key={each.destination} name={name} destination={each} refusal={each.refusal} />)}
+      {pipeline.given_up_replays.length > 0 && <GivenUpAlert pipeline={pipeline} />}
       {pipeline.pause && <PauseNotice name={name} pause={pipeline.pause} />}
       {!pipeline.has_tables && <Notice>The sink tables do not exist. Create them with <Command line={`ratchet migrate ${name}`} /></Notice>}
       {pipeline.unattended && <Notice>Maintenance has {pipeline.maintained_at ? `not run since ${timestamp(pipeline.maintained_at)}` : "never run"}, so interrupted work waits for the next DAG run. Check whether the maintenance DAG is paused.</Notice>}
       {pipeline.replays > 0 && <Notice>{revisionCounts(pipeline.replays, pipeline.releases)} queued.</Notice>}
-      {pipeline.given_up.map((request) => (
-        <Notice key={request.txid}>Transaction {request.txid} cannot be reprocessed as {request.who} requested: {request.given_up}. Cancel the request with <Command line={`ratchet replay ${name} --from ${request.txid} --cancel --reason …`} /></Notice>
-      ))}
       {[...otherCode].map(([versions, txids]) => <Notice key={versions}>Reprocessing used code version {versions}. If that version is older, repeat the request. Transactions: {txids.join(", ")}.</Notice>)}
       {pipeline.next_source && <Notice>Repartitioning takes effect once all earlier offsets are planned. Remaining: {pipeline.next_source.left.map((range) => `${range.topic}-${range.partition} from ${number(range.from_offset)} to ${number(range.until_offset)}`).join(", ") || "none"}.</Notice>}
     </>

@@ -22,6 +22,12 @@ export interface Refusal {
   } | null;
 }
 export interface CommitterCall { function: string; seconds: number }
+export interface GivenUp { txid: number; revision: number | null; reason: string; is_release: boolean }
+export interface TimeRange { earliest: string | null; latest: string | null }
+export interface Staleness {
+  code: string; timezone: string; incomplete_sinks: Record<string, number>; unexamined: [number, number] | null; pruned: number; kafka_checked: boolean;
+  spans: { first: number; last: number; code: string; time_range: TimeRange | null; missing_sinks: string[]; why_not: string | null; pending: boolean }[];
+}
 export interface Pipeline {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
   committed_at: string | null;
@@ -29,7 +35,7 @@ export interface Pipeline {
   halt: number | null; unattended: string | null; replays: number; releases: number; unfinished: Unfinished[];
   sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
-  given_up: { txid: number; who: string; given_up: string }[];
+  timezone: string; given_up_replays: GivenUp[];
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;
 }
@@ -48,7 +54,7 @@ export interface Bar {
   first_try_at: string | null; prepared_at: string | null; committed_at: string | null; offsets: number;
   records: number | null; rows: Record<string, number>; waits: string | null; before: number | null; failures: number;
   halted_at: string | null; reason: string | null; phases: Phase[];
-  letters: number | null; releases: string | null; result: Result | null; is_replaced: boolean;
+  letters: number | null; releases: string | null; result: Result | null; is_replaced: boolean; code: string; time_range: TimeRange | null;
 }
 export interface Timeline {
   status: Pipeline; bars: Bar[]; earlier: number | null;
@@ -59,7 +65,7 @@ export interface Timeline {
 export interface Range { topic: string; source: number; partition: number; from_offset: number; until_offset: number }
 export interface Transaction {
   pipeline: string; txid: number; head: number; last_txid: number; result: Result | null; pause: Pause | null; applied: number | null; standing: Unfinished | null;
-  spark_pages: Record<string, string>; may_move: boolean;
+  spark_pages: Record<string, string>; may_move: boolean; timezone: string; time_range: TimeRange | null; stale: boolean | null; missing_sinks: string[];
   revisions: {
     revision: number; state: State; epoch: number; claim: number; claim_ended: boolean; dag_id: string; run_id: string;
     code: string; records: number | null; rows: Record<string, number>; failures: number; halted_at: string | null;
@@ -91,7 +97,21 @@ export interface Counts {
   transactions: { txid: number; letters: number }[]; going_on: number[];
   asked: { who: string; reason: string; error: string; transactions: number; first_txid: number; last_txid: number; at: string }[];
 }
-export interface ActionResult { summary: string[]; confirm: string | null }
+export interface ActionResult { summary: string[]; confirm: string | null; problems?: string[] }
+export interface ReplayPlan extends ActionResult {
+  timezone: string; txids: number[];
+  transactions: { txid: number; time_range: TimeRange | null; code: string; stale: boolean; records: number }[];
+}
+export interface QueuedReplay extends ActionResult { txids: number[]; before: number[]; left_out: [number, string][]; since: string | null }
+export interface ReplayProgress {
+  total: number; committed: number; pending: number; undelivered: string[]; problems: string[]; is_blocked: boolean; warning: string | null;
+}
+export interface RunRequest {
+  kind: "backfill" | "dates" | "clear" | "queue"; period: string | null; timezone: string; code: string; ended_at: string | null;
+  failure: string | null; notes: string[]; unplanned: boolean; total: number; committed: number;
+  transactions: { txid: number; is_load: boolean; stage: string; time_range: TimeRange | null; dag_id: string | null; run_id: string | null; reason: string | null }[];
+}
+export interface Runs { runs: { txid: number; revision: number }[]; request: RunRequest | null }
 
 export class ApiError extends Error {
   constructor(readonly status: number, readonly code: string | null, message: string) {

@@ -1,6 +1,6 @@
 import { type MouseEvent, type ReactNode, useRef, useState } from "react";
-import { ApiError, type State } from "./api";
-import { capitalize, runLink } from "./format";
+import { ApiError, type State, type TimeRange } from "./api";
+import { capitalize, localTime, runLink } from "./format";
 
 export function Table({ label, head, children, empty }: { label: string; head: string[]; children: ReactNode[]; empty?: string }) {
   if (!children.length) return <p className="quiet">{empty ?? "None."}</p>;
@@ -53,8 +53,18 @@ export const Badge = ({ kind, children }: { kind: string; children: ReactNode })
 /** A halt takes precedence over the state. A failed revision does not halt its pipeline. */
 export const StateBadge = ({ of }: { of: { state: State; revision: number; halted_at: string | null } }) =>
   of.halted_at && of.state !== "VOIDED"
-    ? <Badge kind="error">{of.revision > 0 ? "Failed" : `Halted (${of.state.toLowerCase()})`}</Badge>
+    ? <Badge kind="error">{of.revision > 0 ? "Given up" : `Halted (${of.state.toLowerCase()})`}</Badge>
     : <Badge kind={of.state}>{capitalize(of.state.toLowerCase())}</Badge>;
+
+/** The earliest and latest Kafka timestamps. The surrounding label states the time zone. */
+export function Times({ range, timezone }: { range: TimeRange | null; timezone: string }) {
+  if (!range?.earliest || !range.latest) return <span className="quiet">{range ? "No timestamps" : "Not recorded"}</span>;
+  return <><time dateTime={range.earliest}>{localTime(range.earliest, timezone)}</time> to <time dateTime={range.latest}>{localTime(range.latest, timezone)}</time></>;
+}
+
+export const CodeVersion = ({ code, stale }: { code: string; stale?: boolean }) => <><samp>{code}</samp>{stale && <> <Badge kind="warning">Stale</Badge></>}</>;
+
+export const Messages = ({ lines }: { lines: string[] }) => <ul>{lines.map((line) => <li key={line}><Message text={line} /></li>)}</ul>;
 
 export function Stats({ items }: { items: [string, ReactNode][] }) {
   return (

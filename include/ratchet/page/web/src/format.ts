@@ -16,6 +16,15 @@ export function timestamp(value: string | null | undefined): string {
   return value ? value.replace("T", " ").replace(/(\.\d+)?(Z|\+00:00)$/, "") + " UTC" : "–";
 }
 
+/** `2026-03-02 14:30:00` in a time zone, or a UTC timestamp if the browser does not know the zone. */
+export function localTime(value: string, timeZone: string): string {
+  try {
+    return new Date(value).toLocaleString("sv-SE", { timeZone });
+  } catch {
+    return timestamp(value);
+  }
+}
+
 export function between(start: string | null, end: string | null): number | null {
   return start && end ? Math.max(0, (Date.parse(end) - Date.parse(start)) / 1000) : null;
 }

@@ -1,12 +1,14 @@
 import { useEffect, useState } from "react";
 import { ActionButton, ActionDialog, TransactionActions } from "./actions";
 import { Alerts } from "./alerts";
-import type { Bar, Destination, Lag, Lags, Pipeline, Timeline } from "./api";
+import type { Bar, Destination, Lag, Lags, Pipeline, Staleness, Timeline } from "./api";
 import { DurationChart, LagChart, ThroughputChart } from "./charts";
-import { Badge, Command, QueryStatus, Run, StateBadge, Stats, Table } from "./components";
+import { Badge, CodeVersion, Command, QueryStatus, Run, StateBadge, Stats, Table, Times } from "./components";
 import { between, capitalize, counted, named, number, revisionType, rowCounts, seconds, spans, timestamp } from "./format";
 import { to, useQuery } from "./hooks";
-import { InProgress, LagValue, LastCommit, Retention, Status, Throughput, progress } from "./status";
+import { ReplayForm, TrackedReplays } from "./replay";
+import { StaleResults, isStale, useStaleness } from "./staleness";
+import { InProgress, LagValue, LastCommit, Retention, Status, Throughput, inProgress, progress } from "./status";
 import { TimelineChart } from "./timeline";
 
 export function PipelinePage({ name }: { name: string }) {
@@ -18,10 +20,12 @@ export function PipelinePage({ name }: { name: string }) {
   const timeline = query.value, head = timeline?.status.head;
   // A commit or void changes the lag, so do not wait for its next poll.
   useEffect(() => { if (head !== undefined) refreshLag(); }, [head, refreshLag]);
+  const isReplaying = timeline ? timeline.status.replays > 0 || inProgress(timeline.status).some((each) => each.revision > 0) : undefined;
+  const staleness = useStaleness(name, isReplaying);
   if (!timeline) return <QueryStatus error={query.error} loading />;
   const { status: pipeline, bars, earlier, pruned } = timeline;
   return (
-    <ActionDialog pipeline={name} onClose={() => { query.refresh(); refreshLag(); }}>
+    <ActionDialog pipeline={name} onClose={() => { query.refresh(); refreshLag(); staleness.refresh(); }}>
       <QueryStatus error={query.error} loading={false} />
       <Stats items={[
         ["Status", <Status pipeline={pipeline} />],
@@ -34,15 +38,18 @@ export function PipelinePage({ name }: { name: string }) {
       ]} />
       <Alerts pipeline={pipeline} />
       {pipeline.halt !== null && <UnfinishedTable pipeline={pipeline} />}
+      <StaleResults pipeline={pipeline} query={staleness} />
+      <TrackedReplays name={name} mayCancel={pipeline.may_move} />
+      {pipeline.may_move && pipeline.head > 0 && <ReplayForm pipeline={pipeline} />}
       <div className="charts">
         <ThroughputChart bars={bars} hasOlder={earlier !== null || pruned > 0} />
         <LagChart lag={lag} empty={lagError ? `Lag is unavailable: ${lagError.message}` : lags.value ? "No lag data" : "Waiting for Kafka…"} />
         <DurationChart bars={bars} />
       </div>
       <TimelineChart pipeline={name} bars={bars} now={pipeline.at} />
-      {pipeline.halt === null && pipeline.unfinished.length > 0 && <UnfinishedTable pipeline={pipeline} />}
+      {pipeline.halt === null && inProgress(pipeline).length > 0 && <UnfinishedTable pipeline={pipeline} />}
       {pipeline.destinations.length > 0 && <Destinations pipeline={pipeline} />}
-      <Transactions name={name} bars={bars} />
+      <Transactions name={name} bars={bars} timezone={pipeline.timezone} staleness={staleness.value} />
       <div className="row">
         {before !== null && <button type="button" onClick={() => setBefore(null)}>Newest</button>}
         {earlier !== null && <button type="button" onClick={() => setBefore(earlier)}>Older</button>}
@@ -89,7 +96,7 @@ function UnfinishedTable({ pipeline }: { pipeline: Pipeline }) {
     <>
       <h2>In progress</h2>
       <Table label="In progress" head={["Transaction", "State", "Slices done", "Failures", "Details", ...(pipeline.may_move ? ["Actions"] : [])]}>
-        {pipeline.unfinished.map((row) => (
+        {inProgress(pipeline).map((row) => (
           <tr key={`${row.txid}.${row.revision}`}>
             <th scope="row"><a href={to(pipeline.pipeline, row.txid)}>{named(row.txid, row.revision)}</a>{row.revision > 0 && <small>{row.releases === null ? "Replay" : "Release"}</small>}</th>
             <td><StateBadge of={row} /></td>
@@ -141,15 +148,17 @@ function Destinations({ pipeline }: { pipeline: Pipeline }) {
   );
 }
 
-function Transactions({ name, bars }: { name: string; bars: Bar[] }) {
+function Transactions({ name, bars, timezone, staleness }: { name: string; bars: Bar[]; timezone: string; staleness: Staleness | null }) {
   return (
     <section className="long">
       <h2>Transactions</h2>
-      <Table label="Transactions" head={["Transaction", "State", "Records", "Rows written", "Started", "Duration", "DAG run"]} empty="No transactions yet.">
+      <Table label="Transactions" head={["Transaction", "State", `Time range (${timezone})`, "Code version", "Records", "Rows written", "Started", "Duration", "DAG run"]} empty="No transactions yet.">
         {bars.map((bar) => (
           <tr key={`${bar.txid}.${bar.revision}`}>
             <th scope="row"><a href={to(name, bar.txid)}>{named(bar.txid, bar.revision)}</a>{bar.revision > 0 && <small>{revisionType(bar)}</small>}</th>
             <td><StateBadge of={bar} />{bar.is_replaced && <small>Replaced</small>}</td>
+            <td><Times range={bar.time_range} timezone={timezone} /></td>
+            <td><CodeVersion code={bar.code} stale={bar.result !== null && isStale(staleness, bar.txid, bar.code)} /></td>
             <td className="n">{bar.releases === null ? number(bar.result?.records ?? bar.records) : "–"}</td>
             <td className="text">{rowCounts(bar.result?.rows ?? bar.rows)}</td>
             <td className="n">{timestamp(bar.opened_at)}</td>

@@ -8,11 +8,15 @@ const DELIVERY_SECONDS = 60;
 const RETENTION_WARNING_SECONDS = 6 * 3600;
 const SEVERITIES = ["error", "warning", "running", "success", "neutral"] as const;
 
+/** The unfinished transactions, and the revisions that were not given up. */
+export const inProgress = (pipeline: Pipeline): Unfinished[] => pipeline.unfinished.filter((each) => each.waits !== "clear");
+
 function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label: string, detail?: string] {
   if (pipeline.halt !== null) return ["error", "Halted", `Transaction ${pipeline.halt} failed`];
   const attached = pipeline.destinations.filter((each) => !each.detached_at);
   const refusing = attached.find((each) => each.refusal);
   if (refusing) return ["error", "Blocked", `Delivery to ${refusing.destination} failed`];
+  if (pipeline.given_up_replays.length) return ["error", "Given up", givenUpCounts(pipeline)];
   if (pipeline.pause) return ["warning", "Paused", pipeline.pause.txid ? `After transaction ${pipeline.pause.txid}` : undefined];
   const lagging = attached.find((each) => (between(each.waits_since, pipeline.at) ?? 0) > DELIVERY_SECONDS);
   if (lagging) return ["warning", "Delayed", `${lagging.destination} is lagging`];
@@ -23,6 +27,10 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   if (first) return ["running", "Running"];
   const detached = pipeline.destinations.find((each) => each.detached_at);
   if (detached) return ["warning", "Warning", `${detached.destination} is detached`];
+  const revisions = inProgress(pipeline);
+  if (revisions.some((each) => !each.claim_ended)) return ["running", "Running"];
+  if (revisions.length) return ["warning", "Waiting", "For the next DAG run"];
+  if (pipeline.replays) return ["running", "Queued", revisionCounts(pipeline.replays, pipeline.releases)];
   return pipeline.last_txid ? ["success", "Idle"] : ["neutral", "Not started"];
 }
 
@@ -33,7 +41,7 @@ export function progress(transaction: Unfinished): string {
   const run = transaction.claim_ended ? " Its DAG run has ended; a later run takes over." : "";
   switch (transaction.waits) {
     case "person": return "Waiting for an operator to retry or void it.";
-    case "clear": return `The previous result stays visible until a retry succeeds. Error: ${transaction.reason}`;
+    case "clear": return `Given up. The previous result stays visible until a retry succeeds. Error: ${transaction.reason}`;
     case "votes": return `Waiting for ${counted(transaction.slices - transaction.voted, "slice")}.${run}`;
     case "retry": return `Waiting for a retry.${run} Cause: ${transaction.reason}`;
     case "turn": return `Waiting for transaction ${transaction.before}.${run}`;
@@ -66,19 +74,23 @@ export function Retention({ lag, now }: { lag: Lag | undefined; now: string }) {
 }
 
 export function Throughput({ pipeline: { rate: recent } }: { pipeline: Pipeline }) {
-  return <>{rate(recent.seconds > 0 ? recent.records / recent.seconds : 0)}<small>{counted(recent.transactions, "commit")} in {seconds(recent.seconds)}</small></>;
+  return <>{rate(recent.seconds > 0 ? recent.records / recent.seconds : 0)}<small>{counted(recent.transactions, "new transaction")} in {seconds(recent.seconds)}</small></>;
 }
 
 /** `2 replays and 1 release`, or an empty string. */
 export const revisionCounts = (total: number, releases: number): string =>
   [total > releases && counted(total - releases, "replay"), releases > 0 && counted(releases, "release")].filter(Boolean).join(" and ");
 
+export const givenUpCounts = ({ given_up_replays: all }: Pipeline): string => revisionCounts(all.length, all.filter((each) => each.is_release).length);
+
 export function InProgress({ pipeline }: { pipeline: Pipeline }) {
-  const revisions = pipeline.unfinished.filter((each) => each.revision > 0);
+  const revisions = inProgress(pipeline).filter((each) => each.revision > 0);
   const releases = revisions.filter((each) => each.releases !== null);
   return <>{counted(pipeline.in_flight, "transaction")}{revisions.length > 0 && <small>and {revisionCounts(revisions.length, releases.length)}</small>}</>;
 }
 
 export function LastCommit({ pipeline }: { pipeline: Pipeline }) {
-  return <>{ago(pipeline.committed_at, pipeline.at)}{pipeline.head > 0 && <small>Up to transaction {pipeline.head}</small>}</>;
+  // Throughput counts only new transactions, so a recent commit that it lacks was a revision.
+  const isRevision = !pipeline.rate.transactions && (between(pipeline.committed_at, pipeline.at) ?? Infinity) < pipeline.rate.seconds - 1;
+  return <>{ago(pipeline.committed_at, pipeline.at)}{isRevision && " (reprocessing)"}{pipeline.head > 0 && <small>Up to transaction {pipeline.head}</small>}</>;
 }

@@ -10,11 +10,15 @@ const MIN_WIDTH = 3;
 
 const untilOf = (phase: Phase, now: string) => phase.until ?? now;
 
+/** A failed revision does not halt its pipeline. */
+const nameOf = (bar: Bar, phase: Phase) => (bar.revision && phase.name === "halted" ? "given up" : phase.name);
+const classOf = (name: string) => name.replace(" ", "-");
+
 function describe(bar: Bar, now: string): string {
-  const durations = bar.phases.map((p) => (p.since === p.until ? p.name : `${p.name} ${seconds(between(p.since, untilOf(p, now)))}`)).join(", ");
+  const durations = bar.phases.map((p) => (p.since === p.until ? nameOf(bar, p) : `${nameOf(bar, p)} ${seconds(between(p.since, untilOf(p, now)))}`)).join(", ");
   const waits = bar.waits === "turn" ? `, waiting for transaction ${bar.before}` : "";
   const read = bar.records === null ? `${counted(bar.offsets, "offset")} planned` : counted(bar.records, "record");
-  return `Transaction ${named(bar.txid, bar.revision)}: ${bar.state.toLowerCase()}, started ${timestamp(bar.opened_at)}, ${durations}${waits}, ${read}`;
+  return `Transaction ${named(bar.txid, bar.revision)}: ${bar.revision && bar.halted_at ? "given up" : bar.state.toLowerCase()}, started ${timestamp(bar.opened_at)}, ${durations}${waits}, ${read}`;
 }
 
 /** A Gantt chart with an arrow from each waiting transaction to its blocker. It is SVG so that each row is a link. */
@@ -35,6 +39,7 @@ export function TimelineChart({ pipeline, bars, now }: { pipeline: string; bars:
   const row = Math.max(8, Math.min(22, HEIGHT / bars.length)), labelEvery = Math.ceil(14 / row);
   const y = new Map(bars.map((bar, n) => [`${bar.txid}.${bar.revision}`, n * row + 4]));
   const height = bars.length * row + 4;
+  const shown = new Set(bars.flatMap((bar) => bar.phases.map((p) => nameOf(bar, p))));
   const ticks = Array.from({ length: intervals + 1 }, (_, n) => ({ x: left + ((width - left - 10) * n) / intervals, time: first + ((last - first) * n) / intervals }));
   return (
     <figure className="card">
@@ -58,7 +63,7 @@ export function TimelineChart({ pipeline, bars, now }: { pipeline: string; bars:
                   {index % labelEvery === 0 && <text x={left - 8} y={top + row * 0.35 + 4} textAnchor="end">{bar.revision ? `${bar.txid} r${bar.revision}` : bar.txid}</text>}
                   {bar.phases.map((p, n) => {
                     const wide = x(untilOf(p, now)) - x(p.since);
-                    return <rect key={n} x={x(p.since)} y={top} height={row * 0.7} rx={2} className={p.name}
+                    return <rect key={n} x={x(p.since)} y={top} height={row * 0.7} rx={2} className={classOf(nameOf(bar, p))}
                       width={["process", "halted", "voided", "aborted"].includes(p.name) ? Math.max(wide, MIN_WIDTH) : Math.max(wide, 0)} />;
                   })}
                   {waitsAt !== undefined && end && <path className="arrow" d={`M ${x(untilOf(end, now))} ${top + row * 0.35} V ${waitsAt + row * 0.5}`} markerEnd="url(#head)" />}
@@ -70,7 +75,7 @@ export function TimelineChart({ pipeline, bars, now }: { pipeline: string; bars:
         </svg>
       </div>
       <p className="legend" aria-hidden="true">
-        {["start", "process", "wait", "commit", "aborted", "halted", "voided"].map((name) => <span key={name}><i className={`swatch ${name}`} />{capitalize(name)}</span>)}
+        {["start", "process", "wait", "commit", ...["aborted", "halted", "given up", "voided"].filter((name) => shown.has(name))].map((name) => <span key={name}><i className={`swatch ${classOf(name)}`} />{capitalize(name)}</span>)}
       </p>
     </figure>
   );

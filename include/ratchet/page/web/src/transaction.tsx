@@ -1,8 +1,9 @@
 import type { CommitterCall, Transaction } from "./api";
 import { between, capitalize, counted, timestamp, named, number, revisionType, rowCounts, seconds } from "./format";
-import { ActionButton, ActionDialog, TransactionActions } from "./actions";
-import { QueryStatus, Badge, Stats, Run, StateBadge, Table } from "./components";
+import { ActionButton, ActionDialog, TransactionActions, dismissAction } from "./actions";
+import { QueryStatus, Badge, CodeVersion, Stats, Run, StateBadge, Table, Times } from "./components";
 import { HaltAlert, PauseNotice } from "./alerts";
+import { TrackedReplays } from "./replay";
 import { progress } from "./status";
 import { to, useQuery } from "./hooks";
 
@@ -19,12 +20,15 @@ function describeEvent({ move, detail }: Transaction["history"][number]): string
   return `Slice ${detail.slice}, attempt ${detail.try}${typeof detail.records === "number" ? `: ${counted(detail.records, "record")}` : ""}`;
 }
 
+const eventName = ({ move, revision }: Transaction["history"][number]): string =>
+  move === "try" ? "Attempt" : move === "halt" && revision ? "Given up" : capitalize(move.toLowerCase());
+
 /** Whether a revision was visible until a later one replaced it. */
 const isReplaced = (txn: Transaction, r: Transaction["revisions"][number]) => txn.result !== null && r.state === "COMMITTED" && Object.keys(r.rows).length > 0 && r.revision < txn.result.revision;
 
 function describeRequest(request: NonNullable<Transaction["replay"]>): string {
   const kind = request.releases === null ? "Replay" : request.releases ? `Release matching “${request.releases}”` : "Release";
-  return `${kind} ${request.given_up ? `failed: ${request.given_up}` : "queued"}. Requested by ${request.who}: ${request.reason}`;
+  return `${request.given_up ? `Given up. ${kind} could not start: ${request.given_up}` : `${kind} queued`}. Requested by ${request.who}: ${request.reason}`;
 }
 
 export function TransactionPage({ name, txid }: { name: string; txid: string }) {
@@ -44,6 +48,8 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
         : <p role="status" className={txn.standing.halted_at ? "fault" : "note"}>{progress(txn.standing)}</p>)}
       {txn.standing?.waits === "pause" && txn.pause && <PauseNotice name={name} pause={txn.pause} />}
       {txn.replay && <p role="status" className={txn.replay.given_up ? "fault" : "note"}>{describeRequest(txn.replay)}</p>}
+      {txn.missing_sinks.length > 0 && <p className="note">This transaction is missing from {txn.missing_sinks.join(", ")} until it is replayed.</p>}
+      <TrackedReplays name={name} mayCancel={false} txid={txn.txid} />
       {newest && shown && (
         <Stats items={[
           ["State", <StateBadge key="state" of={newest} />],
@@ -52,7 +58,8 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
           ["DAG run", <Run key="run" dag={shown.dag_id} run={shown.run_id} />],
           ["Duration", seconds(between(shown.opened_at, shown.committed_at))],
           ["Visible result", !txn.result ? "None" : (txn.result.revision ? `Revision ${txn.result.revision}` : "Original") + (txn.result.releases.length ? ` + ${counted(txn.result.releases.length, "release")}` : "")],
-          ["Code version", shown.code],
+          ["Code version", <CodeVersion key="code" code={shown.code} stale={txn.stale === true} />],
+          [`Time range (${txn.timezone})`, <Times key="times" range={txn.time_range} timezone={txn.timezone} />],
         ]} />
       )}
       <nav className="row" aria-label="Related pages">
@@ -63,7 +70,7 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
       {txn.may_move && (
         <div className="row" role="group" aria-label="Actions">
           {txn.standing && <TransactionActions pipeline={name} of={txn.standing} />}
-          {txn.replay && <ActionButton action={{ name: "cancel-replay", label: txn.replay.releases === null ? "Cancel replay" : "Cancel release", title: `Cancel the request for transaction ${txn.txid} of ${name}`, body: { first: txn.txid, last: txn.txid }, description: "Removes the request from the queue." }} />}
+          {txn.replay && <ActionButton action={txn.replay.given_up ? dismissAction(name, txn.txid) : { name: "cancel-replay", label: txn.replay.releases === null ? "Cancel replay" : "Cancel release", title: `Cancel the request for transaction ${txn.txid} of ${name}`, body: { first: txn.txid, last: txn.txid }, description: "Removes the request from the queue." }} />}
           {txn.txid <= txn.head && <ActionButton action={{ name: "replay", label: "Replay", title: `Replay transaction ${txn.txid} of ${name}`, body: { first: txn.txid, last: txn.txid, voided: txn.applied === null }, description: "Reprocesses this transaction with the current code and replaces its result." }} />}
         </div>
       )}
@@ -75,8 +82,8 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
       {txn.revisions.length > 1 && (
         <>
           <h2>Revisions</h2>
-          <Table label="Revisions" head={["Revision", "Type", "State", "Records", "Committed", "DAG run"]}>
-            {txn.revisions.map((r) => <tr key={r.revision}><th scope="row">{named(txn.txid, r.revision)}</th><td>{revisionType(r)}{isReplaced(txn, r) && " (replaced)"}</td><td><StateBadge of={r} /></td><td className="n">{number(r.records)}</td><td>{timestamp(r.committed_at)}</td><td><Run dag={r.dag_id} run={r.run_id} /></td></tr>)}
+          <Table label="Revisions" head={["Revision", "Type", "State", "Records", "Code version", "Committed", "DAG run"]}>
+            {txn.revisions.map((r) => <tr key={r.revision}><th scope="row">{named(txn.txid, r.revision)}</th><td>{revisionType(r)}{isReplaced(txn, r) && " (replaced)"}</td><td><StateBadge of={r} /></td><td className="n">{number(r.records)}</td><td><CodeVersion code={r.code} /></td><td>{timestamp(r.committed_at)}</td><td><Run dag={r.dag_id} run={r.run_id} /></td></tr>)}
           </Table>
         </>
       )}
@@ -107,7 +114,7 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
       </Table>
       <h2>Audit log</h2>
       <Table label="Audit log" head={["Time", "Event", "Epoch", "Actor", "Details"]}>
-        {txn.history.map((e, n) => <tr key={n}><td className="n">{timestamp(e.at)}</td><th scope="row">{e.move === "try" ? "Attempt" : capitalize(e.move.toLowerCase())}{e.revision > 0 && ` (revision ${e.revision})`}</th><td className="n">{e.epoch}</td><td>{e.who}</td><td className="text">{describeEvent(e)}</td></tr>)}
+        {txn.history.map((e, n) => <tr key={n}><td className="n">{timestamp(e.at)}</td><th scope="row">{eventName(e)}{e.revision > 0 && ` (revision ${e.revision})`}</th><td className="n">{e.epoch}</td><td>{e.who}</td><td className="text">{describeEvent(e)}</td></tr>)}
       </Table>
     </ActionDialog>
   );
