@@ -1,6 +1,6 @@
 """`make model`: the protocol's models searched exhaustively by spin, and wrong versions of them that must be found.
 
-There are five: the protocol, deltas that are written once, destinations, those of sinks with keys, and direct writes.
+There are six: the protocol, deltas written once, destinations, those of sinks with keys, direct writes, and requests.
 
 A scenario is one search through every interleaving that its settings allow. It fails on a violated assertion, on a
 line that comes to rest unfinished, or on a search that is not complete; what led there is told as a story. A plant is a
@@ -24,6 +24,7 @@ WRITTEN_ONCE = Path(__file__).with_name("written_once.pml")
 OUTSIDE = Path(__file__).with_name("outside.pml")
 KEYED = Path(__file__).with_name("keyed.pml")
 DIRECT = Path(__file__).with_name("direct.pml")
+REQUESTS = Path(__file__).with_name("requests.pml")
 DEPTH = 100_000
 MEMORY_MB = 9_000
 """For each of the two searches that run at once."""
@@ -78,6 +79,11 @@ def direct(name: str, what: str, **settings: int) -> Scenario:
     return Scenario(f"direct-{name}", what, settings, model=DIRECT)
 
 
+def requests(name: str, what: str, **settings: int) -> Scenario:
+    """A scenario of runs with overlapping requests, beside a live transaction."""
+    return Scenario(f"requests-{name}", what, settings, model=REQUESTS)
+
+
 SCENARIOS = [
     scenario("line", "3 transactions, 3 actors, 2 tasks that die or become zombies", N=3, ACTORS=3, CRASHES=2),
     scenario("runs", "a run is lost, one is cleared at its work", N=2, CRASHES=1, LOST=1, RESUMES=1),
@@ -126,6 +132,13 @@ SCENARIOS = [
     direct("swept", "staging is swept beside a zombie", N=1, SECONDS=1, ABORTS=1, REVISIONS=1, SWEEPS=2),
     direct("compacted", "a replay beside compactions", REVISIONS=1, COMPACTIONS=2, VACUUMS=1, STOPS=1),
     direct("lost", "a committed file is lost: detach, replay, attach", LOSSES=1, PRUNES=1, SWEEPS=1, STOPS=1),
+    direct("concurrent", "replays of two transactions at once", REVISIONS=2, COMPACTIONS=1),
+    requests("narrow", "3 runs in 1 slot, with every fault", RUNS=3, FAILURES=1, LOSSES=1, CANCELS=1, CLEARS=1),
+    requests("wide", "3 runs at once, an earlier replay, a lost run", RUNS=3, SLOTS=3, EARLIER=1, LOSSES=1),
+    requests("cleared", "3 runs in 2 slots; one is lost, one is cleared", RUNS=3, SLOTS=2, LOSSES=1, CLEARS=1),
+    requests(
+        "cancelled", "2 runs at once; a failure, a cancellation, a clear", SLOTS=2, FAILURES=1, CANCELS=1, CLEARS=1
+    ),
 ]
 
 PLANTS = {
@@ -231,6 +244,20 @@ PLANTS_DIRECT = {
 }
 """What each mistake with direct writes needs besides one transaction."""
 
+PLANTS_REQUESTS = {
+    110: {"LOSSES": 1, "CLEARS": 1},
+    111: {},
+    112: {"FAILURES": 1},
+    113: {"FAILURES": 1},
+    114: {"SLOTS": 2},
+    115: {"SLOTS": 2, "EARLIER": 1},
+    116: {"CANCELS": 1},
+    117: {"FAILURES": 1},
+    118: {"LOSSES": 1},
+    119: {"EARLIER": 1},
+}
+"""The settings that each bug in requests needs besides two runs and one slot."""
+
 
 def search(of: Scenario, plant: int = 0) -> Found:
     """Let spin search a scenario, with a mistake planted or none."""
@@ -285,6 +312,8 @@ def check_plant(number: int) -> bool:
         small = outside(f"plant {number}", words(OUTSIDE)[number], **{"N": 2, **PLANTS_OUTSIDE[number]})
     elif number in PLANTS_DIRECT:
         small = direct(f"plant {number}", words(DIRECT)[number], **{"N": 1, **PLANTS_DIRECT[number]})
+    elif number in PLANTS_REQUESTS:
+        small = requests(f"plant {number}", words(REQUESTS)[number], **PLANTS_REQUESTS[number])
     elif number in PLANTS_KEYED:
         small = keyed(f"plant {number}", words(KEYED)[number], **{"N": 1, **PLANTS_KEYED[number]})
     else:
@@ -309,7 +338,7 @@ def main(names: list[str]) -> int:
             print(f"the model needs {program}; Debian: apt-get install spin gcc", file=sys.stderr)
             return 2
     models = {PROTOCOL: PLANTS, WRITTEN_ONCE: PLANTS_ONCE, OUTSIDE: PLANTS_OUTSIDE, KEYED: PLANTS_KEYED}
-    models[DIRECT] = PLANTS_DIRECT
+    models |= {DIRECT: PLANTS_DIRECT, REQUESTS: PLANTS_REQUESTS}
     for model, plants in models.items():
         assert set(words(model)) == set(plants), f"{model.name}: a plant has no scenario, or a scenario no plant"
     unknown = set(names) - {s.name for s in SCENARIOS}

@@ -2,7 +2,7 @@
  * Direct writes, as a Promela model for `make model`: Spark tasks write data files, and a commit publishes them.
  *
  * Claims, slices and commit markers are covered by the other models. Here a row has one slice, a writer has one file,
- * and a marker is a step number. Rows 1 to N are transactions, and row N + 1 is a replay of transaction 1.
+ * and a marker is a step number. Rows 1 to N are transactions, and row N + t is a replay of transaction t.
  *
  * The table has a version, and a commit succeeds only on the version that its publisher read. Its owner may delete
  * unpublished files, change the layout and compact. Checks cannot close the race with that cleanup, so the model
@@ -37,7 +37,7 @@
 #define COMPACTIONS 0
 #endif
 #ifndef REVISIONS
-#define REVISIONS 0    /* 0 or 1 */
+#define REVISIONS 0    /* the transactions that may be replayed, at most N */
 #endif
 #ifndef EXPIRES
 #define EXPIRES 0      /* Kafka loses the records of a prepared transaction */
@@ -53,15 +53,20 @@
 #endif
 #define FILES 7
 #define REPLAY (N + 1)
+#if REVISIONS == 2
+#define LAST (N + 2)
+#else
+#define LAST REPLAY
+#endif
 #define BIT(i) (1 << (i))
-#define TXID(r) ((r) == REPLAY -> 1 : (r))
+#define TXID(r) ((r) > N -> (r) - N : (r))
 
 mtype:state = { NONE, OPEN, PREPARED, COMMITTED, VOIDED };
 
 /* The ledger. An abort is followed at once by the next epoch. */
-mtype:state state[N + 2];
-byte epoch[N + 2], voted[N + 2];
-byte head, steps, row_of_step[N + 2], reached, pruned;
+mtype:state state[LAST + 1];
+byte epoch[LAST + 1], voted[LAST + 1];
+byte head, steps, row_of_step[LAST + 1], reached, pruned;
 byte halted, expired;   /* sets of rows */
 bool detached;
 
@@ -80,11 +85,11 @@ byte at_work;           /* writers between their try and their vote */
 #define USABLE(f) (present & ~unfit & BIT(f))
 #define BEHIND (reached < steps)
 #define NEXT_ROW row_of_step[mark + 1]
-#define SUPERSEDED(r) ((r) == 1 && state[REPLAY] == COMMITTED)
+#define SUPERSEDED(r) ((r) + N <= LAST && state[(r) + N] == COMMITTED)
 #define STUCK (mark < steps && !SUPERSEDED(NEXT_ROW) && !USABLE(voted[NEXT_ROW]))
 #define READY(r) (state[r] == PREPARED && !(halted & BIT(r)))
 #define HAS_TURN (head < N && READY(head + 1) && !BEHIND && !detached)
-#define MAY_REVISE (READY(REPLAY) && (detached || !BEHIND))
+#define MAY_REVISE(r) (READY(r) && (detached || !BEHIND))
 #define MAY_STOP if :: atomic { stops -> stops--; goto rest } :: true fi
 
 /* The table shows the voted file of each transaction's last published step, and only readable files. */
@@ -92,7 +97,7 @@ inline readers() {
     d_step {
         for (q : 1 .. mark) {
             if
-            :: row_of_step[q] == REPLAY -> wanted = (wanted & ~BIT(voted[1])) | BIT(voted[REPLAY])
+            :: row_of_step[q] > N -> wanted = (wanted & ~BIT(voted[row_of_step[q] - N])) | BIT(voted[row_of_step[q]])
             :: else -> wanted = wanted | BIT(voted[row_of_step[q]])
             fi
         }
@@ -122,6 +127,7 @@ end:
         :: state[1] == OPEN && (!(writing & BIT(1)) || seconds) -> r = 1
         :: N > 1 && state[N] == OPEN && (!(writing & BIT(N)) || seconds) -> r = N
         :: state[REPLAY] == OPEN && (!(writing & BIT(REPLAY)) || seconds) -> r = REPLAY
+        :: LAST > REPLAY && state[LAST] == OPEN && (!(writing & BIT(LAST)) || seconds) -> r = LAST
         fi;
         /* A transaction is processed again only if Kafka has its records. */
         assert(!(expired & BIT(r)));
@@ -147,13 +153,13 @@ end:
 }
 
 proctype Committer() {
-    byte r, good, bad, epochs[N + 2], at, seen, adds, removes, q, wanted;
+    byte r, good, bad, epochs[LAST + 1], at, seen, adds, removes, q, wanted;
 end:
     do
     /* Before the lock: check the files and the layout of each row that the decision could take. */
     :: atomic {
-        HAS_TURN || MAY_REVISE ->
-        if :: HAS_TURN -> r = head + 1 :: MAY_REVISE -> r = REPLAY fi;
+        HAS_TURN || MAY_REVISE(REPLAY) || MAY_REVISE(LAST) ->
+        if :: HAS_TURN -> r = head + 1 :: MAY_REVISE(REPLAY) -> r = REPLAY :: MAY_REVISE(LAST) -> r = LAST fi;
         do
         :: READY(r) && !bad ->
             epochs[r] = epoch[r];
@@ -192,7 +198,8 @@ end:
             fi
         :: else ->
             if
-            :: MAY_REVISE && IS_CHECKED(REPLAY) -> decide(REPLAY)
+            :: MAY_REVISE(REPLAY) && IS_CHECKED(REPLAY) -> decide(REPLAY)
+            :: LAST > REPLAY && MAY_REVISE(LAST) && IS_CHECKED(LAST) -> decide(LAST)
             :: else ->
                 do
                 :: head < N && !detached && READY(head + 1) && (at || !BEHIND) && IS_CHECKED(head + 1) ->
@@ -221,9 +228,9 @@ end:
 #endif
         publishing = publishing | adds;
 #if PLANT == 98 /* a replay removes the paths that were published, although a compaction has moved their rows */
-        if :: r == REPLAY -> removes = shown & ~packed & BIT(voted[1]) :: else fi
+        if :: r > N -> removes = shown & ~packed & BIT(voted[TXID(r)]) :: else fi
 #else
-        if :: r == REPLAY -> removes = shown & BIT(voted[1]) :: else fi
+        if :: r > N -> removes = shown & BIT(voted[TXID(r)]) :: else fi
 #endif
        }
        MAY_STOP;
@@ -247,7 +254,7 @@ end:
        atomic {
         if :: reached <= at -> reached = at + 1 :: else fi;
 rest:   r = 0; good = 0; bad = 0; at = 0; seen = 0; adds = 0; removes = 0;
-        for (q : 1 .. REPLAY) { epochs[q] = 0 }
+        for (q : 1 .. LAST) { epochs[q] = 0 }
         q = 0
        }
     od
@@ -285,7 +292,7 @@ end:
 #endif
         /* Published files have a name of their own, or are in the table's log. */
         q = listed & ~needed & ~shown;
-        for (r : 1 .. REPLAY) { assert(!(state[r] == PREPARED && q & BIT(voted[r]))) }
+        for (r : 1 .. LAST) { assert(!(state[r] == PREPARED && q & BIT(voted[r]))) }
         present = present & ~q;
         printf("maintenance sweeps the files %d\n", q);
         listed = 0; needed = 0; q = 0; r = 0
@@ -347,6 +354,10 @@ end:
         state[REPLAY] == NONE && head > 0 && !pruned && (REVISIONS || detached) -> state[REPLAY] = OPEN;
         printf("a person replays transaction 1\n")
        }
+    :: atomic {
+        LAST > REPLAY && state[LAST] == NONE && head > 1 -> state[LAST] = OPEN;
+        printf("a person replays transaction 2\n")
+       }
     /* After a loss: detach, replay, attach. */
     :: atomic { LOSSES && STUCK && !detached && NEXT_ROW == 1 -> detached = true; printf("a person detaches\n") }
     :: atomic { detached && state[REPLAY] == COMMITTED -> detached = false; printf("a person attaches\n") }
@@ -358,12 +369,12 @@ init {
     atomic {
         for (q : 1 .. N) { state[q] = OPEN }
         q = 0;
-        state[REPLAY] = NONE;
+        state[REPLAY] = NONE; state[LAST] = NONE;
         run Writer(); run Committer(); run Committer(); run Sweeper(); run Others();
 #if SECONDS || ABORTS
         run Writer()
 #endif
     }
     /* At rest, everything is published, or the pipeline is halted with the only copy of some records. */
-    timeout -> assert(halted || (head == N && mark == steps && !detached && !UNDECIDED(REPLAY)))
+    timeout -> assert(halted || (head == N && mark == steps && !detached && !UNDECIDED(REPLAY) && !UNDECIDED(LAST)))
 }
