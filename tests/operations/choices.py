@@ -16,6 +16,7 @@ from .steps import Operator
 COUNTS = ((1, 1, 1), (2, 0, 1), (0, 3, 1), (2, 2, 2), (1, 0, 0))
 """Records per partition."""
 AFTER_REQUEST = ("run",) * 5 + ("die", "prepare", "wait")
+BACKFILL_DAYS = ((0,), (0, 1), (2, 1), (3,))
 MAX_SINKS, MAX_STORES = 3, 3
 
 Options = Iterable[tuple[float, tuple]]
@@ -147,6 +148,8 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "pause_at": lambda op: _when(bool(op.db.plans), (op.progress.head, op.progress.head + 1)),
     "resume": lambda op: _when(6 * (op.progress.paused_behind is not None)),
     "replay": _replays,
+    "replay_stale": lambda op: _when(5 if op.stale_txids() else 0.3 * bool(op.progress.head)),
+    "backfill": lambda op: _when(4 if op.db.plans else 0.5, BACKFILL_DAYS, ((0, 0, 0), (1, 0, 2))),
     "release": lambda op: [
         (4 if op.can_revise(txid) else 1, (txid, then))
         for txid in sorted({letter.txid for letter in op.db.letters})

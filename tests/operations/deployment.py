@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
+from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -22,21 +23,25 @@ from sqlalchemy import make_url
 
 from ratchet.dev.stack.ports import HOST
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork
 from ratchet.operate.migrate import migrate
+from ratchet.operate.requests.outcome import Outcome, finish
+from ratchet.operate.requests.runner import Runner
 from ratchet.operate.tally import tally
 from ratchet.operate.verify import verify
-from ratchet.protocol.begin import begin
 from ratchet.protocol.begun import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.follow import follow
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers as Connections
 from ratchet.values.endpoint import Endpoint
 from tests.mariadb import PASSWORD
+from tests.proof.timestamps import midnight
 
 from . import specs, user_code
 from .job import run_job
@@ -137,27 +142,55 @@ class Deployment(ExitStack):
         migrate(self.ledger.url, [spec])
         self.spec = spec
 
-    def prepare(self, runs: ExitStack) -> Claim | None:
-        """Start a DAG run, which ends with `runs`, and process its slices. Returns None if it has no work."""
-        run = Run(NAME, f"run_{next(self._runs)}")
+    def _new_run(self) -> Runner:
         ends = dict(enumerate(self.oracle.db.produced))
         offsets = TopicOffsets(Topics.one(NAME, "id"), dict.fromkeys(ends, 0), ends)
-        begun = begin(self.ledger, self.spec, run, lambda *_: offsets, lambda *_: True)
+        return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), lambda *_: offsets, lambda *_: True)
+
+    def prepare(self, runs: ExitStack) -> Claim | None:
+        """Start a DAG run, which ends with `runs`, and process its slices. Returns None if it has no work."""
+        runner = self._new_run()
+        begun = runner.begin()
         if not isinstance(begun, Begun):
             return None
 
         @runs.push
         def end(error: object, *_: object) -> None:
-            settle(self.ledger, self.spec, run, succeeded=error is None, reason="the run ended")
+            settle(self.ledger, self.spec, runner.run, succeeded=error is None, reason="the run ended")
 
-        if begun.how == "allocated":
+        self._process(begun)
+        return begun.claim
+
+    def _process(self, begun: Begun) -> None:
+        if begun.claim.txid not in self.oracle.db.plans:
             self.oracle.plan()
         for part in begun.slices:
             work = take_try(self.ledger, self.spec, begun.claim, part.number)
             if isinstance(work, SliceWork):
                 job = partial(run_job, self.ledger, self.spec, work, self.open, self.site, self.oracle)
                 process_slice(self.ledger, self.spec, work, job)
-        return begun.claim
+
+    def run_backfill(self, day: int, since: datetime) -> Outcome:
+        """Run all tasks of a Backfill's run for one day."""
+        runner = self._new_run()
+        runner.submit(runner.plan_period(Period(midnight(day), midnight(day + 1)), since, load=True), "a backfill")
+        try:
+            if isinstance(begun := runner.begin(), Begun):
+                self._process(begun)
+                self.commit(begun.claim)
+            else:
+                blocker = runner.work(self._process, self.open, between=self.observe)
+                assert blocker is None, f"the only run waits for {blocker}"
+                follow(self.ledger, self.spec, self.open)
+        finally:
+            outcome = finish(self.ledger, self.spec, runner.run, runner.request())
+            self.observe()
+        return outcome
+
+    def stale_txids(self) -> set[int]:
+        rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by revision")
+        versions = {row["txid"]: row["code_hash"] for row in rows if row["releases"] is None}
+        return {txid for txid, version in versions.items() if version != self.spec.code_hash}
 
     def commit(self, claim: Claim, deliveries: int | None = None) -> bool:
         """Run the commit task, which dies after that many `deliveries`. Returns whether it committed and survived."""

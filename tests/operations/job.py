@@ -15,6 +15,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing.records import Record
 from ratchet.testing.run import outputs_of
 from tests.ledger.staging import records_of
+from tests.proof.timestamps import time_range
 
 from .oracle import Oracle
 from .records import Position, Row, is_deletion
@@ -35,7 +36,9 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
             if sink.name in outputs:
                 writer.write(sink, _with_metadata(outputs[sink.name], positions, rows))
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
-    return Vote(len(rows), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
+    return Vote(
+        len(rows), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {}, **time_range(positions)
+    )
 
 
 def _message(row: Row | None, site: Site) -> Record:

@@ -17,13 +17,26 @@ from itertools import count
 from typing import Any
 
 from ratchet.errors import Halted, RatchetError
-from ratchet.operate import actions, destinations, drop, erase, pauses, prune, release, repair, replay, skip_row
+from ratchet.operate import (
+    actions,
+    destinations,
+    drop,
+    erase,
+    pauses,
+    prune,
+    release,
+    repair,
+    replay,
+    replay_plan,
+    skip_row,
+)
 from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.operate.destinations import How
 from ratchet.operate.erase_direct import record_deletion
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
+from tests.proof.timestamps import spans_day
 
 from .advice import follow_advice
 from .deployment import Deployment
@@ -207,6 +220,63 @@ class Operator(Deployment):
         is_due = then == "run" and not self.oracle.unfinished() and not self.suspects
         assert is_revised or not is_due, "the accepted revision was never committed"
         return is_revised
+
+    def replay_stale(self) -> bool:
+        if self.db.requests:
+            self.run()
+        stale, before = self.stale_txids(), set(self.db.commits)
+        with self.ledger.snapshot() as conn:
+            plan = replay_plan.plan(conn, self.spec, replay_plan.Selection(stale=True))
+        result = self._command(replay_plan.queue, self.spec, plan, *AUDIT, may_refuse=False)
+        queued = {*result.txids, *result.before}
+        assert set(filter(self.can_revise, stale)) <= queued <= stale, f"{stale} are stale, but {queued} were queued"
+        assert queued == stale or result.problems, "stale transactions were left out silently"
+        self.db.requests += [(txid, False) for txid in result.txids]
+        self.run()
+        if not self.oracle.unfinished() and not self.suspects:
+            for name, sink in self.oracle.declared_sinks().items():
+                assert all(sink.txids.get(txid) == sink.has_note for txid in queued), f"{name} is still stale"
+        return any(txid in queued for txid, _ in self.db.commits - before)
+
+    def backfill(self, days: tuple[int, ...], counts: tuple[int, ...]) -> bool:
+        """Produce records, and run a Backfill one day at a time. Returns whether all of its runs succeeded."""
+        self._produce(counts)
+        since = self.query("select clock_timestamp() as now")[0]["now"]
+        begun = {(row["txid"], row["revision"]) for row in self.query("select * from ratchet.transactions")}
+        plans, requested, outcomes = dict(self.db.plans), set[int](), []
+        voided = self.db.voided - {txid for txid, _ in self.db.commits}
+        for day in days:
+            covered = {txid for txid, positions in plans.items() if spans_day(positions, day)} - voided
+            # The oracle rejects a second replay of a transaction that several days share.
+            self.db.requests += [(txid, False) for txid in sorted(covered - requested)]
+            requested |= covered
+            is_limited = self.progress.pruned or self.progress.paused_behind is not None
+            may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
+            with self._refusal(may_fail):
+                outcome = self.run_backfill(day, since)
+            self.trace.append(f"#   {' '.join(outcome.lines)}")
+            assert outcome.succeeded or may_fail or "is halted" in outcome.lines[1], "the backfill failed without cause"
+            if outcome.succeeded:
+                self._check_backfilled(covered, {txid for txid, _ in self.db.commits - begun})
+            outcomes.append(outcome.succeeded)
+        self._forget_unqueued(requested)
+        return all(outcomes)
+
+    def _check_backfilled(self, covered: set[int], fresh: set[int]) -> None:
+        assert not self.oracle.unfinished() + self.oracle.unplanned(), "the backfill left records uncommitted"
+        old = set(filter(self.can_revise, covered - fresh)) | (covered & self.stale_txids())
+        assert not old, f"the backfill succeeded without replaying {old}"
+        for store in self.declared_stores():
+            missing = covered & fresh & {change.txid for change in self.oracle.backlog(store)}
+            assert not missing, f"the backfill succeeded although {store} lacks {missing}"
+
+    def _forget_unqueued(self, txids: set[int]) -> None:
+        """Drop the requests that came to nothing, which would excuse the failures of later runs."""
+        rows = self.query(
+            "select txid from ratchet.replays union select txid from ratchet.transactions where state <> 'COMMITTED'"
+        )
+        finished = txids - {row["txid"] for row in rows}
+        self.db.requests = [request for request in self.db.requests if request[0] not in finished]
 
     # Retention
 
