@@ -115,12 +115,16 @@ class Actor:
         self._stand(COMMIT, connection)
         if self._end is End.LOST:
             self._lose(connection)
+        # The reader's snapshots are expensive, and a database transaction without an id has changed nothing.
+        xid = connection.pgconn.exec_(b"select pg_current_xact_id_if_assigned()")
+        is_read_only = xid.ntuples == 1 and xid.get_value(0, 0) is None
         do()
         self.is_impatient = False
-        with self._troupe.changed:
-            self.place = Place.COMMITTED
-            self._troupe.changed.notify_all()
-            self._troupe.changed.wait_for(lambda: self.place is Place.GOES)
+        if not is_read_only:
+            with self._troupe.changed:
+                self.place = Place.COMMITTED
+                self._troupe.changed.notify_all()
+                self._troupe.changed.wait_for(lambda: self.place is Place.GOES)
         if self._end is End.UNHEARD:
             self._lose(connection)
 

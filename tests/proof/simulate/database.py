@@ -22,6 +22,7 @@ _CLOCK = """
     create sequence schedule.seconds minvalue -1000000000 start 0;
     create function schedule.clock_timestamp() returns timestamptz language sql volatile as
     $$ select pg_catalog.clock_timestamp() + make_interval(secs => (select last_value from schedule.seconds)) $$;
+    alter table ratchet.transactions alter opened_at set default schedule.clock_timestamp();
 """
 _SETTINGS = {
     # What is not qualified is looked for there first: the ledger's clock.

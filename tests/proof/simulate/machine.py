@@ -14,6 +14,7 @@ from ratchet.ledger.states import State
 from ratchet.protocol.begun import Begun
 from ratchet.protocol.commit import Committed, Waits
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.proof.simulate import backfills
 from tests.proof.simulate.actors import End
 from tests.proof.simulate.code import VERSIONS
 from tests.proof.simulate.openings import Opening
@@ -22,7 +23,7 @@ from tests.proof.simulate.shapes import KEEP_DELTAS, LEASE_SECONDS, SHAPES, SIZE
 from tests.proof.simulate.world import AirflowRun, Step, World
 
 STEPS = st.sampled_from([1000, 1, 2, 3, 5, 8, 13, 21, 34, 1000, 1000])
-_SELDOM = ["cut", "beside", "clear", "release", "late", "lost"]
+_SELDOM = ["cut", "beside", "clear", "release", "late", "lost", "backfill"]
 KINDS = st.sampled_from(["task"] * 5 + ["go"] * 4 + ["outside"] * 2 + ["topics"] * 2 + _SELDOM)
 PICK = st.integers(0, 999)
 """Which of the things that are possible, modulo their number."""
@@ -115,11 +116,12 @@ class Machine(RuleBasedStateMachine):
             if kind == "cut":
                 schedule.cut(actor, end if actor.is_in_commit() or end is not End.UNHEARD else End.KILLED)
             else:
-                schedule.go(actor, steps)
+                schedule.go(actor, steps * schedule.steps[actor].stride)
         else:
             those = {"beside": self._beside, "clear": self._clears, "release": self._releases, "topics": self._gone}
-            steps_ = those.get(kind, self._tasks)() or self._tasks()
-            schedule.start(schedule.idle[0], _one(steps_, pick)(), steps)
+            steps_ = {**those, "backfill": self._backfills}.get(kind, self._tasks)() or self._tasks()
+            step = _one(steps_, pick)()
+            schedule.start(schedule.idle[0], step, steps * step.stride)
         self._failed = False
 
     def teardown(self) -> None:
@@ -144,6 +146,14 @@ class Machine(RuleBasedStateMachine):
         voided = [txid for txid, row in seen.newest().items() if row.state == State.VOIDED and txid <= seen.head]
         clears = [partial(self.world.clear, of) for of in self.world.runs if of.slices]
         return [*clears, *(partial(self.world.operate, "replay", txid) for txid in voided)]
+
+    def _backfills(self) -> list[Callable[[], Step]]:
+        """The schedule's Backfill is created, or one of its runs continues or is cleared."""
+        runs = [of for of in self.world.runs if isinstance(of, backfills.BackfillRun)]
+        if not runs:
+            return [partial(backfills.create, self.schedule, days) for days in ((0, 1), (1, 0), (2, 3))]
+        tasks = [partial(backfills.tasks, self.schedule, of) for of in reversed(runs) if of.is_active]
+        return tasks * 2 + [partial(backfills.clear, self.schedule, of) for of in runs if not of.clear_number]
 
     def _releases(self) -> list[Callable[[], Step]]:
         """Dead letters are to be released."""
@@ -171,6 +181,8 @@ class Machine(RuleBasedStateMachine):
     def _tasks_of(self, of: AirflowRun) -> list[Callable[[], Step]]:
         """What Airflow may start of a run: the next task, or one that runs already or has run, whose try it lost."""
         world = self.world
+        if isinstance(of, backfills.BackfillRun):
+            return [partial(backfills.tasks, self.schedule, of)] * 2
         if of.begun is None:
             return [partial(world.begin, of)]
         if not isinstance(of.begun, Begun):

@@ -19,6 +19,7 @@ TOLD = (
     r"another try of this number has the slice now; the ledger was restored to an earlier state$",
     r"the job has read .+, and the slice is .+$",
     r"its rows are gone",
+    r"^line: the ledger has no request of run ",
 )
 """What a job or a run of before may be told besides."""
 

@@ -11,6 +11,7 @@ from sqlalchemy.util import LRUCache
 
 from ratchet.errors import Halted, LedgerUnreachable, Locked, OutcomeUnknown, RatchetError
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Claim, SliceWork
 from ratchet.operate import locks
@@ -26,7 +27,7 @@ from ratchet.protocol.begin import begin
 from ratchet.protocol.begun import Skip, Skipped
 from ratchet.protocol.commit import Committed, Waits
 from ratchet.spec.pipeline import DEAD_LETTERS
-from tests.proof.simulate import logs, restores, sending
+from tests.proof.simulate import backfills, logs, restores, sending
 from tests.proof.simulate.actors import COMMIT, FOREVER, Actor, End, Killed, Troupe
 from tests.proof.simulate.bad_rows import REFUSAL, screened
 from tests.proof.simulate.code import spec_of, unchecked_of
@@ -151,6 +152,7 @@ class Schedule:
                 said = self.alone(self.world.commit(of))
                 # A gate may have said no.
                 of.outcome, of.has_failed = said and said[1], said is None
+        self.look()
 
     def begin_alone(self) -> AirflowRun:
         """A new run that has begun."""
@@ -252,6 +254,7 @@ class Schedule:
         while self.standing:
             self.standing[0].go(FOREVER)
             self._settle()
+        self._finish_backfills()
         for run in self.world.runs:
             run.is_active = False
         self.pass_time(LEASE_SECONDS + 1)
@@ -280,6 +283,18 @@ class Schedule:
         self._count("transactions", self._theatre.watch.last.last_txid)
         self._count("releases", sum(row.releases is not None for row in self._theatre.watch.last.transactions.values()))
         self._count("revisions", len(self._theatre.watch.last.transactions) - self._theatre.watch.last.last_txid)
+
+    def _finish_backfills(self) -> None:
+        """Lose all other runs. The Backfill runs that have started must then end without a further run."""
+        for run in self.world.runs:
+            run.is_active = run.is_active and isinstance(run, backfills.BackfillRun) and run.attempts > 0
+        for _ in range(ROUNDS):
+            if not (active := [run for run in self.world.runs if run.is_active]):
+                return
+            self.pass_time(LEASE_SECONDS + 1)
+            for run in active:
+                self.start(self.idle[0], backfills.tasks(self, run), FOREVER)
+        raise AssertionError(f"the backfill runs {[run.run_id for run in active]} wait for ever")
 
     def _decide_on_topics(self) -> None:
         """A person puts back what the line cannot do without, leaves what else the spec does not name, and in every
@@ -326,7 +341,8 @@ class Schedule:
                 f"lost at {actor.lost_at}, said {said}"
             )
         if isinstance(said, RatchetError):
-            known = (*TOLD, *logs.TOLD, *sending.TOLD, *(restores.TOLD if self.restores.is_over else ()))
+            known = (*TOLD, *logs.TOLD, *sending.TOLD, *backfills.TOLD)
+            known += restores.TOLD if self.restores.is_over else ()
             is_known = isinstance(said, LedgerUnreachable) or any(re.search(each, str(said)) for each in known)
             assert is_known, f"{step.doing} was told what nobody should be: {_line(said)}"
             untrue = None if self.restores.is_before(step) else step.untrue(said, self._theatre.watch.last)
@@ -352,6 +368,10 @@ class Schedule:
                 self._count(GROUPS, len(txids) > 1)
             case (Claim(), Waits()):
                 self._count(WAITS)
+            case backfills.Outcome(succeeded=succeeded):
+                self._count(backfills.SUCCEEDED if succeeded else backfills.FAILED)
+            case Transaction() | Waits():
+                self._count(backfills.WAITED)
             case Outcome(move=Move.PAUSE_AT):
                 self._count("pauses")
             case Skipped(reason=Skip.PAUSED):

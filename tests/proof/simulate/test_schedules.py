@@ -14,6 +14,7 @@ import pytest
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.server import die_with_parent
 
+from .backfills import SUCCEEDED
 from .schedule import COMMITS, GROUPS, WAITS
 
 SCHEDULES, SEED, JOBS = 12, 5, 2
@@ -32,6 +33,7 @@ def test_whatever_is_interleaved_and_cut_off_each_record_takes_effect_once():
     found = {what: int(number.replace(",", "")) for number, what in re.findall(r"(\d[\d,]*) ([a-z ]+)", said)}
     assert found["finished"] >= SCHEDULES
     assert found["records that a sink cannot hold"] > 0
+    assert found[SUCCEEDED] > 0
     # A schedule that never comes to a commit shows nothing of it.
     for what, share in ((COMMITS, 4), (WAITS, 8), (GROUPS, 50)):
         assert found[what] >= SCHEDULES / share, f"{found[what]} {what} in {SCHEDULES} schedules"

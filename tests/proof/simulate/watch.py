@@ -332,13 +332,19 @@ class Watch:
             is_new = row.applied is not None and old is not None and old.applied is None
             assert not (is_new and txid <= expired), f"{txid} was revised, and its rows had expired"
 
+    def _has_request(self, run_id: str) -> bool:
+        with self._conn.transaction():
+            query = "select from ratchet.requests where pipeline = %s and run_id = %s"
+            return self._conn.execute(query, [NAME, run_id]).rowcount > 0
+
     def _follows(self, seen: Seen) -> None:
         """Nothing goes back: states move as they may, epochs, claims and the head grow, plans and votes stay."""
         before = self.last
         assert seen.head >= before.head and seen.last_txid >= before.last_txid
         for txid, revision in seen.transactions.keys() - before.transactions.keys():
             others = [of for of in before.revisions_going_on() if of[0] != txid]
-            assert not (revision and others), f"a revision of {txid} is begun beside {others}"
+            is_allowed = not (revision and others) or self._has_request(seen.transactions[txid, revision].run_id)
+            assert is_allowed, f"a revision of {txid} is begun beside {others}"
         for partition, at in before.starts.items():
             assert seen.starts.get(partition) == at, f"partition {partition} began at {at}, now {seen.starts}"
         for txid, plan in before.ranges.items():

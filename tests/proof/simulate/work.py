@@ -23,6 +23,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from tests.ledger.staging import written
 from tests.proof.reference import Make, staged_rows, whole
 from tests.proof.simulate.shapes import NAME
+from tests.proof.timestamps import time_range
 
 
 def failure(epoch: int, slice_number: int, try_number: int) -> str:
@@ -85,6 +86,7 @@ def vote_on(
         code_hash=spec.code_hash,
         application_id="simulated",
         seconds={},
+        **time_range(records),
     )
 
 

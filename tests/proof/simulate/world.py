@@ -104,6 +104,8 @@ class Step:
     unkept: Callable[[Any, Seen], str | None] = lambda said, seen: None
     untrue: Callable[[RatchetError, Seen], str | None] = lambda error, seen: None
     failed: Callable[[RatchetError], None] = lambda error: None
+    stride: int = 1
+    """Multiplies the drawn numbers of statements, so that a long step is also interrupted near its end."""
 
 
 @dataclass
@@ -204,14 +206,7 @@ class World:
 
         def job(ledger: Ledger) -> SliceToken | str:
             held.append(claim_of(ledger, run))
-            work = take_try(ledger, spec, held[0], number)
-            if isinstance(work, NothingToDo):
-                return work.message
-            records = self.logs.records_of([work]) if work.releases is None else records_of(ledger, work)
-            make = screened(spec, work, records, of_line(unchecked_of(spec, version), work.topics.names))
-            with errors_recorded(ledger, work.token):
-                process(ledger, spec, work, records, make, attempts)
-            return work.token
+            return self.process_slice(ledger, spec, version, held[0], number, attempts)
 
         def unkept(said: SliceToken | str, seen: Seen) -> str | None:
             if isinstance(said, SliceToken):
@@ -222,6 +217,18 @@ class World:
         twice = ", twice in Spark" if attempts > 1 else ""
         doing = f"{run}: process[{number}] ({code}{twice})"
         return Step(doing, job, then, unkept, partial(_is_overtaken, held), partial(of.fail, run))
+
+    def process_slice(
+        self, ledger: Ledger, spec: Pipeline, version: str, claim: Claim, number: int, attempts: int = 1
+    ) -> SliceToken | str:
+        work = take_try(ledger, spec, claim, number)
+        if isinstance(work, NothingToDo):
+            return work.message
+        records = self.logs.records_of([work]) if work.releases is None else records_of(ledger, work)
+        make = screened(spec, work, records, of_line(unchecked_of(spec, version), work.topics.names))
+        with errors_recorded(ledger, work.token):
+            process(ledger, spec, work, records, make, attempts)
+        return work.token
 
     def refuse(self, of: AirflowRun, number: int) -> Step:
         run, spec = of.run, self.spec
