@@ -86,7 +86,7 @@ def _items(conn: Connection, request: Request) -> list[Item]:
         return []
     columns = c.txid, c.revision, c.state, c.code_hash, c.opened_at, c.committed_at, c.halted_at, c.reason
     query = select(*columns, c.dag_id, c.run_id).where(c.pipeline == name, is_selected(c.txid, txids))
-    attempts: dict[int, Row[Any]] = {}
+    attempts: dict[int, Row[*tuple[Any, ...]]] = {}
     for row in conn.execute(query.where(c.releases.is_(None)).order_by(c.revision)):
         is_done = row.txid in attempts and attempts[row.txid].state == State.COMMITTED
         if is_done:
@@ -125,7 +125,7 @@ def _loads(conn: Connection, request: Request) -> set[int]:
     return set(conn.execute(query).scalars())
 
 
-def _is_for(request: Request, row: Row[Any]) -> bool:
+def _is_for(request: Request, row: Row[*tuple[Any, ...]]) -> bool:
     """Whether a transaction or revision satisfied the request, or is an attempt to."""
     if row.state == State.COMMITTED and row.code_hash != request.code_hash:
         return False
@@ -133,7 +133,7 @@ def _is_for(request: Request, row: Row[Any]) -> bool:
     return request.since is None or at is None or at >= request.since
 
 
-def _stage(row: Row[Any]) -> Stage:
+def _stage(row: Row[*tuple[Any, ...]]) -> Stage:
     if row.state == State.COMMITTED:
         return "committed"
     if row.state == State.VOIDED:

@@ -48,7 +48,7 @@ export function TransactionPage({ name, txid }: { name: string; txid: string }) 
         : <p role="status" className={txn.standing.halted_at ? "fault" : "note"}>{progress(txn.standing)}</p>)}
       {txn.standing?.waits === "pause" && txn.pause && <PauseNotice name={name} pause={txn.pause} />}
       {txn.replay && <p role="status" className={txn.replay.given_up ? "fault" : "note"}>{describeRequest(txn.replay)}</p>}
-      {txn.missing_sinks.length > 0 && <p className="note">This transaction is missing from {txn.missing_sinks.join(", ")} until it is replayed.</p>}
+      {txn.missing_sinks.length > 0 && <p className="note">Sinks that lack this transaction's rows: {txn.missing_sinks.join(", ")}.</p>}
       <TrackedReplays name={name} mayCancel={false} txid={txn.txid} />
       {newest && shown && (
         <Stats items={[
