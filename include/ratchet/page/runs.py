@@ -84,7 +84,7 @@ def _items(conn: Connection, request: Request) -> list[Item]:
     txids = sorted({*request.txids, *loads})
     if not txids:
         return []
-    columns = c.txid, c.revision, c.state, c.code_hash, c.opened_at, c.committed_at, c.halted_at, c.reason
+    columns = c.txid, c.revision, c.state, c.code_hash, c.opened_at, c.halted_at, c.reason
     query = select(*columns, c.dag_id, c.run_id).where(c.pipeline == name, is_selected(c.txid, txids))
     attempts: dict[int, Row[*tuple[Any, ...]]] = {}
     for row in conn.execute(query.where(c.releases.is_(None)).order_by(c.revision)):
@@ -129,8 +129,8 @@ def _is_for(request: Request, row: Row[*tuple[Any, ...]]) -> bool:
     """Whether a transaction or revision satisfied the request, or is an attempt to."""
     if row.state == State.COMMITTED and row.code_hash != request.code_hash:
         return False
-    at = row.opened_at if row.revision else row.committed_at
-    return request.since is None or at is None or at >= request.since
+    is_uncommitted_load = not row.revision and row.state != State.COMMITTED
+    return request.since is None or is_uncommitted_load or row.opened_at >= request.since
 
 
 def _stage(row: Row[*tuple[Any, ...]]) -> Stage:
