@@ -97,7 +97,7 @@ def rig(ledger_url, kafka_properties, monkeypatch):
     airflow, started = Airflow(), []
     monkeypatch.setattr(maintenance.connections, "ledger_url", lambda _: ledger_url)
     monkeypatch.setattr(maintenance.connections, "kafka_properties", lambda _: kafka_properties)
-    monkeypatch.setattr(maintenance, "start_run", lambda name, run_id, why: started.append((name, run_id)))
+    monkeypatch.setattr(maintenance, "start_run", lambda name, run_id, why: started.append((name, run_id)) or True)
     monkeypatch.setattr(maintenance, "begins_to_come", airflow.begins_to_come)
     monkeypatch.setattr(maintenance, "is_paused", airflow.is_paused)
     with Kafka(kafka_properties) as client, Ledger(ledger_url) as ledger:

@@ -8,7 +8,7 @@ from airflow.sdk.exceptions import AirflowRuntimeError
 
 from ratchet.airflow import connections
 from ratchet.airflow.run import activity, run_of
-from ratchet.airflow.started import REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
+from ratchet.airflow.started import BEGIN, REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import Run
 from ratchet.logs import get_logger
@@ -35,6 +35,7 @@ def start_another(
     Airflow orders equal tasks by map index, so a later transaction's slices would overtake waiting ones. New records
     therefore get no run while slices wait for a slot, or without `kafka_offsets`. The last slice starts it instead.
     """
+    from ratchet.ledger.transactions import read_line
     from ratchet.protocol.another import AskedRevision, WaitingRecords, asked_revision, wants_another_run
 
     log, ti = get_logger(), context["ti"]
@@ -57,6 +58,12 @@ def start_another(
             log.info(f"starts no run, as {coming} are about to begin: {wanted.message}")
             return
         run_id = run_id_for(REPLAY if wanted is replay else ti.task_id, txid, run_of(context))
+        if begins_to_come(spec.name) > besides:
+            # A queued run may be an earlier follow-up. With a common id, at most one more joins the queue.
+            with ledger.begin() as conn:
+                line = read_line(conn, spec.name)
+            work = "records" if isinstance(wanted, WaitingRecords) else repr(wanted)
+            run_id = run_id_for(BEGIN, line.last_txid if line else 0, Run(spec.name, work))
         log.info(f"starts run {run_id}: {wanted.message}")
         start_run(spec.name, run_id, wanted.message)
     except (RatchetError, AirflowRuntimeError) as error:

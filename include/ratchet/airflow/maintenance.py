@@ -15,7 +15,7 @@ from airflow.sdk import DAG, BaseOperator
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
-from ratchet.airflow.run import START, activity, run_of, withheld
+from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
 from ratchet.airflow.started import REPLAY, begins_to_come, is_paused, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
@@ -290,9 +290,12 @@ class Pass:
                 return
             # One that is queued may be for tomorrow. By an id of its own, since more would only pile up behind it.
             by = Run(spec.name, "instead of others" if isinstance(wanted, WaitingRecords) else repr(wanted))
-        run_id = run_id_for(REPLAY if is_replay else "maintenance", turn, by)
-        get_logger().info(f"starts run {run_id}: {why}")
-        start_run(spec.name, run_id, why)
+        prefix = REPLAY if is_replay else "maintenance"
+        # A run with the common id may have ended without doing the work.
+        for run_id in dict.fromkeys(run_id_for(prefix, turn, each) for each in (by, run_of(self._context))):
+            get_logger().info(f"starts run {run_id}: {why}")
+            if start_run(spec.name, run_id, why) or not has_ended(self._ti, spec.name, run_id):
+                break
         self.started += 1
 
     def _clean(self, ledger: Ledger, spec: Pipeline) -> None:

@@ -48,6 +48,10 @@ def activity(task_instance: Any) -> IsActive:
     return is_active
 
 
+def has_ended(task_instance: Any, dag_id: str, run_id: str) -> bool:
+    return bool(task_instance.get_dr_count(dag_id=dag_id, run_ids=[run_id], states=["success", "failed"]))
+
+
 def _says_deleted(error: AirflowRuntimeError) -> bool:
     detail = error.error.detail or {}
     return detail.get("status_code") == 404 and "not_found" in str(detail.get("detail"))

@@ -123,7 +123,7 @@ def replay(
             preview(ledger, spec, selection, as_json=as_json)
         else:
             asked = _queue(ledger, spec, selection, reason)
-            _report(_wait(ledger, spec, asked) if wait else asked, as_json)
+            _report(_wait(ledger, spec, asked, voided=voided) if wait else asked, as_json)
 
 
 def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
@@ -152,7 +152,7 @@ def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) ->
     return queue(ledger, spec, planned, reason, who())
 
 
-def _wait(ledger: Ledger, spec: Pipeline, asked: Asked) -> Asked:
+def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Asked:
     from ratchet.operate import replay_progress
     from ratchet.operate.replay import lines_of
     from ratchet.operate.replay_plan import KAFKA_UNCHECKED
@@ -181,7 +181,8 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked) -> Asked:
             sleep(POLL_SECONDS * (1 + len(txids) // 5_000))
     with ledger.snapshot() as conn:
         # Voided transactions have no result, and are left out on purpose.
-        skipped = summaries(conn, spec, [txid for txid, _ in asked.left_out])
+        left_out = [txid for txid, _ in asked.left_out]
+        skipped = left_out if voided else summaries(conn, spec, left_out)
         problems = *asked.problems, *state.problems, *(f"transaction {txid} was skipped" for txid in skipped)
         notes = tuple(note for note in asked.notes if note != KAFKA_UNCHECKED)
         return replace(

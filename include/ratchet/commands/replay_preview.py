@@ -8,7 +8,7 @@ from functools import partial
 
 import typer
 
-from ratchet.commands.context import optional_spark_url, print_json, print_tried, servers
+from ratchet.commands.context import optional_spark_url, print_json, print_tried, servers, spark_url
 from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
@@ -24,8 +24,9 @@ _WITHOUT_SPARK = (
 
 def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bool) -> None:
     """Print the preview, and exit with status 1 if the replay would be incomplete."""
-    spark = optional_spark_url()
     txids = None if selection.stale else selection.txids
+    # Scripts rely on the dry run of a txid range to test the transform.
+    spark = spark_url() if txids else optional_spark_url()
     with ledger.snapshot() as conn:
         planned = plan(conn, spec, selection, partial(retained_offsets, spec))
     if planned.txids and not spark:
@@ -40,8 +41,7 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
         print_json(asdict(planned))
         raise typer.Exit(int(fails))
     # The JSON for a txid range is a list with one element per transaction.
-    uncompared = [Difference(txid, (), not_compared=tuple(planned.rows)) for txid in planned.txids]
-    print_tried(uncompared if planned.differences is None else planned.differences, fails, as_json)
+    print_tried(planned.differences or (), fails, as_json)
 
 
 def _compare(

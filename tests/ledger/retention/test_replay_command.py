@@ -89,7 +89,7 @@ def test_dates_select_preview_and_cancel(open_shop):
     assert "period 2024-03-03 00:00 until 2024-03-04 00:00 (Europe/Berlin)" in preview
     assert "transaction 2: 2024-03-03 00:30:00" in preview and "1 in plain" in preview and "not computed" in preview
     assert shop.run(f"{day} --timezone UTC --dry-run --json")["txids"] == [3]
-    assert "plain" in shop.run("replay shop --from 1 --dry-run --json")[0]["not_compared"]
+    assert "RATCHET_SPARK" in shop.run("replay shop --from 1 --dry-run", 1)
     assert "nothing is stale" in shop.run(f"{day} --stale --reason x") and shop.queued() == []
     assert "no committed transaction" in shop.run("replay shop --from-time 2024-04 --reason x", 1)
     shop.run(MARCH)

@@ -49,7 +49,7 @@ MERGED = (
 )
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
 TOUCHED = "commit: protocol.sending._puts > protocol.sending._touching: SELECT ratchet.slices"
-BEGUN = "begin: airflow.begin.BeginOperator.execute > protocol.begin.begin: COMMIT #3"
+BEGUN = "begin: operate.requests.runner.Runner._begin > protocol.begin.begin: COMMIT #3"
 
 TELLING = {
     "sending": {

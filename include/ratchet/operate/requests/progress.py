@@ -22,6 +22,7 @@ from ratchet.protocol import replays, revise
 from ratchet.protocol.applied import newest_whole
 from ratchet.protocol.halt import command_for, why_halted
 from ratchet.protocol.pause import why_paused
+from ratchet.protocol.repair import is_repair
 from ratchet.protocol.time_ranges import overlapping
 from ratchet.spec.pipeline import Pipeline
 
@@ -52,11 +53,12 @@ def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: da
     """
     c = transactions.c
     query = (
-        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at)
+        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at, c.applied)
         .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
         .order_by(c.revision)
     )
-    newest = {row.txid: row for row in conn.execute(query)}
+    # A repair rewrites only some sinks, so it counts only for the request that it was made for.
+    newest = {row.txid: row for row in conn.execute(query) if since or not is_repair(row.applied)}
     code, decoder = spec.code_hash, spec.source.corrected_in
     return {
         txid
