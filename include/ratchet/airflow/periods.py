@@ -44,7 +44,8 @@ def backfill_period(context: Any, spec: Pipeline) -> Period | None:
     from airflow.timetables.interval import CronDataIntervalTimetable
 
     start = pendulum.instance(dag_run.logical_date)
-    following = CronDataIntervalTimetable(spec.schedule, spec.timezone).next_dagrun_info(
+    timetable = CronDataIntervalTimetable(spec.schedule, spec.timezone)  # pyright: ignore[reportAbstractUsage]
+    following = timetable.next_dagrun_info(
         last_automated_data_interval=None, restriction=TimeRestriction(start.add(seconds=1), None, catchup=True)
     )
     assert following and following.data_interval, "a cron schedule does not end"
