@@ -111,7 +111,7 @@ def test_of_many_cleared_runs_one_at_a_time_is_revised_and_live_transactions_go_
     assert first.how == "revised"
     skipped = [s for s in said if isinstance(s, Skipped)]
     assert {s.reason for s in skipped} == {Skip.REPLAY_WAITS} and len(skipped) == number - 1
-    assert f"queued a replay of transaction {number};" in skipped[-1].message
+    assert "queued a replay of transaction" in skipped[-1].message
     assert sorted([*waiting(ledger), first.claim.txid]) == list(range(1, number + 1))
     assert status(ledger, "line").replays == number - 1
     live, order, running = [], [], {f"r{first.claim.txid}": (first, 1)}

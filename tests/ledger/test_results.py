@@ -20,7 +20,9 @@ def dead_of(line: Line, txid: int) -> int:
 
 def said_of(line: Line, txid: int) -> str:
     return "\n".join(
-        said for said in _format_transaction(transaction(line.ledger, line.spec.name, txid)) if isinstance(said, str)
+        said
+        for said in _format_transaction(transaction(line.ledger, line.spec.name, txid), "UTC")
+        if isinstance(said, str)
     )
 
 

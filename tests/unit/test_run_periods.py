@@ -6,6 +6,7 @@ from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
+from airflow.serialization.serialized_objects import DagSerialization
 from uuid6 import uuid7
 
 from ratchet.airflow.factory import make_dag
@@ -28,7 +29,8 @@ def test_period_lasts_until_the_next_run(schedule, start, hours):
 
 def test_time_zone_reaches_the_dag_but_not_the_hash():
     berlin = spec("a", schedule="@daily", timezone="Europe/Berlin")
-    assert make_dag(berlin, auto_register=False).timezone.name == "Europe/Berlin"
+    stored = DagSerialization.to_dict(make_dag(berlin, auto_register=False))["dag"]
+    assert stored["timetable"]["__var"]["timezone"] == "Europe/Berlin"
     assert berlin.code_hash == spec("a").code_hash
     with pytest.raises(SpecError, match="not a time zone"):
         spec("a", timezone="Berlin")

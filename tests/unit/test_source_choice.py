@@ -72,7 +72,9 @@ def test_dead_letters_are_read_from_the_ledger_whatever_reads_the_topic(monkeypa
 
 
 def test_what_breaks_while_the_columnar_source_reads_stays_an_error(monkeypatch):
-    first = pa.record_batch({"_partition": pa.array([0], pa.int32())})
+    first = pa.record_batch(
+        {"_partition": pa.array([0], pa.int32()), "_timestamp": pa.array([0], pa.timestamp("us", "UTC"))}
+    )
 
     def breaks(reading):
         yield first

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 from datetime import timedelta
+from zoneinfo import ZoneInfo
 
-import pendulum
 from airflow.sdk import DAG, Asset, CronDataIntervalTimetable, Param, chain
 
 from ratchet.airflow import arguments
@@ -39,7 +39,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
         spec.name,
         description=spec.description or f"Transactions from {titled(spec.source.names or [spec.source.title])}",
         schedule=_schedule(spec),
-        start_date=START.replace(tzinfo=pendulum.timezone(spec.timezone)),
+        start_date=START.replace(tzinfo=ZoneInfo(spec.timezone)),
         catchup=False,
         # Order and admission are the ledger's; two more, so that a run which skips never blocks one that works.
         max_active_runs=spec.max_in_flight + 2,

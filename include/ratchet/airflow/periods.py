@@ -39,11 +39,11 @@ def backfill_period(context: Any, spec: Pipeline) -> Period | None:
         return Period(start, end)
     if spec.schedule is None:
         raise SettingsError(f"{spec.name} no longer has a schedule. Trigger a run with replay_from and replay_to.")
-    import pendulum
+    from airflow.sdk.timezone import coerce_datetime
     from airflow.timetables.base import TimeRestriction
     from airflow.timetables.interval import CronDataIntervalTimetable
 
-    start = pendulum.instance(dag_run.logical_date)
+    start = coerce_datetime(dag_run.logical_date)
     timetable = CronDataIntervalTimetable(spec.schedule, spec.timezone)  # pyright: ignore[reportAbstractUsage]
     following = timetable.next_dagrun_info(
         last_automated_data_interval=None, restriction=TimeRestriction(start.add(seconds=1), None, catchup=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import datetime
 
 from ratchet.ledger.work import OffsetRange
@@ -13,13 +13,13 @@ from ratchet.source.interval import Stamps
 from ratchet.source.timestamps import clamped
 
 
-@dataclass
 class Times:
     """The number of records and the range of their timestamps."""
 
-    records: int = 0
-    earliest: datetime | None = None
-    latest: datetime | None = None
+    def __init__(self) -> None:
+        self.records = 0
+        self.earliest: datetime | None = None
+        self.latest: datetime | None = None
 
     def add(self, records: int, earliest: datetime, latest: datetime) -> None:
         self.records += records

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
 from functools import cached_property
 
 from sqlalchemy import ColumnElement, Connection, case, func, or_, select
@@ -26,16 +25,15 @@ Offsets = Callable[[Line], TopicOffsets | None]
 """Returns the current offsets of a pipeline's topics, or None if Kafka is unavailable."""
 
 
-@dataclass
 class ReplayLimits:
     """A pipeline's limits in one snapshot. Kafka is contacted once, and only if the ledger allows some replay."""
 
-    conn: Connection
-    spec: Pipeline
-    line: Line
-    offsets: Offsets | None = None
-    allow_repairs: bool = False
-    kafka_checked: bool = False
+    def __init__(
+        self, conn: Connection, spec: Pipeline, line: Line, offsets: Offsets | None = None, allow_repairs: bool = False
+    ):
+        self.conn, self.spec, self.line = conn, spec, line
+        self.offsets, self.allow_repairs = offsets, allow_repairs
+        self.kafka_checked = False
 
     def reasons(self, txids: Sequence[int], results: Mapping[int, Summary]) -> dict[int, str]:
         """Return a reason for each of the sorted txids that cannot be replayed. Voided ones have no result."""
