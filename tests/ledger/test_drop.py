@@ -214,7 +214,7 @@ def test_a_table_of_the_users_own_stays_and_a_name_that_was_only_migrated_goes(l
     commit_one(ledger, mine, "o")
     done = drop(ledger, "other", "x", "somebody")
     assert (done.relations, done.left) == ((), ("public.mine",))
-    assert "kept public.mine, which you created; delete its rows before reusing the name" in lines_of(done)[0]
+    assert "kept public.mine; delete its rows before reusing the name" in lines_of(done)[0]
     with ledger.begin() as conn:
         assert conn.execute(text("select count(*) from mine")).scalar_one() == 20
     assert left_of(ledger, "other") == {}

@@ -52,7 +52,7 @@ def lines_of(done: Dropped) -> list[str]:
     """What a person reads of it."""
     counts = {table: f" with {counted(rows, 'row')}" for table, rows in done.rows.items()}
     said = [f"dropped {relation}{counts.get(relation, '')}" for relation in done.relations]
-    said += [f"kept {table}, which you created; delete its rows before reusing the name" for table in done.left]
+    said += [f"kept {table}; delete its rows before reusing the name" for table in done.left]
     said += [f"WARNING: {warning}" for warning in done.warnings]
     said.append(
         f"dropped pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, the head was {done.head:,}; "
@@ -136,6 +136,8 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
             yield f"{each.destination} never receives {counted(rows, 'row')} of {spans({c.txid for c in commits})}."
         elif not each.direct and each.step < line.step:
             yield f"{each.destination} keeps its rows, but never receives {counted(line.step - each.step, 'commit')}."
+        elif not each.direct and each.started:
+            yield f"{each.destination} keeps its rows."
         if each.direct and each.started:
             yield (
                 f"{each.destination} was not inspected, and ratchet will no longer clean it up. Delete any staged "

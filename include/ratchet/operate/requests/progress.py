@@ -136,7 +136,7 @@ def _why_stopped(conn: Connection, line: Line) -> str | None:
 
 def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
     if reason := why_not_replayable(conn, spec, line, txid):
-        return f"Transaction {txid} cannot be replayed: {clause(reason)}."
+        return f"A replay is not possible: {clause(reason)}."
     newest = newest_revision(conn, spec.name, txid)
     if newest.revision and newest.halted_at:
         return (
