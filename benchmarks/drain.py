@@ -22,9 +22,9 @@ from ratchet.ledger.schema import events, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow import Open, nowhere
+from ratchet.protocol.delivery.deliver import Open, nowhere
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import NothingToDo, take_try
 from ratchet.source.kafka import Kafka

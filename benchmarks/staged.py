@@ -17,7 +17,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, OffsetRange, Run, SinkVote, SliceWork, Tag, Vote
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets

@@ -21,11 +21,11 @@ from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import clean, upkeep
-from ratchet.protocol.another import wants_another_run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.plan import reached
 
 PARTITIONS = 10

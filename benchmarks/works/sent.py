@@ -26,7 +26,7 @@ from ratchet.errors import StageMismatch
 from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.source.columnar import ColumnarSource
 from ratchet.source.kafka import Kafka
 

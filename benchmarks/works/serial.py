@@ -24,7 +24,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import MOST_PARTS, OffsetRange, Run, SliceWork, Tag, Vote, divided
 from ratchet.protocol import direct
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.lookup import sinks_of

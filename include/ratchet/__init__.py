@@ -19,7 +19,7 @@ from ratchet.formats.messagepack import MessagePack
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.raw import Bytes, Text
 from ratchet.protocol.gate_kinds import Condition, MaxChange, MaxDeadLetters
-from ratchet.protocol.halt import Halt
+from ratchet.protocol.halt_report import Halt
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.append import Append
 from ratchet.sinks.first import First

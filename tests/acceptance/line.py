@@ -20,7 +20,7 @@ from ratchet.dev.stack import CHECKOUT
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.source.kafka import Kafka
 from tests.proof.witness.console import Record as Read
 from tests.until import until

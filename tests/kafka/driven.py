@@ -11,7 +11,7 @@ from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.source.kafka import Kafka

@@ -9,7 +9,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from tests.ledger.staging import always_active, prepare

@@ -9,7 +9,7 @@ import sys
 
 from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.kafka.sent import Sent, spec_of
 
 POINTS = "before the mark", "before the commit", "behind the commit"

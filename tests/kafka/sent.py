@@ -21,9 +21,9 @@ from ratchet.errors import SettingsError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow import look
+from ratchet.protocol.delivery.deliver import look
 from ratchet.sinks.lookup import sink_of
 from ratchet.spec.subscription import MARKS
 from ratchet.values.endpoint import Endpoint

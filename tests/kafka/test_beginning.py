@@ -16,7 +16,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.operate.upcoming import upcoming
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven
 from tests.ledger.staging import always_active, positions_of

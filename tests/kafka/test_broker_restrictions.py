@@ -17,7 +17,7 @@ from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.source.topics import limit, make_topic
 
 from .sent import records_of, sending, spec_of

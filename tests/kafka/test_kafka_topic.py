@@ -29,7 +29,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.spec.subscription import MARKS
 from tests.ledger.staging import do, start, state
 from tests.until import until

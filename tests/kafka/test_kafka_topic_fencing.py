@@ -19,7 +19,7 @@ from ratchet.destinations.port import Undecided
 from ratchet.errors import DestinationUnreachable, LedgerUnreachable, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.ledger.destinations.following import Late, at_once
 from tests.until import until
 

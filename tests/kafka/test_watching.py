@@ -22,7 +22,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.protocol.arrivals import FIRST_SECONDS
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skipped
+from ratchet.protocol.begin_result import Skipped
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
 from tests.ledger.staging import always_active

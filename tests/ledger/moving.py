@@ -14,11 +14,11 @@ from ratchet.ledger.work import Run
 from ratchet.operate.attention import may_have_records, may_want_records, standings
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.verify import verify
-from ratchet.protocol.another import waiting_records
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skip, Skipped
+from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
+from ratchet.protocol.follow_up_runs import waiting_records
 from ratchet.sinks.lookup import sink_of
 from tests.proof.reference import Made
 

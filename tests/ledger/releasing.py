@@ -16,7 +16,7 @@ from ratchet.operate import release
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.spec.pipeline import DEAD_LETTERS

@@ -13,11 +13,11 @@ from sqlalchemy import select, text
 from ratchet.errors import NotMigrated, RecordsLost, SpecError, TopicChanged
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.work import Run
-from ratchet.protocol import sources
-from ratchet.protocol.another import wants_another_run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
+from ratchet.protocol.follow_up_runs import wants_another_run
+from ratchet.protocol.offsets import generations
 from ratchet.source.interval import Ahead
 from ratchet.source.offsets import KnownLogs, TopicOffsets, Undecided
 
@@ -173,7 +173,7 @@ def test_a_log_that_was_cut_and_has_grown_again_is_named(ledger, log):
     log.kept = {0: 10, 1: 40}
     assert start(ledger, SPEC, log, "b").claim.txid == 2
     with ledger.begin() as conn:
-        assert sources.lineages(conn, SPEC.name, 1) == log.lineages
+        assert generations.lineages(conn, SPEC.name, 1) == log.lineages
 
 
 @pytest.mark.invariant("I2")
@@ -195,7 +195,7 @@ def test_an_answer_about_logs_is_of_use_only_where_the_same_is_known_of_them_sti
     assert begin(ledger, SPEC, Run("dag", "c"), meanwhile, always_active).claim.txid == 3
     assert asked == [{0: ((0, 0),), 1: ((0, 0),)}, log.lineages]
     with ledger.begin() as conn:
-        assert sources.lineages(conn, SPEC.name, 1) == log.lineages
+        assert generations.lineages(conn, SPEC.name, 1) == log.lineages
 
 
 @pytest.mark.invariant("I2")

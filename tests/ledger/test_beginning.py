@@ -25,11 +25,11 @@ from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.lag import lags
 from ratchet.operate.upcoming import lines_of, upcoming
 from ratchet.operate.verify import verify
-from ratchet.protocol import beginning
-from ratchet.protocol.another import arrived_records
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skip
+from ratchet.protocol.begin_result import Begun, Skip
 from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.follow_up_runs import arrived_records
+from ratchet.protocol.offsets import start as start_offsets
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.source.topics import Ends
 from ratchet.spec.pipeline import Pipeline
@@ -295,7 +295,7 @@ def test_a_line_that_has_begun_without_records_wants_no_run_until_some_come(ledg
 def test_a_look_at_the_next_records_is_at_those_with_which_the_line_would_begin(ledger, cut):
     for rule, at, _, _ in RULES:
         spec = of(rule)
-        work = next_records(ledger, spec, cut.offsets(None, KnownLogs(lineages={}), *beginning.times(spec)), 1000)
+        work = next_records(ledger, spec, cut.offsets(None, KnownLogs(lineages={}), *start_offsets.times(spec)), 1000)
         wanted = [OffsetRange("t", p, at[p], until) for p, until in cut.stable.items() if at[p] < until]
         assert list(work.ranges) == wanted
 

@@ -15,11 +15,11 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.protocol.another import wants_another_run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip
+from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import end, settle
 from ratchet.protocol.commit import commit
+from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.leases import renew
 from ratchet.protocol.votes import cast_vote, take_try
 from tests.until import until

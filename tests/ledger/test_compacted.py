@@ -17,7 +17,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.repartition import repartitioned
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skipped
+from ratchet.protocol.begin_result import Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.revise import revise

@@ -18,7 +18,7 @@ from ratchet.operate.drop import drop, lines_of
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote

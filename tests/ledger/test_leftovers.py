@@ -16,11 +16,11 @@ from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import OffsetRange, Run, Tag
 from ratchet.operate.actions import abort, void
 from ratchet.operate.upkeep import upkeep
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.orphans import discard_finished
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks import stage
 from ratchet.sinks.lookup import sink_of, sinks_of

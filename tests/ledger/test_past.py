@@ -18,10 +18,10 @@ from ratchet.operate.effects import effects_of
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import clean, upkeep
-from ratchet.protocol.another import abandoned_work, wants_another_run
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
+from ratchet.protocol.follow_up_runs import abandoned_work, wants_another_run
 from ratchet.protocol.plan import reached, taken_by
 
 from .staging import SPEC, always_active, committed, do_slice, fail, start

@@ -20,7 +20,7 @@ from ratchet.operate.snapshot.words import pause_of
 from ratchet.operate.upcoming import upcoming
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.commit import Waits as WaitsForTurn

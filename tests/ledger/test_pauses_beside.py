@@ -24,12 +24,12 @@ from ratchet.operate.snapshot.words import halt_of, pause_of
 from ratchet.operate.snapshot.words import lines_of as said_of
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
-from ratchet.protocol.another import AbandonedWork, AskedRevision
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Waits as WaitsForTurn
 from ratchet.protocol.commit import commit, move_on
+from ratchet.protocol.follow_up_runs import AbandonedWork, AskedRevision
 
 from .moving import KEYS, is_exact, say
 from .moving import SPEC as MOVING

@@ -17,7 +17,7 @@ from ratchet.operate.prune import _take_away, lines_of, prune
 from ratchet.operate.verify import verify
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact

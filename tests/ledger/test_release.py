@@ -15,7 +15,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate import replay
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skip, Skipped
+from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.commit import commit
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import NEWEST, Made

@@ -6,7 +6,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.spec.pipeline import DEAD_LETTERS

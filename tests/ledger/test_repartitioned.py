@@ -22,12 +22,12 @@ from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import halt_of, next_source_of
 from ratchet.operate.verify import verify
-from ratchet.protocol.another import waiting_records
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
+from ratchet.protocol.follow_up_runs import waiting_records
 from ratchet.protocol.plan import reached
 from ratchet.sinks.lookup import sink_of
 

@@ -19,13 +19,13 @@ from ratchet.operate import replay
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.verify import verify
-from ratchet.protocol.another import AskedRevision, WaitingRecords, waiting_records, wants_another_run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skip, Skipped
+from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords, waiting_records, wants_another_run
+from ratchet.protocol.orphans import discard_finished
 
 from .staging import (
     SPEC,

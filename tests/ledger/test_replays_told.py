@@ -12,11 +12,11 @@ from ratchet.ledger.work import Run
 from ratchet.operate import replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import notices_of
-from ratchet.protocol.another import wants_another_run
-from ratchet.protocol.begun import Skip
+from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
+from ratchet.protocol.follow_up_runs import wants_another_run
 
 from .staging import always_active, prepare, start
 from .test_replay import ONE, ask, attempt, finish, many, waiting

@@ -13,7 +13,7 @@ from ratchet.ledger.work import Run, SliceWork
 from ratchet.operate import destinations, erase, pauses, replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try

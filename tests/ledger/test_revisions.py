@@ -23,11 +23,11 @@ from ratchet.operate.actions import void
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import compact as compaction
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip
+from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.orphans import discard_finished
 from ratchet.protocol.revise import revise
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks.lookup import sinks_of

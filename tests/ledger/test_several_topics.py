@@ -23,11 +23,11 @@ from ratchet.operate.snapshot.places import origins, where
 from ratchet.operate.snapshot.transaction import transaction
 from ratchet.operate.upcoming import upcoming
 from ratchet.operate.verify import verify
-from ratchet.protocol.another import WaitingRecords, arrived_records, waiting_records
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
+from ratchet.protocol.follow_up_runs import WaitingRecords, arrived_records, waiting_records
 from ratchet.protocol.plan import previous_until
 from ratchet.sinks.lookup import sink_of
 from ratchet.source.topics import Ends

@@ -21,10 +21,10 @@ from ratchet.ledger.work import Run, SliceWork
 from ratchet.operate.actions import void
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.orphans import discard_finished
 from ratchet.protocol.votes import cast_vote, take_try
 from tests.until import until
 

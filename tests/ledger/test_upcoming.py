@@ -19,7 +19,7 @@ from ratchet.operate.repartition import repartitioned
 from ratchet.operate.replay import ask
 from ratchet.operate.upcoming import Upcoming, lines_of, upcoming
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle
 from tests.answers import answer
 

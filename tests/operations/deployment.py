@@ -31,10 +31,10 @@ from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.operate.tally import tally
 from ratchet.operate.verify import verify
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets

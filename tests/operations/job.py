@@ -8,7 +8,7 @@ from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
 from ratchet.protocol import direct
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.spec.pipeline import DEAD_LETTERS

@@ -18,7 +18,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.requests.runner import Runner
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote

@@ -8,7 +8,7 @@ from ratchet.errors import DestinationUnreachable, MarkMoved, Refused, StagedFil
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import lines_of
-from ratchet.protocol import follow
+from ratchet.protocol.delivery import deliver as delivery
 from ratchet.testing import check_two_phase
 from tests.ledger.destinations.conformance import Case
 from tests.ledger.destinations.rules import COLUMNS, DeliveryRules, Operated
@@ -102,7 +102,7 @@ def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatc
     with Operated(two_phase_case(tmp_path, name, revisable), postgres.ledger_url, "into") as box:
         box.load(1)
         with monkeypatch.context() as patch, pytest.raises(DestinationUnreachable):
-            patch.setattr(follow, "_take", raising(DestinationUnreachable("the task died")))
+            patch.setattr(delivery, "_take", raising(DestinationUnreachable("the task died")))
             box.load(2)
         next(tmp_path.glob("*.tmp")).unlink()
         for _ in range(2):

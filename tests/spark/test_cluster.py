@@ -27,7 +27,7 @@ from ratchet.ledger.work import Run, SliceWork
 from ratchet.ledger.writers import registered
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import read_votes, take_try
 from ratchet.source.kafka import Kafka

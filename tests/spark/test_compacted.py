@@ -14,7 +14,7 @@ from ratchet.operate.actions import accept_loss
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.spark.slice import recompute as again
 

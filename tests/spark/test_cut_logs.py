@@ -20,7 +20,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.source.kafka import Kafka

@@ -24,7 +24,7 @@ from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.failures import met_outages_alone
 from ratchet.protocol.votes import take_try
 from ratchet.source.kafka import Kafka

@@ -27,7 +27,7 @@ from ratchet.operate.actions import accept_loss
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import lines_of
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.failures import errors_recorded

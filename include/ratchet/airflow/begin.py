@@ -37,7 +37,7 @@ class BeginOperator(PipelineOperator):
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger
         from ratchet.protocol import row_limits
-        from ratchet.protocol.begun import Begun, Skipped
+        from ratchet.protocol.begin_result import Begun, Skipped
         from ratchet.source.kafka import Kafka
         from ratchet.spark.intake import spark_instead
 

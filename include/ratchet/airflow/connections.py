@@ -20,7 +20,7 @@ from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
     from ratchet.destinations.port import Destination, Owner, Reach
-    from ratchet.protocol.follow import Open
+    from ratchet.protocol.delivery.deliver import Open
 
 _HOW = {
     "ledger": "airflow connections add {id} --conn-type postgres --conn-host HOST --conn-login USER "

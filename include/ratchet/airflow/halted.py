@@ -14,7 +14,7 @@ from ratchet.values.withheld import named
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.protocol.halt import Halt
+    from ratchet.protocol.halt_report import Halt
     from ratchet.spec.pipeline import Pipeline
 
 LONGEST_SECONDS = 30

@@ -26,7 +26,7 @@ from ratchet.spec.pipeline import Pipeline
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
     from ratchet.operate.attention import Standing
-    from ratchet.protocol.another import Wanted
+    from ratchet.protocol.follow_up_runs import Wanted
     from ratchet.source.kafka import Kafka
 
 T = TypeVar("T")
@@ -170,8 +170,8 @@ class Pass:
     def _upkeep(self, ledger: Ledger, spec: Pipeline) -> None:
         from ratchet.operate.upkeep import upkeep
         from ratchet.protocol import halts
-        from ratchet.protocol.another import abandoned_work, asked_revision
-        from ratchet.protocol.halt import why_halted
+        from ratchet.protocol.follow_up_runs import abandoned_work, asked_revision
+        from ratchet.protocol.halt_report import why_halted
 
         if monotonic() > self._until:
             get_logger().info("the time is over; the next minute goes on")
@@ -255,7 +255,7 @@ class Pass:
     def _records(self, ledger: Ledger, spec: Pipeline, brokers: Kafka, *, is_new: bool) -> None:
         """Look how many records wait, if no run is active that would take them."""
         from ratchet.ledger.requests import open_runs
-        from ratchet.protocol.another import waiting_records
+        from ratchet.protocol.follow_up_runs import waiting_records
 
         count = partial(self._ti.get_dr_count, dag_id=spec.name, states=["running"])
         if running := count():
@@ -276,7 +276,7 @@ class Pass:
             self._wanted[spec.name] = waiting
 
     def _start(self, spec: Pipeline, turn: int, wanted: Wanted) -> None:
-        from ratchet.protocol.another import AskedRevision, WaitingRecords
+        from ratchet.protocol.follow_up_runs import AskedRevision, WaitingRecords
 
         why, is_replay = wanted.message, isinstance(wanted, AskedRevision)
         # Other runs prefer new records to the replay queue.

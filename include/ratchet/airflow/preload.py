@@ -39,7 +39,7 @@ _FOR_TASKS = (
     "ratchet.operate.effects",
     "ratchet.operate.requests.runner",
     "ratchet.operate.upkeep",
-    "ratchet.protocol.another",
+    "ratchet.protocol.follow_up_runs",
     "ratchet.protocol.begin",
     "ratchet.protocol.commit",
     "ratchet.source.kafka",

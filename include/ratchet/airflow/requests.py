@@ -24,8 +24,8 @@ from ratchet.ledger.work import Claim, clause
 from ratchet.logs import about, get_logger
 from ratchet.operate.effects import effects_of_commits
 from ratchet.operate.requests.outcome import finish, own_commits
-from ratchet.protocol.begun import Begun
-from ratchet.protocol.follow import follow
+from ratchet.protocol.begin_result import Begun
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.spec.pipeline import Pipeline
 
 RECHECK_SECONDS = 60

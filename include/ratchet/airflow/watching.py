@@ -215,7 +215,7 @@ class _Look:
 
     def _certainly(self, watch: _Watch, now: float) -> str | None:
         """The same by all that begin goes by. What stops a begin is a reason too: its run tells people."""
-        from ratchet.protocol.another import arrived_records
+        from ratchet.protocol.follow_up_runs import arrived_records
 
         brokers, ledger = self._connected()
         of = watch.of

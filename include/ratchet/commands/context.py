@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from ratchet.destinations.port import Destination, Owner, Reach
     from ratchet.ledger.connection import Ledger
     from ratchet.operate.outcome import Outcome
-    from ratchet.protocol.follow import Open
+    from ratchet.protocol.delivery.deliver import Open
     from ratchet.spark.servers import Servers
     from ratchet.spec.pipeline import Pipeline
 

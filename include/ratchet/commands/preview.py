@@ -44,7 +44,7 @@ def preview(
     """Show the sink rows and dead letters that the next records would produce, without writing anything."""
     from ratchet.ledger.transactions import read_line
     from ratchet.operate.excerpt import next_records, records_at
-    from ratchet.protocol.beginning import times
+    from ratchet.protocol.offsets.start import times
     from ratchet.source.kafka import Kafka
     from ratchet.source.offsets import KnownLogs
     from ratchet.spark.engine import session_for

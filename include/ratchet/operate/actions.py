@@ -25,9 +25,11 @@ from ratchet.ledger.transactions import (
 from ratchet.ledger.work import OffsetRange, Run
 from ratchet.operate.decisions import Decided, advanced, changed, discard, finish, lock, record_losses, take_out
 from ratchet.operate.outcome import Change, Left, Move, Opened, Outcome, Start, left_lines, losses_of, opened_lines
-from ratchet.protocol import beginning, claims, due, halts, membership, plan, sources, tombstones
+from ratchet.protocol import claims, due, halts, plan, tombstones
 from ratchet.protocol.begin import KafkaOffsets
-from ratchet.protocol.sources import Cause
+from ratchet.protocol.offsets import generations, topics
+from ratchet.protocol.offsets import start as start_offsets
+from ratchet.protocol.offsets.generations import Cause
 from ratchet.protocol.tombstones import Look
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -101,12 +103,12 @@ def accept_loss(
     """
     with ledger.begin() as conn:
         line = lock(conn, spec)
-        known = sources.known(conn, line)
+        known = generations.known(conn, line)
     asked_at = tombstones.now(ledger, spec)
     if not any(spec.source.wants(name) for name in line.topics.names):
         raise TopicChanged(f"{spec.name}: the ledger's ranges are of {line.topics.title}, not of {spec.source.title}")
     offsets = kafka_offsets(None, replace(known.logs, may_lack=True))
-    again = membership.made_again(line.topics, offsets)
+    again = topics.made_again(line.topics, offsets)
     if again:
         # Of another topic's logs nothing is known.
         lineages = {p: of for p, of in known.lineages.items() if number_of(p) not in again}
@@ -116,11 +118,11 @@ def accept_loss(
 
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
-        if sources.known(conn, line) != known:
+        if generations.known(conn, line) != known:
             raise IllegalMove(f"{spec.name}: a run has planned meanwhile; nothing was accepted; look again")
         changes = _lose_planned(conn, spec, line, offsets, reason, who)
         left = _leave_topics(conn, spec, line, offsets, reason, who)
-        stays = offsets.of(set(range(len(line.topics))) - membership.gone(spec, line.topics, offsets))
+        stays = offsets.of(set(range(len(line.topics))) - topics.gone(spec, line.topics, offsets))
         opened = _open_source(conn, lock(conn, spec), stays, reason, who)
         changes += _lose_unplanned(conn, spec, lock(conn, spec), stays, reason, who)
         accepted = None
@@ -178,7 +180,7 @@ def _lose_unplanned(
     row = claims.open_transaction(conn, spec, Run(spec.name, f"accept-loss {txid}"), txid)
     plan.store(conn, spec.name, txid, line.source, missing)
     said = {"from": None, "ranges": [str(r) for r in missing], "why": "records are lost"}
-    begun = beginning.of_first(conn, line)
+    begun = start_offsets.of_first(conn, line)
     if begun:
         said |= {"why": f"records are lost; {begun}", "begins": begun.stored}
     history.record(conn, row, who=who, move=str(State.OPEN), detail=said)
@@ -190,8 +192,8 @@ def _lose_unplanned(
 def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: str, who: str) -> Opened | None:
     """The next source, where a log of the newest was cut or a topic made again."""
     course = plan.course_of(conn, line)
-    again = membership.made_again(line.topics, offsets)
-    cut = sources.cut_logs({p: at for p, at in course.fixed.items() if number_of(p) not in again}, offsets)
+    again = topics.made_again(line.topics, offsets)
+    cut = generations.cut_logs({p: at for p, at in course.fixed.items() if number_of(p) not in again}, offsets)
     # Also of topics that are left: what is planned of them may have to be read yet.
     planned = plan.previous_until(conn, line.pipeline, line.source) | course.taken
     if not again and not cut:
@@ -199,8 +201,8 @@ def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: st
     cause = Cause.MADE_AGAIN if again else Cause.CUT
     starts = {p: min(at, cut.get(p, at)) for p, at in planned.items() if number_of(p) not in again}
     starts |= {p: 0 for p in offsets.stable if number_of(p) in again}
-    passed_over, renewed = sources.waiting(conn, line), membership.renewed(line.topics, offsets)
-    number = sources.open_next(conn, line, offsets, starts, cause)
+    passed_over, renewed = generations.waiting(conn, line), topics.renewed(line.topics, offsets)
+    number = generations.open_next(conn, line, offsets, starts, cause)
     opened = Opened(
         number,
         renewed.of,
@@ -256,7 +258,7 @@ def _leave_topics(
     conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets, reason: str, who: str
 ) -> tuple[Left, ...]:
     """Leave those topics that are gone, or that the spec does not name any more."""
-    numbers = membership.gone(spec, line.topics, offsets)
+    numbers = topics.gone(spec, line.topics, offsets)
     if not numbers:
         return ()
     here = offsets.topics.ids
@@ -267,7 +269,7 @@ def _leave_topics(
             "nothing was accepted; give the pipeline a new name, and its sinks new tables, to begin anew"
         )
     previous = plan.previous_until(conn, line.pipeline, line.source)
-    membership.leave(conn, line, numbers)
+    topics.leave(conn, line, numbers)
     left = tuple(
         Left(line.topics.of[number].name, {of_kafka(p): at for p, at in previous.items() if number_of(p) == number})
         for number in sorted(numbers)
@@ -300,9 +302,9 @@ def _lose_planned(
 def _lose_of(
     conn: Connection, spec: Pipeline, line: Line, row: Transaction, offsets: TopicOffsets, reason: str, who: str
 ) -> list[Change]:
-    again = membership.made_again(line.topics, offsets)
-    source = sources.source_of(conn, row.pipeline, row.txid)
-    ends = sources.ends(conn, row.pipeline, source)
+    again = topics.made_again(line.topics, offsets)
+    source = generations.source_of(conn, row.pipeline, row.txid)
+    ends = generations.ends(conn, row.pipeline, source)
     mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
     # Of an epoch that is over nothing stands; of an open one, what has voted needs Kafka no more.
     to_read = slices.c.voted_at.is_(None) if row.state == State.OPEN else slices.c.slice >= 0

@@ -14,7 +14,7 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
 from ratchet.operate.direct_sinks import transactions_named
 from ratchet.protocol.applied import voted
-from ratchet.protocol.halt import command_for
+from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.ownership import is_known
 from ratchet.sinks.port import Sink
 

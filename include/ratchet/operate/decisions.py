@@ -16,9 +16,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import OffsetRange
 from ratchet.operate.outcome import Change, Move, Outcome
-from ratchet.protocol import leftovers, plan
+from ratchet.protocol import orphans, plan
 from ratchet.protocol.commit import advance, move_on
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.orphans import discard_finished
 from ratchet.spec.pipeline import Pipeline
 
 Decided = tuple[Outcome, bool]
@@ -61,7 +61,7 @@ def advanced(
     committed = done.committed
     while dry_run and done.leftovers is not None:
         # What else is done outside the lock, and the move goes on after it.
-        leftovers.remove_within(conn, leftovers.under(conn, done.leftovers))
+        orphans.remove_within(conn, orphans.under(conn, done.leftovers))
         done = advance(conn, spec, lock(conn, spec), by=None)
         committed += done.committed
     now = lock(conn, spec)

@@ -20,9 +20,9 @@ from ratchet.ledger.work import counted, utc
 from ratchet.operate import direct_sinks
 from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
-from ratchet.protocol.follow import Open, follow, opened, undisturbed
-from ratchet.protocol.halt import command_for
-from ratchet.protocol.sending import whole
+from ratchet.protocol.delivery.deliver import Open, follow, opened, undisturbed
+from ratchet.protocol.delivery.rows import whole
+from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline

@@ -16,7 +16,7 @@ from ratchet.destinations.direct import Publisher
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import DestinationRefused, NotMigrated, RatchetError, SettingsError
 from ratchet.ledger.schema import transactions
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.columns import parse_columns

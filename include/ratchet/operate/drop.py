@@ -24,7 +24,7 @@ from ratchet.ledger.work import counted, utc
 from ratchet.operate.locks import patiently
 from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
-from ratchet.protocol.halt import command_for
+from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import erasures, owned, stage
 
 

@@ -19,7 +19,7 @@ from ratchet.operate.destinations import known_destination
 from ratchet.operate.erase import Erased, check_published, record
 from ratchet.operate.verify_reading import reading, scan, source_lookup
 from ratchet.protocol.applied import newest_applied, voted_of
-from ratchet.protocol.follow import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, look, opened
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of

@@ -11,8 +11,8 @@ from ratchet.ledger.topics import titled
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, SliceToken, SliceWork
 from ratchet.operate.naming import partition_of
-from ratchet.protocol import membership
-from ratchet.protocol.beginning import chosen
+from ratchet.protocol.offsets import topics as offsets_topics
+from ratchet.protocol.offsets.start import chosen
 from ratchet.protocol.plan import Course, check_readable, course_of, plan
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -28,14 +28,14 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
         line = read_line(conn, spec.name)
         if line is None:
             course = Course(chosen(spec, offsets).starts)
-        elif again := membership.made_again(line.topics, offsets):
+        elif again := offsets_topics.made_again(line.topics, offsets):
             raise TopicChanged(
                 f"{spec.name}: {titled([line.topics.names[n] for n in sorted(again)])} was recreated, and the "
                 "ledger's offsets refer to the old topic. Select records with --partition and --offset."
             )
         else:
-            course = course_of(conn, membership.as_joined(line, offsets))
-            new = membership.starts(spec, line.topics, offsets)
+            course = course_of(conn, offsets_topics.as_joined(line, offsets))
+            new = offsets_topics.starts(spec, line.topics, offsets)
             course = replace(course, previous=new | course.previous)
     course = course.next if course.is_at_end else course
     check_readable(spec.name, course, offsets)

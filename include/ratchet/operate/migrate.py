@@ -30,7 +30,7 @@ from ratchet.operate.locks import patiently
 from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks import catalog, indexes, tables
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink

@@ -10,8 +10,8 @@ from ratchet.ledger.rows import Pause
 from ratchet.ledger.states import State
 from ratchet.ledger.topics import LineTopic
 from ratchet.ledger.work import OffsetRange, counted, name_of, utc
+from ratchet.protocol.offsets.generations import Cause
 from ratchet.protocol.pause import behind_of, why_paused
-from ratchet.protocol.sources import Cause
 
 
 class Move(StrEnum):

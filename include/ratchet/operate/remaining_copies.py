@@ -16,7 +16,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import events
 from ratchet.operate.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
-from ratchet.protocol.halt import command_for
+from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of

@@ -9,7 +9,7 @@ from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.errors import IllegalMove
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import known_destination
-from ratchet.protocol.follow import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, look, opened
 from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:

@@ -18,10 +18,20 @@ from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.ledger.work import OffsetRange, counted, utc
 from ratchet.operate.decisions import Decided, finish, lock, take_out
 from ratchet.operate.outcome import Change, Move, Opened, Outcome, Start, left_of, opened_lines
-from ratchet.protocol import due, halts, membership, plan
+from ratchet.protocol import due, halts, plan
 from ratchet.protocol.begin import KafkaOffsets
+from ratchet.protocol.offsets import topics as offsets_topics
+from ratchet.protocol.offsets.generations import (
+    Cause,
+    announce,
+    ends,
+    known,
+    needs_partitions,
+    newest,
+    remember,
+    source_of,
+)
 from ratchet.protocol.plan import Course
-from ratchet.protocol.sources import Cause, announce, ends, known, needs_partitions, newest, remember, source_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -73,7 +83,7 @@ def repartitioned(
 
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
-        membership.check(spec, line.topics, offsets.topics)
+        offsets_topics.check(spec, line.topics, offsets.topics)
         if known(conn, line) != seen:
             raise IllegalMove(
                 f"{spec.name}: a run planned a transaction concurrently, so nothing was changed. Try again."

@@ -17,7 +17,7 @@ from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.operate.snapshot.words import destination_of, unattended_of
 from ratchet.protocol import replays
-from ratchet.protocol.halt import why_refused
+from ratchet.protocol.halt_report import why_refused
 from ratchet.spec.pipeline import Pipeline
 
 

@@ -26,10 +26,10 @@ from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
 from ratchet.operate.naming import key_in_line
-from ratchet.protocol import sending
-from ratchet.protocol.follow import Open, declared, find_refused
-from ratchet.protocol.halt import command_for
-from ratchet.protocol.refused_row import references
+from ratchet.protocol.delivery import rows as delivery_rows
+from ratchet.protocol.delivery.deliver import Open, declared, find_refused
+from ratchet.protocol.delivery.refused_row import references
+from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 
@@ -171,11 +171,11 @@ def _candidates(conn: Connection, spec: Pipeline, line: Line, destination: Desti
     """Yield the next delivery and, for a detached destination, the rows that a rebuild would send."""
     sink, declaration = declared(spec, destination)
     with suppress(*(() if destination.is_attached else (StageMismatch,))):
-        pending = sending.next_of(conn, destination, sink, declaration, Mark(destination.step, destination.token))
+        pending = delivery_rows.next_of(conn, destination, sink, declaration, Mark(destination.step, destination.token))
         if pending is not None and not isinstance(pending[1], Staged):
             yield pending[1]
     if not destination.is_attached:
-        yield sending.whole(conn, sink, line.head, destination.skips)
+        yield delivery_rows.whole(conn, sink, line.head, destination.skips)
 
 
 def _condition(line: Line, content: Content, selector: str | Mapping[str, str]) -> sql.Composable:

@@ -10,7 +10,7 @@ from ratchet.destinations.port import Owner, Presence
 from ratchet.destinations.sql_table import SqlTable
 from ratchet.destinations.sql_table.row_size import width_problem
 from ratchet.errors import RatchetError
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 

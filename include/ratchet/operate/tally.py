@@ -24,7 +24,7 @@ from ratchet.operate.verify_contents import Contents
 from ratchet.operate.verify_pinning import NotComparable, Pinned, pin
 from ratchet.operate.verify_reading import changed_after, foreign_rows, reading
 from ratchet.protocol.applied import voted
-from ratchet.protocol.follow import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, look, opened
 from ratchet.sinks import retention
 from ratchet.sinks.port import Check
 from ratchet.sinks.stored_sums import Sums

@@ -22,7 +22,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import OffsetRange, counted
-from ratchet.protocol import sources
+from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import read_ranges
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
@@ -125,8 +125,8 @@ class _Scan:
         source: int = rows[0].source
         txids = [row.txid for row in takewhile(lambda row: row.source == source, rows)]
         topics = topic_rows.of_source(conn, name, source)
-        known = KnownLogs(topics, sources.lineages(conn, name, source))
-        select_retained = partial(self._retained, known, sources.ends(conn, name, source) or {})
+        known = KnownLogs(topics, generations.lineages(conn, name, source))
+        select_retained = partial(self._retained, known, generations.ends(conn, name, source) or {})
         retained = select_retained(self._load(conn, topics, txids))
         before = accumulate((each.offsets for each in retained), initial=0)
         batch = [each for each, offsets in zip(retained, before, strict=False) if offsets < BATCH_OFFSETS]

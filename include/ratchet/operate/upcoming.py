@@ -12,10 +12,11 @@ from ratchet.ledger.migrations import HEAD
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, Run, counted, name_of
 from ratchet.operate.migrate import differences, has_ledger, unseen
-from ratchet.protocol import due, membership
+from ratchet.protocol import due
 from ratchet.protocol.begin import KafkaOffsets, begin
-from ratchet.protocol.beginning import Beginning, chosen, of_first
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
+from ratchet.protocol.offsets import topics
+from ratchet.protocol.offsets.start import Beginning, chosen, of_first
 from ratchet.protocol.plan import Course, Slice, course_of, starts
 from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
@@ -199,9 +200,9 @@ def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Cour
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is not None:
-            course = course_of(conn, membership.as_joined(line, offsets))
+            course = course_of(conn, topics.as_joined(line, offsets))
             course = course.next if course.is_at_end else course
-            new = membership.starts(spec, line.topics, offsets)
+            new = topics.starts(spec, line.topics, offsets)
             return replace(course, previous=new | course.previous), of_first(conn, line)
     begins = chosen(spec, offsets)
     return Course(begins.starts), begins

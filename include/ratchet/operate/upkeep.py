@@ -9,14 +9,15 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import name_of
 from ratchet.operate.abandoned_commits import abandon_if_running
-from ratchet.protocol import claims, direct, membership
+from ratchet.protocol import claims, direct
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on
 from ratchet.protocol.compact import compact
 from ratchet.protocol.deadlines import abort_overdue
+from ratchet.protocol.delivery.deliver import Open, follow, nowhere
 from ratchet.protocol.expire import expire
-from ratchet.protocol.follow import Open, follow, nowhere
-from ratchet.protocol.leftovers import discard_finished
+from ratchet.protocol.offsets import topics as offsets_topics
+from ratchet.protocol.orphans import discard_finished
 from ratchet.protocol.plan import reached
 from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import Pipeline
@@ -83,7 +84,7 @@ def mirror(ledger: Ledger, spec: Pipeline, brokers: Kafka) -> str | None:
             return None
         source, offsets = reached(conn, line)
         topics = topic_rows.of_source(conn, spec.name, source)
-    offsets = topics.places(membership.present(offsets, line.topics))
+    offsets = topics.places(offsets_topics.present(offsets, line.topics))
     group, names = f"ratchet-{spec.name}", {topic for topic, _ in offsets}
     if not offsets or any(brokers.ids(names).get(name) != topics.ids[name] for name in names):
         return None

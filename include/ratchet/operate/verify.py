@@ -25,7 +25,7 @@ from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verify_direct import verify_direct
 from ratchet.protocol.applied import are_applied, voted
-from ratchet.protocol.follow import Open, nowhere
+from ratchet.protocol.delivery.deliver import Open, nowhere
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of

@@ -12,7 +12,7 @@ from ratchet.destinations import row_ids
 from ratchet.ledger import schema
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.protocol.sending import whole
+from ratchet.protocol.delivery.rows import whole
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.port import Sink
 

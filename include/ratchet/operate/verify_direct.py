@@ -19,8 +19,8 @@ from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.verify_losses import remainders
 from ratchet.operate.verify_reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
 from ratchet.protocol.applied import voted
-from ratchet.protocol.follow import Open, look, opened
-from ratchet.protocol.sending import to_publish
+from ratchet.protocol.delivery.deliver import Open, look, opened
+from ratchet.protocol.delivery.rows import to_publish
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.port import Check, Sink

@@ -33,7 +33,7 @@ from ratchet.page.pipelines import Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
 from ratchet.page.runs import request_view
-from ratchet.protocol.halt import command_for
+from ratchet.protocol.halt_report import command_for
 from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
 

@@ -14,13 +14,15 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
 from ratchet.ledger.work import Run, counted, utc
-from ratchet.protocol import beginning, claims, due, halts, membership, sources, tombstones
-from ratchet.protocol.begun import Begun, Skip, Skipped, given
-from ratchet.protocol.halt import why_halted
+from ratchet.protocol import claims, due, halts, tombstones
+from ratchet.protocol.begin_result import Begun, Skip, Skipped, given
+from ratchet.protocol.halt_report import why_halted
+from ratchet.protocol.offsets import generations, topics
+from ratchet.protocol.offsets import start as start_offsets
+from ratchet.protocol.offsets.generations import Known
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.plan import anchor, check_readable, course_of, cut, plan, store, store_cut, taken_by
 from ratchet.protocol.sizing import Capacity
-from ratchet.protocol.sources import Known
 from ratchet.protocol.tombstones import Look
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -80,7 +82,7 @@ def lengthen(
         return Halted(why_halted(halt))
     if not line.has_room(spec.max_in_flight):
         if wants.asks:
-            if kafka is None or not sources.known(conn, line).has_logs_of(kafka.known):
+            if kafka is None or not generations.known(conn, line).has_logs_of(kafka.known):
                 return ask(conn, line)
             due.ask(conn, line, kafka.offsets)
         return _full(spec, line)
@@ -116,7 +118,7 @@ def note_planned(conn: Connection, line: Line, request: Request) -> Request:
     # While another source waits, Kafka's offsets may be those of a different log.
     if course.until is not None or any(course.previous.get(partition, 0) < end for partition, end in ends.items()):
         return request
-    last = taken_by(conn, line, ends) or (0 if line.source == sources.FIRST else line.last_txid)
+    last = taken_by(conn, line, ends) or (0 if line.source == generations.FIRST else line.last_txid)
     return requests.change(conn, request, unplanned=None, until_txid=max(last, request.until_txid))
 
 
@@ -133,7 +135,7 @@ def _full(spec: Pipeline, line: Line) -> Skipped:
 
 def ask(conn: Connection, line: Line) -> AskKafka:
     """Kafka has to be asked about what is known of the line now."""
-    return AskKafka(sources.known(conn, line))
+    return AskKafka(generations.known(conn, line))
 
 
 def _allocate(
@@ -141,20 +143,20 @@ def _allocate(
 ) -> Begun | Skipped | TombstonesLost | AskKafka:
     """The next txid and its plan, in this one database transaction; the caller holds the pipeline's lock."""
     offsets = kafka.offsets
-    now = sources.known(conn, line)
+    now = generations.known(conn, line)
     if not now.has_logs_of(kafka.known) or (offsets.wanted is not None and now != kafka.known):
         # Another run has found new leaders, or a person has accepted another log: the answer is not to what is known.
         # Or another run has planned, and where the interval ends was looked for from where plans ended before.
         return ask(conn, line)
-    if sources.waiting(conn, line) is not None:
+    if generations.waiting(conn, line) is not None:
         # Those that have come join the source that waits, once it begins.
         offsets = offsets.of(range(len(line.topics)))
-    line = membership.join(conn, spec, line, offsets)
+    line = topics.join(conn, spec, line, offsets)
     anchor(conn, line, offsets)
-    sources.check_partitions(conn, spec, line, offsets)
+    generations.check_partitions(conn, spec, line, offsets)
     course = course_of(conn, line)
     if course.is_at_end:
-        return ask(conn, sources.begin_next(conn, line))
+        return ask(conn, generations.begin_next(conn, line))
     try:
         check_readable(spec.name, course, offsets)
     except (RecordsLost, TopicChanged):
@@ -169,14 +171,14 @@ def _allocate(
             # Not raised here: what Kafka has said must be stored.
             return heard
         looks = heard
-    sources.remember(conn, line, kafka.known, offsets.lineages)
+    generations.remember(conn, line, kafka.known, offsets.lineages)
     if wants.asks:
         due.ask(conn, line, offsets)
     wanted = offsets.wanted if wants.asks or offsets.wanted else due.limit(spec, line, offsets)
     cap = wants.max_records or (kafka.capacity.max_records(spec) if kafka.capacity else spec.max_records)
     planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
-        begun = beginning.of_first(conn, line)
+        begun = start_offsets.of_first(conn, line)
         why = "; ".join((_why_nothing(conn, line, offsets, wants), *([str(begun)] if begun else [])))
         if due.is_asked_for(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
             why = (
@@ -189,10 +191,10 @@ def _allocate(
     store(conn, spec.name, row.txid, line.source, planned)
     slice_records = kafka.capacity.slice_records(sum(map(len, planned))) if kafka.capacity else spec.slice_records
     store_cut(conn, spec.name, row.txid, cut(planned, slice_records))
-    begun = beginning.of_first(conn, line)
-    joined = membership.joined(conn, line, row.txid)
-    news = [str(each) for each in (begun, beginning.tell_change(conn, spec, line)) if each]
-    news += [membership.told(each) for each in joined]
+    begun = start_offsets.of_first(conn, line)
+    joined = topics.joined(conn, line, row.txid)
+    news = [str(each) for each in (begun, start_offsets.tell_change(conn, spec, line)) if each]
+    news += [topics.told(each) for each in joined]
     said = {"from": None, "ranges": [str(r) for r in planned], "why": "; ".join(("allocated", *news))}
     detail = {**said, "begins": begun.stored} if begun else said
     detail |= {"joins": [each.stored for each in joined]} if joined else {}

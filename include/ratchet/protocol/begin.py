@@ -26,11 +26,13 @@ from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
-from ratchet.protocol import beginning, claims, decoders, due, halts, replays, sizing, sources, tombstones
+from ratchet.protocol import claims, decoders, due, halts, replays, sizing, tombstones
 from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen, load_for, note_planned
-from ratchet.protocol.begun import Begun, How, Skip, Skipped, given
+from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, given
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.deadlines import abort_overdue
+from ratchet.protocol.offsets import generations
+from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
 from ratchet.protocol.revise import check, check_cut, check_sent, revise
 from ratchet.protocol.turns import waits_for
@@ -101,7 +103,7 @@ def begin(
         try:
             with ledger.begin(dry_run=dry_run) as conn:
                 if dry_run and kafka and kafka.can_plan:
-                    sources.register(conn, spec, kafka.offsets)
+                    generations.register(conn, spec, kafka.offsets)
                 found = _decide(conn, spec, run, asked, kafka, wants)
                 if dry_run and kafka and isinstance(found, AskKafka) and found.known.source != kafka.known.source:
                     # It has begun the source that waited, which is undone with the rest; its logs are the same.
@@ -147,11 +149,11 @@ def _heard(
     if before and not asked.is_for_plan:
         # A large new batch must not block a replay or other work that is planned already.
         before = replace(before, batch_bytes=None)
-    since = beginning.times(spec) if known == sources.NOTHING_KNOWN else ()
+    since = start_offsets.times(spec) if known == generations.NOTHING_KNOWN else ()
     asked_at = tombstones.now(ledger, spec)
     offsets = kafka_offsets(before, known.logs, *since)
     with ledger.begin(dry_run=dry_run) as conn:
-        begins = sources.register(conn, spec, offsets)
+        begins = generations.register(conn, spec, offsets)
         # The line may have been dropped meanwhile, which has to stay so.
         layout.probe(conn, spec)
     of_all = None
@@ -159,7 +161,7 @@ def _heard(
         # The spec does not name a topic that is left, and Kafka may have what was planned of it.
         is_left = any(each.left for each in known.topics)
         of_all = kafka_offsets(None, replace(known.logs, may_lack=True)) if is_left else offsets
-    return KafkaSaid(offsets, sources.just_begun(offsets) if begins else known, asked_at, of_all)
+    return KafkaSaid(offsets, generations.just_begun(offsets) if begins else known, asked_at, of_all)
 
 
 def _decide(
@@ -177,7 +179,7 @@ def _decide(
     """
     line = lock_pipeline(conn, spec.name)
     if line is None:
-        return AskKafka(sources.NOTHING_KNOWN)
+        return AskKafka(generations.NOTHING_KNOWN)
     abort_overdue(conn, spec.name)
     if wants.for_request:
         return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
@@ -381,7 +383,7 @@ def _taken(
     # The records of a release are in the ledger.
     needs_kafka = row.releases is None and row.state in (State.OPEN, State.PREPARED)
     if needs_kafka and (row.code_hash != spec.code_hash or decoders.is_outdated(spec, row)):
-        if kafka is None or kafka.of_all is None or sources.known(conn, line) != kafka.known:
+        if kafka is None or kafka.of_all is None or generations.known(conn, line) != kafka.known:
             return replace(ask(conn, line), is_for_plan=False, is_for_decoder=row.code_hash == spec.code_hash)
         gone = ", ".join(map(str, voted_and_gone(conn, row, kafka.of_all)))
         if row.code_hash == spec.code_hash:

@@ -29,13 +29,13 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause, turn_of
-from ratchet.protocol import decoders, direct, leftovers, repair, revise
+from ratchet.protocol import decoders, direct, orphans, repair, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.committers import Committers
+from ratchet.protocol.delivery.deliver import Open, follow, nowhere
 from ratchet.protocol.direct import Logs
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
-from ratchet.protocol.follow import Open, follow, nowhere
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
 from ratchet.protocol.turns import waits_for
@@ -120,7 +120,7 @@ def commit(
         if has_left:
             with suppress(LedgerUnreachable, DBAPIError):
                 # What is committed is committed; whoever comes next discards.
-                leftovers.discard_finished(ledger, spec.name)
+                orphans.discard_finished(ledger, spec.name)
     if isinstance(outcome, Committed):
         direct.sweep(ledger, spec, opens)
     return replace(outcome, message="; ".join((outcome.message, *sent)))
@@ -184,7 +184,7 @@ def _commit_in_turn(
         if advanced.behind is not None:
             follow(ledger, spec, opens)
         elif advanced.leftovers is not None:
-            leftovers.clear(ledger, advanced.leftovers)
+            orphans.clear(ledger, advanced.leftovers)
         else:
             return _say(replace(advanced, committed=done), row)
 
@@ -238,7 +238,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
         is_ready = is_ready and not decoders.is_outdated(spec, row) and direct.may_commit(spec, row, checked)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
-        if leftovers.under(conn, row):
+        if orphans.under(conn, row):
             return Advanced(tuple(done), leftovers=row)
         lacking = None if done or row.state == State.VOIDED else steps.behind(conn, line)
         if lacking:
@@ -278,7 +278,7 @@ def move_on(ledger: Ledger, spec: Pipeline) -> Advanced:
         done += advanced.committed
         if advanced.leftovers is None:
             return replace(advanced, committed=done)
-        leftovers.clear(ledger, advanced.leftovers)
+        orphans.clear(ledger, advanced.leftovers)
 
 
 def is_voided(conn: Connection, line: Line) -> bool:

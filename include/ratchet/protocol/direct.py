@@ -20,9 +20,10 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
-from ratchet.protocol import sending, sources
+from ratchet.protocol.delivery import rows as delivery_rows
+from ratchet.protocol.delivery.deliver import Open, current_mark, look, opened, printable
 from ratchet.protocol.failures import record_commit_failure
-from ratchet.protocol.follow import Open, current_mark, look, opened, printable
+from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import voted_and_gone
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.lookup import sinks_of
@@ -175,7 +176,7 @@ def _problem(ledger: Ledger, targets: list[_Target], row: Transaction) -> Staged
     mine = slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch
     with ledger.snapshot() as conn:
         age = conn.execute(select(func.clock_timestamp() - func.min(slices.c.tried_at)).where(*mine)).scalar_one()
-        staged = [sending.staged_by(conn, row, target.sink) for target in targets]
+        staged = [delivery_rows.staged_by(conn, row, target.sink) for target in targets]
     problem = None
     for target, files in zip(targets, staged, strict=True):
         try:
@@ -216,7 +217,7 @@ def _gone_from_kafka(ledger: Ledger, row: Transaction, logs: Logs | None) -> str
     with ledger.begin() as conn:
         line = read_line(conn, row.pipeline)
         assert line is not None, "a foreign key holds each transaction to its pipeline"
-        known = sources.known(conn, line)
+        known = generations.known(conn, line)
     offsets = logs(replace(known.logs, may_lack=True))
     # A topic that was created again has none of the planned records.
     offsets = offsets.of(

@@ -15,7 +15,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import lock_pipeline, read_line
-from ratchet.protocol import membership
+from ratchet.protocol.offsets import topics
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -50,7 +50,7 @@ def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> 
         return f"no new records were marked as due because the Kafka request failed: {error}"
     with ledger.begin() as conn:
         line = lock_pipeline(conn, spec.name)
-        if line is not None and not membership.made_again(line.topics, offsets):
+        if line is not None and not topics.made_again(line.topics, offsets):
             ask(conn, line, offsets.of(range(len(line.topics))))
     return None
 

@@ -16,7 +16,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
-from ratchet.protocol.sources import window
+from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import exchanged, meaning, renames, stage
 from ratchet.sinks.lookup import sinks_of

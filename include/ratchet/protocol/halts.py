@@ -11,7 +11,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_unfinished
 from ratchet.ledger.work import clause
 from ratchet.protocol.failures import is_refused, last_code, met_outages_alone
-from ratchet.protocol.halt import Halt, why_halted
+from ratchet.protocol.halt_report import Halt, why_halted
 from ratchet.spec.pipeline import Pipeline
 
 LIFTED = {"failures": 0, "halted_at": None}

@@ -13,7 +13,7 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, transactions
 from ratchet.ledger.transactions import read_transaction
 from ratchet.protocol import halts
-from ratchet.protocol.halt import Halt
+from ratchet.protocol.halt_report import Halt
 from ratchet.spec.pipeline import Pipeline
 
 TOLD = "told"

@@ -15,8 +15,8 @@ from ratchet.ledger.schema import losses, ranges, slices, topics
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, divided
-from ratchet.protocol import membership
-from ratchet.protocol.sources import cut_logs, ends, source_of
+from ratchet.protocol.offsets import topics as offsets_topics
+from ratchet.protocol.offsets.generations import cut_logs, ends, source_of
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -88,7 +88,7 @@ class Course:
 def course_of(conn: Connection, line: Line) -> Course:
     """Where the plans of a line go on."""
     previous = previous_until(conn, line.pipeline, line.source)
-    return Course(membership.present(previous, line.topics), ends(conn, line.pipeline, line.source))
+    return Course(offsets_topics.present(previous, line.topics), ends(conn, line.pipeline, line.source))
 
 
 MOST_OFFSETS = 2**63 - 1

@@ -23,7 +23,7 @@ from ratchet.ledger.schema import sources as source_rows
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_row, is_unfinished, lock_pipeline, read_line
 from ratchet.ledger.work import clause, utc
-from ratchet.protocol import membership, sources
+from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.plan import Course, check_readable, course_of
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -157,14 +157,14 @@ def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
         looks = noted(conn, line) if line else []
         if line is None or not looks or _now(conn) < looks[-1].at + looks[-1].kept * FRESH:
             return
-        known = sources.known(conn, line)
+        known = generations.known(conn, line)
     asked_at = now(ledger, spec)
     offsets = kafka_offsets(None, known.logs)
     with ledger.begin() as conn, suppress(RecordsLost, TopicChanged):
         line = lock_pipeline(conn, spec.name)
-        if line is None or not sources.known(conn, line).has_logs_of(known):
+        if line is None or not generations.known(conn, line).has_logs_of(known):
             return
-        membership.check(spec, line.topics, offsets.topics)
+        topics.check(spec, line.topics, offsets.topics)
         course = course_of(conn, line)
         check_readable(spec.name, course, offsets)
         hear(conn, line, look(asked_at, offsets), course)

@@ -9,7 +9,7 @@ from sqlalchemy import Connection
 from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
-from ratchet.protocol.halt import Stopped, why_halted
+from ratchet.protocol.halt_report import Stopped, why_halted
 from ratchet.protocol.pause import why_paused
 
 

@@ -24,9 +24,9 @@ from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
 from ratchet.protocol import row_limits, tombstones
 from ratchet.protocol.failures import other_code
+from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
 from ratchet.protocol.prepare import Prepared, prepare_if_complete
-from ratchet.protocol.sources import lineages, source_of
 from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink

@@ -29,7 +29,7 @@ from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice

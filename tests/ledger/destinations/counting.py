@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.tally import tally
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.spec.pipeline import Pipeline
 
 

@@ -31,7 +31,7 @@ from ratchet.operate.destinations import How
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote

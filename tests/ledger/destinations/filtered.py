@@ -9,7 +9,7 @@ from decimal import Decimal
 from math import inf, nan
 
 from ratchet import Append, Pipeline, Upsert
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 
 from ..staging import positions_of
 from .direct import DirectPipeline, Transform, rows_of

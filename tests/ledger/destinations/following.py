@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from ratchet.destinations.port import Destination, Outside, Owner
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import Open, follow
+from ratchet.protocol.delivery.deliver import Open, follow
 from ratchet.spec.pipeline import Pipeline
 
 

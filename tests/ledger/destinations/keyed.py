@@ -11,7 +11,7 @@ from sqlalchemy import text
 from ratchet import Accumulate, Pipeline, Upsert
 from ratchet.destinations.port import Destination
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.spec.parts import DeclaredSink
 from tests.proof.reference import LATEST, NEWEST, RICH, TOTALS, Made, shown
 

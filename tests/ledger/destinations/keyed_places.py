@@ -20,10 +20,10 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow import opened
+from ratchet.protocol.delivery.deliver import opened
 
 from ..staging import SPEC, Log, do, start
 from .elsewhere import Elsewhere

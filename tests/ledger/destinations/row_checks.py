@@ -18,7 +18,7 @@ from ratchet.destinations.port import NONE, Destination, Mark, Owner, Registries
 from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.follow import nowhere
+from ratchet.protocol.delivery.deliver import nowhere
 from ratchet.sinks.forms import in_one_form
 from ratchet.sinks.lookup import sink_of
 

@@ -9,7 +9,7 @@ import pytest
 
 from ratchet.operate.destinations import How
 from ratchet.operate.repair import repair
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.upgrade import releases
 
 from .filtered import EVERY_FILTER, FilteredPipeline, inserted

@@ -36,7 +36,7 @@ from ratchet.protocol import direct
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Waits
 from ratchet.protocol.compact import compact
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.protocol.pause import why_paused
 
 from ..staging import a_try, always_active, positions

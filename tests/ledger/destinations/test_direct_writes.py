@@ -24,9 +24,10 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate import release
 from ratchet.operate.actions import void
 from ratchet.operate.upkeep import upkeep
-from ratchet.protocol import direct, sending
+from ratchet.protocol import direct
 from ratchet.protocol.commit import Waits
-from ratchet.protocol.follow import opened
+from ratchet.protocol.delivery import rows as delivery_rows
+from ratchet.protocol.delivery.deliver import opened
 from ratchet.values.arrow import arrow_schema
 
 from ..staging import a_try, always_active, positions
@@ -112,7 +113,7 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
 
     with opened(pipeline.spec, pipeline.opens, of) as (sink, destination, publisher):
         with pipeline.ledger.snapshot() as conn:
-            to, staged = sending.next_of(conn, of, sink, destination, at)
+            to, staged = delivery_rows.next_of(conn, of, sink, destination, at)
         if rival_comes == "before":
             pipeline.commit(begun)
         else:

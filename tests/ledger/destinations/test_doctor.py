@@ -9,7 +9,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Finding, Severity, examine
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..proxy import Proxy
 from ..staging import SPEC

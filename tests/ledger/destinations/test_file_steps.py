@@ -21,7 +21,7 @@ from ratchet.ledger.connection import driver_of
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended, prepare, start
 from .following import Late, at_once
@@ -176,7 +176,7 @@ from pathlib import Path
 from ratchet.destinations.files import client as file_tree, log as file_log, rows as file_rows
 from ratchet.destinations.storage.writers import Writers
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.ledger.destinations.lakes import Where
 from tests.ledger.destinations.trees import FilesOf
 url, path, where, number = sys.argv[1:]

@@ -14,7 +14,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.tally import tally
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended
 from .direct import FilesHome

@@ -17,7 +17,7 @@ from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended
 

@@ -17,7 +17,7 @@ from ratchet.destinations.iceberg import files as iceberg_files
 from ratchet.errors import DestinationUnreachable, StageMismatch
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..proxy import Loss, Proxy, is_commit
 from ..staging import appended
@@ -30,7 +30,7 @@ _OTHER = """
 import inspect, json, os, signal, sys
 from ratchet.destinations.iceberg import catalog as iceberg_catalog, client as iceberg_table, files as iceberg_files
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from sqlalchemy.engine import Engine

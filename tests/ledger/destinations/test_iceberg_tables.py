@@ -23,7 +23,7 @@ from ratchet.destinations.iceberg.client import SingleAttempt
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended
 from .icebergs import IcebergOf

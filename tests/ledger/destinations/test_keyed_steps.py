@@ -14,7 +14,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from .following import Late, at_once
 from .keyed_places import KEY, KINDS, Keyed, Place, row, spec_of

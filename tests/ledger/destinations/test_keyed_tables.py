@@ -11,7 +11,7 @@ from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.sinks.lookup import sink_of
 from ratchet.values.arrow import arrow_schema
 from tests.oldest.postgres import as_superuser

@@ -11,7 +11,7 @@ from deltalake.table import TableAlterer
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.errors import DestinationRefused
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended
 from .keyed_places import Keyed, Place, row

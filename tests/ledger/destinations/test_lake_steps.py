@@ -25,7 +25,7 @@ from ratchet.errors import (
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..staging import appended, prepare, start
 from .lakes import LakeOf
@@ -155,7 +155,7 @@ _KILLED = """
 import os, signal, sys
 from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.ledger.destinations.lakes import LakeOf, Where
 import json
 url, name, options, where = sys.argv[1:]

@@ -20,7 +20,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsE
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.protocol.votes import cast_vote
 from tests.s3proxy import Bucket
 
@@ -83,7 +83,7 @@ _SENDER = """
 import json, sys
 from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.ledger.destinations.lakes import LakeOf, Where
 url, name, options = sys.argv[1:]
 write, apply, said = lake.write_deltalake, lake.DeltaLakeClient.apply, []
@@ -303,7 +303,7 @@ def test_what_the_environment_says_of_stores_does_not_change_how_a_step_goes_the
 _KILLED = """
 import json, sys
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.ledger.destinations.lakes import LakeOf, Where
 url, name, options = sys.argv[1:]
 with Ledger(url) as ledger:

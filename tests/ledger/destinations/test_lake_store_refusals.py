@@ -17,7 +17,7 @@ from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Severity, examine
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.s3proxy import LOGIN, PASSWORD, Bucket
 
 from ..running import here

@@ -23,10 +23,11 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.verify import verify
-from ratchet.protocol import follow as delivery
-from ratchet.protocol import notices, refused_row, row_limits
-from ratchet.protocol.follow import follow, nowhere
-from ratchet.protocol.halt import Halt
+from ratchet.protocol import notices, row_limits
+from ratchet.protocol.delivery import deliver as delivery
+from ratchet.protocol.delivery import refused_row
+from ratchet.protocol.delivery.deliver import follow, nowhere
+from ratchet.protocol.halt_report import Halt
 from ratchet.spec.pipeline import Pipeline
 
 from ..staging import Log, appended

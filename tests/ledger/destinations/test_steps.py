@@ -19,7 +19,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit, move_on
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 
 from ..proxy import Loss, Proxy
 from ..staging import SPEC, always_active, appended, prepare, start, state

@@ -15,7 +15,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks.lookup import sink_of
 

@@ -16,7 +16,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.protocol import row_limits
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.source.kafka import Kafka

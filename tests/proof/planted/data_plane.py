@@ -20,21 +20,21 @@ PLANTS = [
     ),
     plant(
         "a line that begins at the last stable offsets leaves out what is undecided there",
-        "protocol/beginning.py",
+        "protocol/offsets/start.py",
         "starts = offsets.stable",
         "starts = offsets.end or offsets.stable",
         layers=("ledger",),
     ),
     plant(
         "where a line begins is written down and not gone by",
-        "protocol/sources.py",
+        "protocol/offsets/generations.py",
         "        beginning.keep(conn, pipeline, begun)\n",
         "",
         layers=("ledger",),
     ),
     plant(
         "a log that was cut and has grown again is taken for the same",
-        "protocol/sources.py",
+        "protocol/offsets/generations.py",
         "same = offsets.same(partition, until)",
         "same = min(until, offsets.stable.get(partition, until))",
         layers=("ledger",),
@@ -48,7 +48,7 @@ PLANTS = [
     ),
     plant(
         "an answer is used though another topic has joined by now",
-        "protocol/sources.py",
+        "protocol/offsets/generations.py",
         "(self.source, self.lineages, self.topics) == (other.source, other.lineages, other.topics)",
         "(self.source, self.lineages) == (other.source, other.lineages)",
         layers=("ledger",),

@@ -167,7 +167,7 @@ PLANTS = [
     ),
     plant(
         "a stage is discarded while its epoch is prepared",
-        "protocol/leftovers.py",
+        "protocol/orphans.py",
         "        transactions.c.state.in_([State.OPEN, State.PREPARED]),\n    )\n    with ledger.begin()",
         "        transactions.c.state == State.OPEN,\n    )\n    with ledger.begin()",
     ),
@@ -260,20 +260,20 @@ PLANTS = [
     ),
     plant(
         "where keys have moved is not asked again after a loss has passed over the source that waited",
-        "protocol/sources.py",
+        "protocol/offsets/generations.py",
         "        forgotten = _passed_over(conn, line) if sinks else None\n",
         "        forgotten = None\n",
         layers=("ledger",),
     ),
     plant(
         "an answer of Kafka from before a restore or a drop counts for the line after it",
-        "protocol/sources.py",
+        "protocol/offsets/generations.py",
         "    return Known(line.last_txid, opened_at, line.source,",
         "    return Known(line.last_txid, None, line.source,",
     ),
     plant(
         "a topic joins at its first offset whatever the spec says",
-        "protocol/membership.py",
+        "protocol/offsets/topics.py",
         '"until_offset": at} for p, at in mine.items()])',
         '"until_offset": 0} for p, at in mine.items()])',
     ),
@@ -286,7 +286,7 @@ PLANTS = [
     ),
     plant(
         "a topic that is left gives its number away",
-        "protocol/membership.py",
+        "protocol/offsets/topics.py",
         "Topics(tuple(replace(each, left=each.left or n in numbers) for n, each in enumerate(line.topics)))",
         "Topics(tuple(each for n, each in enumerate(line.topics) if n not in numbers))",
     ),

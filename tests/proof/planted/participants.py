@@ -17,7 +17,7 @@ PLANTS = [
     ),
     bug(
         "First sends duplicates to destinations",
-        "protocol/sending.py",
+        "protocol/delivery/rows.py",
         "since=0 if sink.updates_keys else min(txids, default=0)",
         "since=0",
     ),

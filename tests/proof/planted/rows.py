@@ -19,7 +19,7 @@ PLANTS = [
     ),
     plant(
         "a writer that no vote names is left below the head",
-        "protocol/leftovers.py",
+        "protocol/orphans.py",
         "    return tuple(left)",
         "    return ()",
     ),
@@ -31,7 +31,7 @@ PLANTS = [
     ),
     plant(
         "a void leaves its rows below the head",
-        "protocol/leftovers.py",
+        "protocol/orphans.py",
         "    left = WriterRow.all(",
         "    if row.state == State.VOIDED:\n        return ()\n    left = WriterRow.all(",
     ),

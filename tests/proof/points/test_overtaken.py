@@ -19,7 +19,9 @@ THIRD_START = (
     "destinations.postgres.client.PostgresClient._make_marks: select pg_advisory_xact_lock #3"
 )
 """With two tables, only an overtaken task calls `PostgresClient.start` a third time."""
-SECOND_LOOK = "commit: protocol.follow.undisturbed > destinations.send_lock.acquire: select pg_advisory_xact_lock #2"
+SECOND_LOOK = (
+    "commit: protocol.delivery.deliver.undisturbed > destinations.send_lock.acquire: select pg_advisory_xact_lock #2"
+)
 """An overtaken task reads its topic's commit marker again."""
 
 

@@ -14,9 +14,9 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
 from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Waits, commit
-from ratchet.protocol.follow import follow
+from ratchet.protocol.delivery.deliver import follow
 from tests.proof.simulate.logs import place_in
 from tests.proof.simulate.seen import Seen
 from tests.proof.simulate.sending import opener

@@ -22,10 +22,10 @@ from ratchet.operate.pauses import resume
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol import compact as compaction
 from ratchet.protocol import row_limits
-from ratchet.protocol.another import wants_another_run
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Skip, Skipped
+from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.commit import Committed, Waits
+from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.simulate import backfills, logs, restores, sending
 from tests.proof.simulate.actors import COMMIT, FOREVER, Actor, End, Killed, Troupe

@@ -22,7 +22,7 @@ from ratchet.operate.release import Released
 from ratchet.operate.release import ask as release
 from ratchet.operate.replay import Asked, ask, take_back
 from ratchet.protocol.begin import KafkaOffsets, begin
-from ratchet.protocol.begun import Begun, Skipped
+from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import Settled, claim_of, settle
 from ratchet.protocol.commit import Committed, Waits, commit
 from ratchet.protocol.failures import errors_recorded, last_error

@@ -18,7 +18,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.prune import prune
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
+from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact

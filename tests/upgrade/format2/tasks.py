@@ -6,6 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 
 from pyspark.sql import SparkSession
 from typer.testing import CliRunner
@@ -14,15 +15,21 @@ from ratchet import Pipeline, cli, command
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.protocol.begin import begin
-from ratchet.protocol.begun import Begun
 from ratchet.protocol.claims import claim_of, settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.follow import Open, follow
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.kafka import Kafka
 from ratchet.spark.slice import run_slice
 from ratchet.spec.loading import load_pipeline
+
+try:
+    from ratchet.protocol.begin_result import Begun
+    from ratchet.protocol.delivery.deliver import Open, follow
+except ModuleNotFoundError:
+    old_delivery = import_module("ratchet.protocol.follow")
+    Open, follow = old_delivery.Open, old_delivery.follow
+    Begun = import_module("ratchet.protocol.begun").Begun
 
 
 def ratchet(*arguments: str) -> str:

@@ -13,7 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
 from ratchet.operate.snapshot.status import Reached, status
 from ratchet.operate.snapshot.words import destination_of
-from ratchet.protocol.follow import Open, look
+from ratchet.protocol.delivery.deliver import Open, look
 from ratchet.spec.pipeline import Pipeline
 
 CODE = "destination"

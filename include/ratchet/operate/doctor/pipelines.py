@@ -10,7 +10,7 @@ from ratchet.ledger.work import utc
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol import halts
-from ratchet.protocol.halt import why_halted
+from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.pause import why_paused
 from ratchet.sinks import layout
 from ratchet.spec.pipeline import Pipeline

@@ -14,9 +14,10 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.snapshot.lag import lags, topics_asked
-from ratchet.protocol import membership, tombstones
+from ratchet.protocol import tombstones
+from ratchet.protocol.offsets import topics
+from ratchet.protocol.offsets.generations import lineages
 from ratchet.protocol.plan import check_readable, course_of
-from ratchet.protocol.sources import lineages
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
 from ratchet.source.topics import Topics
@@ -90,14 +91,14 @@ def _topic_id(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Itera
         yield ok("topic-id", "the pipeline has not run yet")
         return
     try:
-        membership.check(spec, line.topics, told)
+        topics.check(spec, line.topics, told)
     except TopicChanged as error:
         remedy = "To start over with this topic, give the pipeline a new name and its sinks new tables."
         if any(spec.source.wants(each.name) for each in line.topics):
             remedy = f"Run `ratchet accept-loss {spec.name} --dry-run --reason …` to see the effect of continuing."
         yield Finding("topic-id", Severity.FAULT, str(error), remedy, error=error.code)
         return
-    new = sorted(membership.added(line.topics, told))
+    new = sorted(topics.added(line.topics, told))
     joins = f"; the next run adds {titled([told.names[n] for n in new])}" if new else ""
     are = "has the id" if len(line.topics) == 1 else "have the ids"
     yield ok("topic-id", f"{line.topics.title} {are} recorded in the ledger{joins}")
@@ -114,7 +115,7 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
     asked_at = tombstones.now(ledger, spec)
     with Kafka(dict(kafka)) as client:
         offsets = client.offsets(spec.source, known=KnownLogs(line.topics, known))
-    if membership.made_again(line.topics, offsets) or membership.gone(spec, line.topics, offsets):
+    if topics.made_again(line.topics, offsets) or topics.gone(spec, line.topics, offsets):
         yield warning("records", "not checked, because a topic was recreated or is missing", "See the topic-id check.")
         return
     try:

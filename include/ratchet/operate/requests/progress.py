@@ -20,7 +20,7 @@ from ratchet.ledger.work import clause
 from ratchet.operate.replay import spans
 from ratchet.protocol import replays, revise
 from ratchet.protocol.applied import newest_whole
-from ratchet.protocol.halt import command_for, why_halted
+from ratchet.protocol.halt_report import command_for, why_halted
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.repair import is_repair
 from ratchet.protocol.time_ranges import overlapping

@@ -27,10 +27,10 @@ from ratchet.operate.requests import creation
 from ratchet.operate.requests.progress import progress_of
 from ratchet.protocol import claims, replays
 from ratchet.protocol.begin import KafkaOffsets, begin
-from ratchet.protocol.begun import Begun, Skip, Skipped
+from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import Committed, commit, move_on
-from ratchet.protocol.follow import Open
+from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.protocol.sizing import RecordSize
 from ratchet.sinks import layout

@@ -24,9 +24,9 @@ from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
 from ratchet.protocol import replays
 from ratchet.protocol.committers import DETAIL, Call
-from ratchet.protocol.halt import WayOut, refusal_ways_out
+from ratchet.protocol.halt_report import WayOut, refusal_ways_out
+from ratchet.protocol.offsets.generations import ends_of
 from ratchet.protocol.plan import Course
-from ratchet.protocol.sources import ends_of
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 SILENCE = timedelta(minutes=5)

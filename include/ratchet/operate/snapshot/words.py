@@ -12,7 +12,7 @@ from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
 from ratchet.operate.snapshot.versions import describe_summary
-from ratchet.protocol.halt import command_for, why_halted, why_refused
+from ratchet.protocol.halt_report import command_for, why_halted, why_refused
 from ratchet.protocol.pause import behind_of, why_paused
 from ratchet.protocol.turns import behind
 

@@ -11,9 +11,10 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted, name_of
-from ratchet.protocol import due, halts, membership, replays
+from ratchet.protocol import due, halts, replays
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.claims import IsActive, abandoned, unclaimed
+from ratchet.protocol.offsets import topics
 from ratchet.protocol.plan import Course, backlog, course_of
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -102,7 +103,7 @@ def arrived_records(
     if halt or (line is not None and not line.has_room(max_in_flight)):
         return None
     offsets = kafka_offsets(None, KnownLogs(line.topics) if line else None)
-    joined = membership.as_joined(line, offsets) if line else None
+    joined = topics.as_joined(line, offsets) if line else None
     if joined and joined != line:
         # A topic that was left and is back goes on where its plans had ended.
         with ledger.begin() as conn:
@@ -111,7 +112,7 @@ def arrived_records(
     course = course or Course(offsets.beginning)
     course = course.next if course.is_at_end else course
     # What has come in a topic that has not joined yet may be part of the line: the run that is started decides.
-    new = membership.added(line.topics, offsets.topics) if line else ()
+    new = topics.added(line.topics, offsets.topics) if line else ()
     course = replace(course, previous=offsets.of(new).beginning | course.previous)
     wanted = due_until(line, offsets) if due_until else None
     waiting = backlog(course.previous, offsets, course.limit(offsets, wanted))

@@ -22,8 +22,9 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import heads, leader_epochs, pipelines, ranges, sources, topics, transactions
 from ratchet.ledger.topics import Topics, number_of
 from ratchet.ledger.work import counted
-from ratchet.protocol import beginning, membership
-from ratchet.protocol.beginning import FIRST
+from ratchet.protocol.offsets import start as start_offsets
+from ratchet.protocol.offsets import topics as offsets_topics
+from ratchet.protocol.offsets.start import FIRST
 from ratchet.protocol.pause import DETACHED
 from ratchet.source.lineage import Lineage
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -90,15 +91,15 @@ def register(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> bool:
     begins = conn.execute(begun_now).scalar_one_or_none() is not None
     if begins:
         # Whoever begins at the same time waits here, and finds what was decided.
-        begun = beginning.decide(conn, spec, offsets)
+        begun = start_offsets.decide(conn, spec, offsets)
         conn.execute(insert(heads).values(pipeline=pipeline))
         first = {"source": FIRST, "cause": Cause.FIRST, "partitions": len(offsets.stable), "first_txid": 1}
         conn.execute(insert(sources).values(pipeline=pipeline, begun=begun.stored, **first))
         topic_rows.keep(conn, pipeline, FIRST, offsets.topics)
-        beginning.keep(conn, pipeline, begun)
+        start_offsets.keep(conn, pipeline, begun)
         _pause_if_detached(conn, spec)
     stored = conn.execute(select(pipelines.c.topics).where(pipelines.c.pipeline == pipeline)).scalar_one()
-    membership.check(spec, Topics.read(stored), offsets.topics)
+    offsets_topics.check(spec, Topics.read(stored), offsets.topics)
     return begins
 
 
@@ -278,7 +279,7 @@ def open_next(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mappi
     remember(conn, replace(line, source=number), NOTHING_KNOWN, offsets.lineages)
     mine = (sources.c.pipeline == line.pipeline, sources.c.source == number)
     conn.execute(update(sources).where(*mine).values(first_txid=line.last_txid + 1))
-    of = {"topics": membership.renewed(line.topics, offsets).stored}
+    of = {"topics": offsets_topics.renewed(line.topics, offsets).stored}
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(source=number, due=None, **of))
     return number
 
@@ -292,7 +293,7 @@ def announce(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mappin
         partitions = conn.execute(select(c.partitions).where(*mine)).scalar_one()
     number = newest(conn, line)[0] + 1
     conn.execute(insert(sources).values(pipeline=line.pipeline, source=number, cause=cause, partitions=partitions))
-    topic_rows.keep(conn, line.pipeline, number, membership.renewed(line.topics, offsets))
+    topic_rows.keep(conn, line.pipeline, number, offsets_topics.renewed(line.topics, offsets))
     row = {"pipeline": line.pipeline, "source": number, "txid": 0, "from_offset": None}
     conn.execute(insert(ranges), [{**row, "partition": p, "until_offset": at} for p, at in sorted(starts.items())])
     return number

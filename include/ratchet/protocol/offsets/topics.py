@@ -19,7 +19,7 @@ from ratchet.ledger import topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, ranges, topics
 from ratchet.ledger.topics import Topics, number_of, titled
-from ratchet.protocol.beginning import Beginning
+from ratchet.protocol.offsets.start import Beginning
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 

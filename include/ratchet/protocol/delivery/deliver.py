@@ -31,9 +31,10 @@ from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
-from ratchet.protocol import ownership, sending
-from ratchet.protocol.halt import command_for
-from ratchet.protocol.refused_row import identify
+from ratchet.protocol import ownership
+from ratchet.protocol.delivery import rows as delivery_rows
+from ratchet.protocol.delivery.refused_row import identify
+from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
@@ -136,7 +137,7 @@ def find_refused(
     at = Mark(of.step, of.token)
     with opened(spec, opens, of) as (sink, destination, outside):
         with ledger.snapshot() as conn:
-            pending = sending.next_of(conn, of, sink, destination, at)
+            pending = delivery_rows.next_of(conn, of, sink, destination, at)
         if pending is None or isinstance(pending[1], Staged) or not outside.SUPPORTS_TRIALS:
             return None
         known = of.refusal.row if of.refusal and original else None
@@ -283,7 +284,7 @@ def _take(
         now = steps.destination(conn, of.pipeline, of.destination)
         if now is None or not now.is_attached:
             return None
-        following = sending.next_of(conn, now, sink, destination, at)
+        following = delivery_rows.next_of(conn, now, sink, destination, at)
         if following is None:
             return None
         to, change = following

@@ -1,0 +1,1 @@
+"""Delivery of committed rows to destinations."""

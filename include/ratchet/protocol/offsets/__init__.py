@@ -1,0 +1,1 @@
+"""Starting offsets, and the topics and topic generations that a pipeline reads."""
