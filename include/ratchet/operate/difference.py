@@ -19,10 +19,11 @@ from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revise import check, check_sent
 from ratchet.protocol.votes import work_of
-from ratchet.sinks import comparison, layout
+from ratchet.sinks import comparison
 from ratchet.sinks.comparison import SinkDifference
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 
 Take = Callable[[Sink, Iterator[bytes]], None]
@@ -73,7 +74,7 @@ def differences(
     transactions, are not asked. Raises NotRevisable and IllegalMove, as a replay would.
     """
     with ledger.begin() as conn:
-        layout.probe(conn, spec)
+        validation.probe(conn, spec)
         line = read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")

@@ -25,7 +25,8 @@ from ratchet.operate.locks import patiently
 from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
 from ratchet.protocol.halt_report import command_for
-from ratchet.sinks import erasures, owned, stage
+from ratchet.sinks import erasures, stage
+from ratchet.sinks.schema import ownership
 
 
 @dataclass(frozen=True)
@@ -91,11 +92,11 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
     conn.execute(rows.with_for_update())
     _check_idle(conn, pipeline)
     _check_published(conn, pipeline)
-    counts = owned.row_counts(conn, pipeline)
+    counts = ownership.row_counts(conn, pipeline)
     staged = conn.execute(select(stages.c.relation).where(stages.c.pipeline == pipeline)).scalars().all()
     for relation in staged:
         stage.drop(conn, relation)
-    gone = owned.drop(conn, pipeline)
+    gone = ownership.drop(conn, pipeline)
     dead = conn.execute(delete(dead_letter_deltas).where(dead_letter_deltas.c._pipeline == pipeline)).rowcount
     done = Dropped(
         pipeline,

@@ -23,10 +23,11 @@ from ratchet.operate.removed_sinks import removed_sinks
 from ratchet.operate.replay import spans
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
-from ratchet.sinks import erasures, layout
+from ratchet.sinks import erasures
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Stretch
+from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import Pipeline
 
@@ -133,7 +134,7 @@ def erase(
         line = lock_pipeline(conn, spec.name) if is_sent else read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
-        misfit = layout.misfit(conn, spec)
+        misfit = validation.misfit(conn, spec)
         if misfit:
             raise SettingsError(f"{spec.name}: nothing was erased: {misfit}")
         if is_sent and steps.is_behind(conn, spec.name):

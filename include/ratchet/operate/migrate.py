@@ -31,9 +31,10 @@ from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.delivery.deliver import Open
-from ratchet.sinks import catalog, indexes, tables
+from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema import indexes
 from ratchet.sinks.tables import Made
 from ratchet.spec.pipeline import Pipeline
 

@@ -10,9 +10,10 @@ from sqlalchemy import Connection, select
 from ratchet.ledger.schema import DELTA_SCHEMA, transactions
 from ratchet.ledger.work import Relation
 from ratchet.protocol.applied import voted_of
-from ratchet.sinks import catalog, meaning
+from ratchet.sinks import catalog
 from ratchet.sinks.append import Append
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema import merge_rules
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -29,7 +30,7 @@ class RemovedSink:
 def removed_sinks(conn: Connection, spec: Pipeline) -> Iterator[RemovedSink]:
     """Yield them in the order of their names."""
     declared = {sink.table for sink in spec.sinks}
-    for (schema, table), rules in sorted(meaning.of_pipeline(conn, spec).items()):
+    for (schema, table), rules in sorted(merge_rules.of_pipeline(conn, spec).items()):
         if (schema, table) in declared or "into" in rules:
             continue
         relations = (schema, table), (DELTA_SCHEMA, f"{schema}.{table}")

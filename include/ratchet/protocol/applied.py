@@ -14,10 +14,10 @@ from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.protocol.votes import vote_from_json
-from ratchet.sinks import renames
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.port import Sink, Voted
-from ratchet.sinks.renames import Rename
+from ratchet.sinks.schema import renames
+from ratchet.sinks.schema.renames import Rename
 
 _AT_A_TIME = 2_000
 """So many rows of the ledger are in memory when all are read."""

@@ -36,7 +36,7 @@ from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
 from ratchet.protocol.revise import check, check_cut, check_sent, revise
 from ratchet.protocol.turns import waits_for
-from ratchet.sinks import layout
+from ratchet.sinks.schema import validation
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -95,7 +95,7 @@ def begin(
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
         with ledger.begin() as conn:
-            layout.probe(conn, spec)
+            validation.probe(conn, spec)
             migrations.check(conn)
             candidates = claims.unclaimed(conn, spec)
         asked = {(c.dag_id, c.run_id): is_active(c.dag_id, c.run_id) for c in candidates if not c.claim_ended}
@@ -155,7 +155,7 @@ def _heard(
     with ledger.begin(dry_run=dry_run) as conn:
         begins = generations.register(conn, spec, offsets)
         # The line may have been dropped meanwhile, which has to stay so.
-        layout.probe(conn, spec)
+        validation.probe(conn, spec)
     of_all = None
     if not asked.is_for_plan:
         # The spec does not name a topic that is left, and Kafka may have what was planned of it.

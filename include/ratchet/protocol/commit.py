@@ -39,9 +39,10 @@ from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, fai
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
 from ratchet.protocol.turns import waits_for
-from ratchet.sinks import exchanged, meaning, stage
+from ratchet.sinks import exchanged, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Applied, Delta, Sink, Taken, Touched
+from ratchet.sinks.schema import merge_rules
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -228,7 +229,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
     """
     head = line.head
     done: list[int] = []
-    other = meaning.other(conn, spec)
+    other = merge_rules.other(conn, spec)
     if by is not None and by.state == State.PREPARED:
         _check_meaning(by, other)
     while head < line.last_txid and not line.is_paused_before(turn_of(head)):
@@ -439,7 +440,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     _check_ready(spec, now, claim)
     if not direct.may_commit(spec, now, checked):
         raise Fenced(f"{spec.name}: {claim}: it changed while its files were checked; nothing was changed")
-    _check_meaning(now, meaning.other(conn, spec))
+    _check_meaning(now, merge_rules.other(conn, spec))
     if _check_replaceable(conn, spec, line, now) != repaired:
         raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"

@@ -18,9 +18,10 @@ from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
-from ratchet.sinks import exchanged, meaning, renames, stage
+from ratchet.sinks import exchanged, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Applied, Delta, Release, Sink
+from ratchet.sinks.schema import merge_rules, renames
 from ratchet.spec.pipeline import Pipeline
 
 _PROGRAM_LIMIT = "54"
@@ -38,7 +39,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
     relations = stage.relations(conn, sinks, row)
     names = {sink.name for sink in sinks}
     since, until = window(conn, spec.name, row.txid)
-    own, awaited = meaning.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
+    own, awaited = merge_rules.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
     if any(set(voted) != names for _, _, voted in votes):
         raise Failed from StageMismatch(
             f"{spec.name}: transaction {row.txid} was prepared for different sinks than the spec now declares"

@@ -16,11 +16,12 @@ from ratchet.ledger import steps
 from ratchet.ledger.schema import destinations, targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation
-from ratchet.sinks import catalog, fit, indexes, meaning, owned, renames, views
+from ratchet.sinks import catalog, views
 from ratchet.sinks.catalog import Held
-from ratchet.sinks.layout import unknown_destinations
 from ratchet.sinks.port import Sink
-from ratchet.sinks.renames import Rename
+from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, renames
+from ratchet.sinks.schema.renames import Rename
+from ratchet.sinks.schema.validation import unknown_destinations
 from ratchet.sinks.types import TXID
 from ratchet.spec.destination import DeclaredDestination
 
@@ -80,7 +81,7 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
     are the pipeline's. Raises NotMigrated where they are another's, hold other types, or where the spec gives their
     deltas another meaning.
     """
-    meaning.lock(conn, pipeline, sink)
+    merge_rules.lock(conn, pipeline, sink)
     try:
         due = _look(conn, pipeline, sink)
     except NotMigrated:
@@ -101,9 +102,9 @@ def differences(conn: Connection, pipeline: str, sink: Sink) -> Made:
     except NotMigrated:
         known = _known(conn, pipeline, sink)
         there = _tables_there(conn, sink)
-        if known is None or (meaning.is_moved(known.fold, sink) and not _is_unused(conn, pipeline, sink)):
+        if known is None or (merge_rules.is_moved(known.fold, sink) and not _is_unused(conn, pipeline, sink)):
             raise
-        if not (_are_empty(conn, there) or (not there and meaning.is_moved(known.fold, sink))):
+        if not (_are_empty(conn, there) or (not there and merge_rules.is_moved(known.fold, sink))):
             raise
     return anew(pipeline, sink)
 
@@ -132,12 +133,12 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     existing = [table for table, kind in kinds.items() if kind]
     if not sink.is_direct:
         _check_kinds(conn, sink, kinds)
-    before = meaning.stored(conn, pipeline, sink, existing)
+    before = merge_rules.stored(conn, pipeline, sink, existing)
     held = {table: catalog.columns(conn, catalog.place(table)) for table in existing}
     fresh, renamed = renames.find(
         conn, pipeline, sink, {catalog.place(t): of for t, of in held.items()}, renames.among(before)
     )
-    meaning.check(conn, sink, existing, before, fresh)
+    merge_rules.check(conn, sink, existing, before, fresh)
     columns: list[tuple[str, str]] = []
     nullable: list[tuple[str, str]] = []
     lacking: list[tuple[str, str]] = []
@@ -156,7 +157,7 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
             columns += [(name, column) for column in added]
             nullable += [(name, column) for column in allowed]
             lacking += [(name, index) for index in indexes.lacking(conn, table, was_index)]
-        fit.check(conn, sink, table, unique, found, now)
+        compatibility.check(conn, sink, table, unique, found, now)
     shown = list(catalog.columns(conn, sink.table)) if sink.is_view else []
     view = sink.shown if sink.is_view and sink.tables and not shown else None
     made = tuple(".".join(catalog.place(table)) for table in sink.tables if table not in existing)
@@ -190,7 +191,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
     if sink.is_view and sink.tables:
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))
-    meaning.own(conn, pipeline, sink, due.before, due.fresh)
+    merge_rules.own(conn, pipeline, sink, due.before, due.fresh)
 
 
 def _can_revise(sink: Sink, destination: DeclaredDestination) -> bool:
@@ -219,7 +220,7 @@ def _known(conn: Connection, pipeline: str, sink: Sink) -> sa.Row | None:
 def _is_unused(conn: Connection, pipeline: str, sink: Sink) -> bool:
     """Whether the sink's `into` has changed before the pipeline's first commit."""
     known, line = _known(conn, pipeline, sink), read_line(conn, pipeline)
-    return known is not None and meaning.is_moved(known.fold, sink) and (line is None or line.head == 0)
+    return known is not None and merge_rules.is_moved(known.fold, sink) and (line is None or line.head == 0)
 
 
 def _forgot_unused(conn: Connection, pipeline: str, sink: Sink) -> bool:
@@ -246,7 +247,7 @@ def _dropped_empty(conn: Connection, pipeline: str, sink: Sink) -> bool:
     if not _are_empty(conn, there):
         return False
     try:
-        owned.dropped(conn, known)
+        ownership.dropped(conn, known)
     except IllegalMove as error:
         raise NotMigrated(f"sink {sink.name!r}: {error}") from error
     return True

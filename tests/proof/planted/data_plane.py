@@ -140,7 +140,7 @@ PLANTS = [
     ),
     plant(
         "a pipeline writes into the table of another line",
-        "sinks/meaning.py",
+        "sinks/schema/merge_rules.py",
         '    if has_line and (existing or sink.is_direct or (known and "into" in known.fold)):',
         "    if False:",
     ),

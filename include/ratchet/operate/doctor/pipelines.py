@@ -12,7 +12,7 @@ from ratchet.operate.snapshot.status import status
 from ratchet.protocol import halts
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.pause import why_paused
-from ratchet.sinks import layout
+from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -27,7 +27,7 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
 
 def _tables(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.begin() as conn:
-        mismatch = layout.misfit(conn, spec)
+        mismatch = validation.misfit(conn, spec)
     if mismatch:
         remedy = (
             f"Run `ratchet plan {spec.name}` to list the differences, and `ratchet migrate {spec.name}` to create "

@@ -33,7 +33,7 @@ from ratchet.protocol.commit import Committed, commit, move_on
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.protocol.plan import MOST_OFFSETS, end_of_interval
 from ratchet.protocol.sizing import RecordSize
-from ratchet.sinks import layout
+from ratchet.sinks.schema import validation
 from ratchet.source.offsets import KnownLogs
 from ratchet.spec.pipeline import Pipeline
 
@@ -55,7 +55,7 @@ class Runner:
 
     def request(self) -> Request | None:
         with self.ledger.begin() as conn:
-            layout.probe(conn, self.spec)
+            validation.probe(conn, self.spec)
             migrations.check(conn)
             return requests.of_run(conn, self.spec.name, self.run)
 

@@ -12,9 +12,10 @@ from sqlalchemy.exc import ProgrammingError
 from ratchet.errors import NotMigrated
 from ratchet.ledger import steps
 from ratchet.ledger.work import clause
-from ratchet.sinks import catalog, fit, meaning, renames
+from ratchet.sinks import catalog
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema import compatibility, merge_rules, renames
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -50,7 +51,7 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
     """What of the sinks' tables is not there, not the pipeline's, of another meaning, or of other types than the spec
     says, in a line; None where all fit.
     """
-    own, sinks = meaning.of_pipeline(conn, spec), sinks_of(spec)
+    own, sinks = merge_rules.of_pipeline(conn, spec), sinks_of(spec)
     for sink in [sink for sink in sinks if sink.destinations]:
         unknown = unknown_destinations(conn, spec.name, sink)
         if unknown:
@@ -59,7 +60,7 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
         due = renames.due(sink, own.get(sink.table))
         if due:
             return f"sink {sink.name!r}: {due}"
-    other = meaning.other(conn, spec)
+    other = merge_rules.other(conn, spec)
     if other:
         return other
     needed = {sink.name: (*sink.tables, *([sink.target] if sink.is_view else [])) for sink in sinks}
@@ -73,7 +74,7 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
             if gone:
                 return f"sink {sink.name!r}: column {name}.{gone[0]} does not exist"
             # What a view shows is what the table behind it holds.
-            said = fit.misfit(conn, sink, table, found) if table in sink.tables else None
+            said = compatibility.misfit(conn, sink, table, found) if table in sink.tables else None
             if said:
                 return said
         if sink.tables and sink.table not in own:

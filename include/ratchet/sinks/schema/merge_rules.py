@@ -13,10 +13,11 @@ from ratchet.errors import NotMigrated
 from ratchet.ledger.schema import pipelines, targets
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import Relation
-from ratchet.sinks import catalog, renames
+from ratchet.sinks import catalog
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
-from ratchet.sinks.renames import Rename
+from ratchet.sinks.schema import renames
+from ratchet.sinks.schema.renames import Rename
 from ratchet.spec.pipeline import Pipeline
 
 

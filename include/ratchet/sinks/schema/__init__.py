@@ -1,0 +1,1 @@
+"""Checks and changes of the schemas of sink tables."""
