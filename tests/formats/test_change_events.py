@@ -4,7 +4,7 @@ import pyarrow as pa
 import pytest
 
 from ratchet import Debezium, KafkaConnect, Pipeline, Topic, Upsert
-from ratchet.operate.spec_warnings import warnings_of
+from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.testing import Record, run
 
 from .connect_records import change

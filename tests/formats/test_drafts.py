@@ -19,7 +19,7 @@ from ratchet import cli
 from ratchet.commands import init as command
 from ratchet.errors import SettingsError
 from ratchet.formats.envelope import Envelope
-from ratchet.operate.layout import Layout
+from ratchet.operate.project.layout import Layout
 from ratchet.source.port import SCHEMA
 from ratchet.testing import Record, Sandbox
 

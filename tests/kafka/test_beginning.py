@@ -14,7 +14,7 @@ from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
-from ratchet.operate.upcoming import upcoming
+from ratchet.operate.next_plan import upcoming
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.source.kafka import Kafka

@@ -14,7 +14,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import SettingsError, SpecError
-from ratchet.operate.sampling import suggest
+from ratchet.operate.project.sampling import suggest
 from tests.formats.connect_records import change, change_schema, decimal, plain, struct
 
 VALUES = [

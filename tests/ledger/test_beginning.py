@@ -19,11 +19,11 @@ from ratchet.operate.actions import accept_loss
 from ratchet.operate.attention import may_want_records, standings
 from ratchet.operate.drop import drop
 from ratchet.operate.effects import effects_of
-from ratchet.operate.excerpt import next_records
 from ratchet.operate.migrate import migrate
+from ratchet.operate.next_plan import lines_of, upcoming
+from ratchet.operate.preview_ranges import next_records
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.lag import lags
-from ratchet.operate.upcoming import lines_of, upcoming
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skip

@@ -11,13 +11,13 @@ from ratchet.errors import IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.work import Run
 from ratchet.operate.attention import may_want_records, standings
+from ratchet.operate.next_plan import upcoming
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.pauses import pause_at
 from ratchet.operate.snapshot.status import Waits, status
 from ratchet.operate.snapshot.transaction import transaction
 from ratchet.operate.snapshot.words import lines_of as said_of
 from ratchet.operate.snapshot.words import pause_of
-from ratchet.operate.upcoming import upcoming
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped

@@ -17,11 +17,11 @@ from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.effects import effects_of
 from ratchet.operate.erase import erase
+from ratchet.operate.next_plan import upcoming
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.snapshot.lag import lags, topics_asked
 from ratchet.operate.snapshot.places import origins, where
 from ratchet.operate.snapshot.transaction import transaction
-from ratchet.operate.upcoming import upcoming
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped

@@ -15,9 +15,9 @@ from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
 from ratchet.operate.migrate import migrate
+from ratchet.operate.next_plan import Upcoming, lines_of, upcoming
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.replay import ask
-from ratchet.operate.upcoming import Upcoming, lines_of, upcoming
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle

@@ -29,8 +29,8 @@ from ratchet.ledger.work import Claim, Run, SliceWork
 from ratchet.operate.migrate import migrate
 from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
-from ratchet.operate.tally import tally
 from ratchet.operate.verify import verify
+from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit

@@ -15,12 +15,12 @@ from deltalake import DeltaTable, TableFeatures
 from examples import renamed_files
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, TwoPhase, Upsert
 from ratchet.errors import DestinationRefused
-from ratchet.operate import tally as tally_module
+from ratchet.operate import verify_destinations as tally_module
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.erase import erase
 from ratchet.operate.skip_row import skip_row
-from ratchet.operate.tally import tally
 from ratchet.operate.verify import verify
+from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
 from ratchet.spec.columns import parse_columns

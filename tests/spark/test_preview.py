@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 from ratchet import Accumulate, Append, Sql, cli
 from ratchet.commands import context as command
 from ratchet.errors import RecordsLost, SettingsError, TopicChanged, TransformError
-from ratchet.operate.excerpt import next_records, records_at
 from ratchet.operate.migrate import migrate
+from ratchet.operate.preview_ranges import next_records, records_at
 from ratchet.spark.preview import preview
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.answers import answer

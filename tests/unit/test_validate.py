@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import cli
 from ratchet.dev.stack import CHECKOUT
-from ratchet.operate.layout import Layout
+from ratchet.operate.project.layout import Layout
 
 from . import test_project
 from .test_project import spec

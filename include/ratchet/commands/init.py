@@ -68,9 +68,9 @@ def init(
     from ratchet.formats.port import NoRow, Use
     from ratchet.operate.drafts.registered import suggest_from_registry
     from ratchet.operate.drafts.review import checked_key, omissions, trial
-    from ratchet.operate.layout import Layout
-    from ratchet.operate.sampling import suggest
-    from ratchet.operate.scaffold import SINKS, Draft, printable, write
+    from ratchet.operate.project.layout import Layout
+    from ratchet.operate.project.sampling import suggest
+    from ratchet.operate.project.scaffold import SINKS, Draft, printable, write
 
     layout = Layout.current()
 
@@ -152,7 +152,7 @@ def _sample(topic: str) -> tuple[str, pa.RecordBatch]:
     import pyarrow as pa
 
     from ratchet.ledger.work import OffsetRange
-    from ratchet.operate.scaffold import SAMPLE_SIZE
+    from ratchet.operate.project.scaffold import SAMPLE_SIZE
     from ratchet.source.columnar import ColumnarSource
     from ratchet.source.kafka import Kafka
     from ratchet.source.port import SCHEMA

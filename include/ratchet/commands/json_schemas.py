@@ -41,19 +41,20 @@ _TEXT = {"type": "string"}
 def answers() -> dict[str, Any]:
     """Return the result type of each command that accepts --json."""
     from ratchet.ledger.history import Event
-    from ratchet.operate.columns import Compared
     from ratchet.operate.committed_files import CommittedFile
     from ratchet.operate.destinations import Moved
-    from ratchet.operate.difference import Difference
     from ratchet.operate.doctor.finding import Finding
     from ratchet.operate.drop import Dropped
     from ratchet.operate.erase import Erased
     from ratchet.operate.migrate import Migrated
+    from ratchet.operate.next_plan import Upcoming
     from ratchet.operate.outcome import Outcome
+    from ratchet.operate.project.columns import Compared
     from ratchet.operate.prune import Pruned
     from ratchet.operate.release import Released, Trial
     from ratchet.operate.repair import Repaired
     from ratchet.operate.replay import Asked
+    from ratchet.operate.replay_diff import Difference
     from ratchet.operate.replay_plan import ReplayPlan
     from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
@@ -61,7 +62,6 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.snapshot.places import Origins, Where
     from ratchet.operate.snapshot.status import Status
     from ratchet.operate.snapshot.transaction import Whole
-    from ratchet.operate.upcoming import Upcoming
     from ratchet.operate.verify import Check
     from ratchet.spark.preview import Preview
 

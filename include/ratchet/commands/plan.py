@@ -22,7 +22,7 @@ def plan(
 
     Also explains why a run would read nothing, and lists differences between the tables and the spec.
     """
-    from ratchet.operate.upcoming import lines_of, upcoming
+    from ratchet.operate.next_plan import lines_of, upcoming
     from ratchet.source.kafka import Kafka
     from ratchet.source.record_size import record_size
     from ratchet.spec.loading import load_pipeline

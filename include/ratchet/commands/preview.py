@@ -43,7 +43,7 @@ def preview(
 ) -> None:
     """Show the sink rows and dead letters that the next records would produce, without writing anything."""
     from ratchet.ledger.transactions import read_line
-    from ratchet.operate.excerpt import next_records, records_at
+    from ratchet.operate.preview_ranges import next_records, records_at
     from ratchet.protocol.offsets.start import times
     from ratchet.source.kafka import Kafka
     from ratchet.source.offsets import KnownLogs

@@ -11,7 +11,7 @@ from rich.text import Text
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.extras import check_spec
-from ratchet.operate.spec_warnings import changelog_warnings, warnings_of
+from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
 from ratchet.spec.diagnosis import diagnose
 from ratchet.spec.loading import none_found, read_specs

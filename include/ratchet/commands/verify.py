@@ -39,8 +39,8 @@ def verify(
     The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault.
     """
-    from ratchet.operate.tally import tally
     from ratchet.operate.verify import verify as run
+    from ratchet.operate.verify_destinations import tally
     from ratchet.operate.verify_omissions import by_options
     from ratchet.spec.loading import load_pipeline
 

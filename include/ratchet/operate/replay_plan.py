@@ -17,8 +17,8 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate import replay
-from ratchet.operate.difference import Difference
 from ratchet.operate.replay import Asked, spans
+from ratchet.operate.replay_diff import Difference
 from ratchet.operate.snapshot.replay_limits import Offsets, ReplayLimits
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of

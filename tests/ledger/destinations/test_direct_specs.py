@@ -10,13 +10,13 @@ import pytest
 from ratchet import Append, Arrivals, Condition, DeltaLake, Files, Json, KafkaTopic, Pipeline, Table, Topic, Upsert
 from ratchet.errors import IllegalMove, NotMigrated, SettingsError, SpecError
 from ratchet.operate.committed_files import committed_files
-from ratchet.operate.difference import differences, lines_of
 from ratchet.operate.drop import drop
 from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
+from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.operate.replay_diff import differences, lines_of
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import Unknown, origins, where
-from ratchet.operate.spec_warnings import warnings_of
 from ratchet.operate.verify import verify
 
 from .direct import DeltaHome, DirectPipeline

@@ -9,7 +9,7 @@ from ratchet.destinations.postgres.client import PostgresClient as Outside
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
-from ratchet.operate.tally import tally
+from ratchet.operate.verify_destinations import tally
 
 from ..running import here
 from .counting import counted, counts_agree

@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Committer, Files, TwoPhase
 from ratchet.errors import IllegalMove
-from ratchet.operate import difference, drop, erase, prune
+from ratchet.operate import drop, erase, prune, replay_diff
 from tests.participants.readers import json_lines
 from tests.participants.recording import Recording
 
@@ -97,8 +97,8 @@ def test_replay_counts_the_rows_that_it_replaces_elsewhere(sandbox, tmp_path, re
     )
     box.commit([*records(1, 2, 3), "bad"])
     box.detach(lake)
-    (preview,) = difference.differences(box.ledger, box.spec, lambda works, take: None, 1, 1)
-    output = "\n".join(difference.lines_of(preview))
+    (preview,) = replay_diff.differences(box.ledger, box.spec, lambda works, take: None, 1, 1)
+    output = "\n".join(replay_diff.lines_of(preview))
     assert f"replaces up to 3 rows in {lake.address}" in output
     if revisable:
         assert preview.replaced == {lake.address: 3, custom.address: 3}

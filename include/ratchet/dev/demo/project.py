@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from ratchet.errors import StackError
-from ratchet.operate.layout import DAG_FILE, Layout
-from ratchet.operate.scaffold import write
+from ratchet.operate.project.layout import DAG_FILE, Layout
+from ratchet.operate.project.scaffold import write
 
 TEMPLATES = Path(__file__).with_name("templates")
 

@@ -16,10 +16,10 @@ from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.formats.port import NoRow, Use
 from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.framing import Framed, Framing
-from ratchet.operate.columns import format_of, messages_of, offer_of
 from ratchet.operate.drafts.correction import correct
 from ratchet.operate.drafts.omissions import outline
-from ratchet.operate.sampling import Suggestion, decoding, json_objects
+from ratchet.operate.project.columns import format_of, messages_of, offer_of
+from ratchet.operate.project.sampling import Suggestion, decoding, json_objects
 from ratchet.spec.types import Struct
 
 

@@ -16,7 +16,7 @@ from ratchet.errors import RatchetError, SettingsError
 from ratchet.formats.envelope import Envelope, needs_whole_key
 from ratchet.ledger.work import counted
 from ratchet.operate.drafts.omissions import omitted_fields
-from ratchet.operate.sampling import Suggestion
+from ratchet.operate.project.sampling import Suggestion
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.endpoint import Endpoint

@@ -77,7 +77,7 @@ def _has_dag_file(dags: Path) -> bool:
 
 def _is_another_project(dags: Path) -> bool:
     """Whether the specs belong to the checkout that ratchet runs from, and this DAGs folder does not load them."""
-    beside = Path(__file__).resolve().parents[2] / project.CHECKOUT_SPECS
+    beside = Path(__file__).resolve().parents[3] / project.CHECKOUT_SPECS
     is_checkout = not project.is_installed(beside) and any(
         folder.resolve() == beside for folder in project.folders_of(project.CHECKOUT_SPECS)
     )

@@ -1,0 +1,1 @@
+"""Project scaffolding, column inference and spec warnings."""
