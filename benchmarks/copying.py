@@ -16,7 +16,7 @@ from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks.binary import encoder_of
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.spec.columns import parse_columns
 
 PROCESSES = 2

@@ -17,8 +17,8 @@ import pyarrow as pa
 
 from ratchet import Append, Avro, Csv, Json, Pipeline, Protobuf, Topic
 from ratchet.formats.port import Format
-from ratchet.source.columns import Decoder
-from ratchet.source.frames import Place, frames_of
+from ratchet.source.fetch.arrow import Decoder
+from ratchet.source.fetch.batches import Place, frames_of
 from ratchet.spec.columns import parse_columns
 from ratchet.testing import run
 from tests.source.batches import SNAPPY, ZSTD, Batch, Record

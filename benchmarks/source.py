@@ -22,7 +22,7 @@ sys.path[0] = str(Path(__file__).resolve().parents[1])
 from benchmarks.backlog import produce  # noqa: E402
 from ratchet.dev.stack import CHECKOUT, Stack  # noqa: E402
 from ratchet.ledger.work import OffsetRange  # noqa: E402
-from ratchet.source.columnar import ColumnarSource  # noqa: E402
+from ratchet.source.fetch.reader import ColumnarSource  # noqa: E402
 from ratchet.source.kafka import Kafka  # noqa: E402
 
 TOPIC = "source"
@@ -33,10 +33,10 @@ SINGLE = 200_000
 COLD = """
 import json, sys, time
 began = time.perf_counter()
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.ledger.work import OffsetRange
 imported = time.perf_counter()
-import ratchet.source.columns
+import ratchet.source.fetch.arrow
 compiled = time.perf_counter()
 next(ColumnarSource(json.loads(sys.argv[1])).read([OffsetRange(sys.argv[2], 0, 0, 1000)]))
 print(imported - began, compiled - imported, time.perf_counter() - compiled)
@@ -44,8 +44,8 @@ print(imported - began, compiled - imported, time.perf_counter() - compiled)
 """A worker that has just started."""
 MEMORY = """
 import json, sys
-import ratchet.source.columns
-from ratchet.source.columnar import ColumnarSource
+import ratchet.source.fetch.arrow
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.ledger.work import OffsetRange
 def most():
     lines = open("/proc/self/status").read().splitlines()
@@ -106,7 +106,7 @@ def _drain(batches: Any) -> None:
 
 def _fetch(source: ColumnarSource, ranges: list[OffsetRange], kept: list[tuple[Any, ...]]) -> None:
     """Keep what the decoder is asked to decode."""
-    from ratchet.source.columns import Decoder
+    from ratchet.source.fetch.arrow import Decoder
 
     kept.clear()
     decode = Decoder.decode
@@ -118,7 +118,7 @@ def _fetch(source: ColumnarSource, ranges: list[OffsetRange], kept: list[tuple[A
 
 
 def _decode(kept: list[tuple[Any, ...]]) -> None:
-    from ratchet.source.columns import Decoder
+    from ratchet.source.fetch.arrow import Decoder
 
     decoder = Decoder()
     for asked in kept:

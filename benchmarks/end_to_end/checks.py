@@ -20,7 +20,7 @@ from ratchet import Json
 from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 
 PRIME = 2**31 - 1

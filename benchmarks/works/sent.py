@@ -27,7 +27,7 @@ from ratchet.formats.port import Use
 from ratchet.formats.unwrapping import decoder_of
 from ratchet.ledger.work import OffsetRange
 from ratchet.protocol.delivery.deliver import Open
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 
 _SENT = "bench_sent_"

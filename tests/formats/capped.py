@@ -14,8 +14,8 @@ from time import process_time
 from ratchet import Csv, Json, Topic
 from ratchet.errors import RatchetError
 from ratchet.formats.envelope import Envelope
-from ratchet.source.columns import Decoder
-from ratchet.source.frames import Place, frames_of
+from ratchet.source.fetch.arrow import Decoder
+from ratchet.source.fetch.batches import Place, frames_of
 from ratchet.testing.records import batch_of
 
 EXTRA_BYTES, CPU_SECONDS = 180_000_000, 30

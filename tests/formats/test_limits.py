@@ -15,8 +15,8 @@ from ratchet import Append, Csv, Json, Limits, Pipeline, Sql, Text, Topic, testi
 from ratchet.errors import BrokenBatch, SettingsError
 from ratchet.formats import envelope, measures
 from ratchet.ledger.topics import LineTopic, Topics, of_line
-from ratchet.source.columns import Decoder
-from ratchet.source.frames import frames_of
+from ratchet.source.fetch.arrow import Decoder
+from ratchet.source.fetch.batches import frames_of
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally

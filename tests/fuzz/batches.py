@@ -8,8 +8,8 @@ from typing import Any
 import crc32c
 
 from ratchet.errors import RatchetError
-from ratchet.source.columns import Decoder, java_text
-from ratchet.source.frames import Place, frames_of
+from ratchet.source.fetch.arrow import Decoder, java_text
+from ratchet.source.fetch.batches import Place, frames_of
 from tests.fuzz.cases import EDGES, Case, mutate
 from tests.source import batches as plain
 

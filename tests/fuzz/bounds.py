@@ -26,7 +26,7 @@ def unchecked() -> list[str]:
     from ratchet.formats.json import scanner as json_scanner
     from ratchet.formats.protobuf import program as protobuf_program
     from ratchet.formats.protobuf import schema as protobuf_schema
-    from ratchet.source import records
+    from ratchet.source.fetch import scanner as fetch_scanner
     from tests.source.batches import Record, written
 
     empty = np.frombuffer(bytes(8), np.uint8)[:0]
@@ -42,8 +42,8 @@ def unchecked() -> list[str]:
         "protobuf": lambda: protobuf_program.Program(message).scan(empty, *span),
         "json": lambda: json_scanner.unquote_numbers(empty, cell),
         "json scalars": lambda: json_scalars.booleans(empty, cell, room, room),
-        "batches": lambda: records.headers_of(record[:1], empty, table, 0, 1, ends, room, ends, room, room),
-        "memcpy": lambda: records.headers_of(record, empty, table, 0, 1, ends, room[:3], ends, room, room),
+        "batches": lambda: fetch_scanner.headers_of(record[:1], empty, table, 0, 1, ends, room, ends, room, room),
+        "memcpy": lambda: fetch_scanner.headers_of(record, empty, table, 0, 1, ends, room[:3], ends, room, room),
     }
     missed = []
     for name, overrun in overruns.items():

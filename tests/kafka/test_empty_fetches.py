@@ -6,7 +6,7 @@ from itertools import count
 import pytest
 
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.port import Origin
 from ratchet.source.wire import Connection
 from tests.source.topics import producer, rows

@@ -11,7 +11,7 @@ from kafka.admin import ACL, ACLFilter, ACLOperation, ACLPermissionType, Resourc
 from ratchet.dev.stack import Stack
 from ratchet.errors import OUTAGES, CompactedTopic, NotGranted
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 
 ENOUGH = ("READ", "DESCRIBE_CONFIGS")

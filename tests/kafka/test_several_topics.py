@@ -15,7 +15,7 @@ from ratchet.operate.doctor.finding import Severity
 from ratchet.operate.doctor.topics import checks
 from ratchet.operate.migrate import migrate
 from ratchet.operate.upkeep import mirror
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs

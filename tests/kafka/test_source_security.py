@@ -14,9 +14,9 @@ from kafka.admin import ScramMechanism, UserScramCredentialUpsertion
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.kafka import Security
 from ratchet.ledger.work import OffsetRange
-from ratchet.source import columnar
-from ratchet.source.columnar import ColumnarSource
 from ratchet.source.config import configured
+from ratchet.source.fetch import reader
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 from tests.kafka.security import PASSWORD, certificates, refused
 from tests.source.conformance import checked
@@ -141,7 +141,7 @@ def test_a_truststore_that_cannot_be_read_is_named(secure, caplog, name, why):
 
 
 def test_who_comes_without_tls_is_not_let_in(secure, caplog, monkeypatch):
-    monkeypatch.setattr(columnar, "BOOTSTRAP_SECONDS", 0.5)
+    monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 0.5)
     for protocol in ("PLAINTEXT", "SASL_PLAINTEXT"):
         said = refused(records, {**secure.kafka, "security.protocol": protocol}, caplog)
         assert said.startswith("BrokerUnreachable") and "security properties" in said
@@ -149,7 +149,7 @@ def test_who_comes_without_tls_is_not_let_in(secure, caplog, monkeypatch):
 
 def test_a_broker_that_goes_away_during_the_handshake_may_come_back(secure, caplog, monkeypatch):
     """A connection that ends is no refusal: the broker may just be starting."""
-    monkeypatch.setattr(columnar, "BOOTSTRAP_SECONDS", 0.5)
+    monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as server:
 
         def hang_up() -> None:

@@ -11,8 +11,8 @@ import pytest
 from ratchet.dev.stack import Stack
 from ratchet.errors import BrokerUnreachable
 from ratchet.ledger.work import OffsetRange
-from ratchet.source import columnar
-from ratchet.source.columnar import ColumnarReading, ColumnarSource
+from ratchet.source.fetch import reader
+from ratchet.source.fetch.reader import ColumnarReading, ColumnarSource
 from ratchet.source.kafka import Kafka
 from tests.source.topics import make_topic, producer, rows, stable_ranges, witnessed, write_everything
 from tests.spark.test_three_brokers import BROKERS, came_back, state
@@ -85,7 +85,7 @@ def test_it_is_exact_though_the_leader_is_killed_in_the_middle(cluster, client, 
 
 
 def test_it_is_exact_though_the_leader_falls_silent(cluster, client, monkeypatch):
-    monkeypatch.setattr(columnar, "ANSWER_SECONDS", 3)
+    monkeypatch.setattr(reader, "ANSWER_SECONDS", 3)
     monkeypatch.setattr("ratchet.source.wire.ANSWER_SECONDS", 3)
     topic = replicated(cluster, client)
     fill(cluster, topic)
@@ -118,7 +118,7 @@ def test_every_codec_and_transactions_across_a_change_of_leader(cluster, client,
 
 
 def test_a_partition_whose_brokers_are_all_gone_is_given_up(cluster, client, said, monkeypatch):
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
     topic = make_topic(cluster.kafka, 1, replicas=1)
     fill(cluster, topic)
     victim, _ = state(client, topic)[0]

@@ -13,8 +13,8 @@ from ratchet.dev.stack.kafka import Security
 from ratchet.dev.stack.server import Server
 from ratchet.ledger.work import OffsetRange
 from ratchet.source import token_provider, tokens
-from ratchet.source.columnar import ColumnarSource
 from ratchet.source.config import configured
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 from ratchet.source.topics import Topics
 from tests.kafka.endpoint import AUDIENCE, Identity

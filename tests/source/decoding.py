@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from ratchet.source.columns import Decoder
-from ratchet.source.frames import Place, frames_of
+from ratchet.source.fetch.arrow import Decoder
+from ratchet.source.fetch.batches import Place, frames_of
 from ratchet.source.port import SCHEMA
 
 from .batches import GZIP, LZ4, NONE, SNAPPY, ZSTD, rows

@@ -13,7 +13,7 @@ from ratchet import Json, Pipeline, Topic, Upsert
 from ratchet.ledger.work import OffsetRange, Run
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.port import Origin
 from tests.until import until
 

@@ -15,8 +15,9 @@ from kafka import TopicPartition
 
 from ratchet.errors import BrokenBatch, BrokerUnreachable, IncompleteRead, RecordsLost, SettingsError, UnknownTopic
 from ratchet.ledger.work import OffsetRange
-from ratchet.source import columnar, wire
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source import wire
+from ratchet.source.fetch import reader
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
 from ratchet.spark.reader import read as spark_read
 from tests.source.batches import NONE, SNAPPY, ZSTD, Batch, Record
@@ -134,8 +135,8 @@ def everything_once(kafka):
 
 def test_a_quota_slows_it_down_and_no_more(kafka_properties, monkeypatch):
     """While a client is throttled the broker answers with nothing, and listens to nothing."""
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
-    monkeypatch.setattr(columnar, "ANSWER_SECONDS", 0.6)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
+    monkeypatch.setattr(reader, "ANSWER_SECONDS", 0.6)
     topic = make_topic(kafka_properties, 2)
     for partition in range(2):
         sender = producer(kafka_properties)
@@ -175,12 +176,12 @@ def test_a_range_past_the_last_stable_offset_waits_and_then_fails(kafka_properti
     undecided.flush()
     fill(kafka_properties, topic, 1)
     ranges = [OffsetRange(topic, 0, 0, 5)]
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
     reading = source.read(ranges)
     with pytest.raises(IncompleteRead, match=rf"{topic}-0\[0,5\) could only be read up to offset 3: .* is 3\)"):
         list(reading)
     assert reading.records == 3 and reading.reached == {(topic, 0): 3}
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 20)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 20)
     reading = source.read(ranges)
     assert next(reading).num_rows == 3
     undecided.commit_transaction(30)
@@ -189,7 +190,7 @@ def test_a_range_past_the_last_stable_offset_waits_and_then_fails(kafka_properti
 
 
 def test_a_range_past_the_end_of_the_log_fails(kafka_properties, source, monkeypatch):
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 3)
     with pytest.raises(IncompleteRead, match="only be read up to offset 3: "):
@@ -199,10 +200,10 @@ def test_a_range_past_the_end_of_the_log_fails(kafka_properties, source, monkeyp
 
 
 def test_a_caller_who_takes_his_time_makes_no_broker_late(kafka_properties, monkeypatch):
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 3)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 3)
     spent = [0.0]
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + spent[0], sleep=time.sleep)
-    monkeypatch.setattr(columnar, "time", clock)
+    monkeypatch.setattr(reader, "time", clock)
     topic = make_topic(kafka_properties, 2)
     fill(kafka_properties, topic, 5, partition=0)
     # Partition 1 stands still while partition 0 is read, batch by batch.
@@ -228,7 +229,7 @@ def test_records_that_are_deleted_while_it_reads_are_lost(kafka_properties):
 
 
 def test_a_topic_that_is_deleted_while_it_is_read(kafka_properties, monkeypatch):
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 3)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 3)
     topic = make_topic(kafka_properties)
     fill(kafka_properties, topic, 50)
     reading = ColumnarSource(kafka_properties, fetch_bytes=1).read([OffsetRange(topic, 0, 0, 50)])
@@ -273,7 +274,7 @@ def test_a_log_that_was_damaged_on_disk_is_named(kafka, kafka_properties, source
 
 def test_damage_anywhere_in_a_log_gives_an_error_or_the_truth(kafka, kafka_properties, monkeypatch):
     """What a broker does of its own with a log that is broken counts too."""
-    monkeypatch.setattr(columnar, "TAKEOVER_SECONDS", 1)
+    monkeypatch.setattr(reader, "TAKEOVER_SECONDS", 1)
     topic = make_topic(kafka_properties)
     batch = Batch(0, [Record(at, b"%d" % at * 5) for at in range(10)], NONE).bytes()
     for _ in range(3):
@@ -305,7 +306,7 @@ def test_damage_anywhere_in_a_log_gives_an_error_or_the_truth(kafka, kafka_prope
 
 
 def test_a_broker_that_is_not_there(monkeypatch):
-    monkeypatch.setattr(columnar, "BOOTSTRAP_SECONDS", 1)
+    monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 1)
     with socket.socket() as held:
         held.bind(("127.0.0.1", 0))
         nobody = f"127.0.0.1:{held.getsockname()[1]}"
@@ -322,7 +323,7 @@ def test_one_of_the_bootstrap_servers_is_enough(kafka_properties):
 
 
 def test_what_is_no_kafka_is_unreachable(monkeypatch):
-    monkeypatch.setattr(columnar, "BOOTSTRAP_SECONDS", 1)
+    monkeypatch.setattr(reader, "BOOTSTRAP_SECONDS", 1)
     monkeypatch.setattr("ratchet.source.wire.ANSWER_SECONDS", 0.3)
     with socket.create_server(("127.0.0.1", 0)) as mute:
         servers = f"127.0.0.1:{mute.getsockname()[1]}"

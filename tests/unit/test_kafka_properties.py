@@ -4,7 +4,7 @@ import pytest
 
 from ratchet import Json, Topic
 from ratchet.errors import SettingsError
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.properties import client_settings, unfit_for_columnar
 from ratchet.spark.intake import spark_instead
 

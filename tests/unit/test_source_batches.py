@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from kafka.record.default_records import DefaultRecordBatch, DefaultRecordBatchBuilder
 
 from ratchet.ledger.work import OffsetRange
-from ratchet.source import columns
-from ratchet.source.columns import java_text
-from ratchet.source.cursor import Cursor
-from ratchet.source.frames import frames_of
+from ratchet.source.fetch import arrow
+from ratchet.source.fetch.arrow import java_text
+from ratchet.source.fetch.batches import frames_of
+from ratchet.source.fetch.cursor import Cursor
 from ratchet.source.interval import stamps_of
 from tests.source.batches import (
     APPENDED,
@@ -80,8 +80,8 @@ def test_what_is_written_is_read_whole_and_cut_anywhere(log, data):
 
 
 def test_pieces_are_of_bounded_size_and_no_batch_is_cut(monkeypatch):
-    monkeypatch.setattr(columns, "SIZE", 1000)
-    monkeypatch.setattr(columns, "ROWS", 10)
+    monkeypatch.setattr(arrow, "SIZE", 1000)
+    monkeypatch.setattr(arrow, "ROWS", 10)
     log = [Batch(20 * n, [Record(i, b"v" * 30 * n) for i in range(20)], (LZ4, NONE)[n % 2]) for n in range(8)]
     found = list(DECODER.decode(frames_of(PLACE, b"".join(b.bytes() for b in log), 0), (), 0, END, 0, PLACE.partition))
     assert [batch.num_rows for batch in found] == [20] * 8
@@ -235,7 +235,7 @@ def test_a_marker_that_compaction_emptied_ends_nothing():
 
 
 def test_importing_the_source_loads_no_compiled_code():
-    script = "import sys, ratchet.source.columnar; sys.exit('numba' in sys.modules)"
+    script = "import sys, ratchet.source.fetch.reader; sys.exit('numba' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", script]).returncode == 0
 
 
@@ -245,9 +245,9 @@ def test_compiled_code_that_can_be_kept_nowhere_is_compiled_all_the_same():
 import sys
 from numba.core import caching
 caching.CompileResultCacheImpl._locator_classes = []
-from ratchet.source.columnar import Cursor
-from ratchet.source.columns import Decoder
-from ratchet.source.frames import Place, frames_of
+from ratchet.source.fetch.reader import Cursor
+from ratchet.source.fetch.arrow import Decoder
+from ratchet.source.fetch.batches import Place, frames_of
 frames = frames_of(Place("t", 0), bytes.fromhex(sys.argv[1]), 0)
 print(*(batch.num_rows for batch in Decoder().decode(frames, (), 0, 9, 0, 0)), "pandas" in sys.modules)
 """

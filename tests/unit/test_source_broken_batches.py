@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from ratchet.errors import BrokenBatch
-from ratchet.source import codec
-from ratchet.source.frames import frames_of
+from ratchet.source.fetch import codec
+from ratchet.source.fetch.batches import frames_of
 from tests.source.batches import (
     APPENDED,
     GZIP,

@@ -12,7 +12,7 @@ from ratchet import Append, Json, Pipeline, Topic
 from ratchet.errors import BrokenBatch
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.columnar import ColumnarReading
+from ratchet.source.fetch.reader import ColumnarReading
 from ratchet.source.letters import Letters
 from ratchet.spark import slice as slices
 from ratchet.spark.intake import parts_of

@@ -14,8 +14,8 @@ import pytest
 
 from ratchet.errors import BrokerUnreachable, IncompleteRead, RecordsLost, SettingsError, TopicChanged, UnknownTopic
 from ratchet.ledger.work import OffsetRange
-from ratchet.source import columnar
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch import reader
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.port import Origin
 from ratchet.source.wire import (
     CORRUPT,
@@ -205,8 +205,8 @@ def reading_of(monkeypatch):
         def sleep(seconds: float) -> None:
             brokers.now += seconds
 
-        monkeypatch.setattr(columnar, "time", SimpleNamespace(monotonic=lambda: brokers.now, sleep=sleep))
-        monkeypatch.setattr(columnar, "Cluster", lambda settings: brokers)
+        monkeypatch.setattr(reader, "time", SimpleNamespace(monotonic=lambda: brokers.now, sleep=sleep))
+        monkeypatch.setattr(reader, "Cluster", lambda settings: brokers)
         return ColumnarSource({"bootstrap.servers": "x:1"}, origins, fetch_bytes=1000).read(ranges)
 
     return read
@@ -272,7 +272,7 @@ def test_what_does_not_pass_is_an_error_in_its_time(reading_of, change, error, s
 
 
 def test_a_log_that_the_broker_finds_broken(reading_of):
-    with pytest.raises(columnar.BrokenBatch, match="t-0 at brokers: the broker reports a corrupt log .* offset 0"):
+    with pytest.raises(reader.BrokenBatch, match="t-0 at brokers: the broker reports a corrupt log .* offset 0"):
         list(reading_of(Brokers(plain(9), refuse={0: CORRUPT}), WHOLE))
 
 

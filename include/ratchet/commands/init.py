@@ -153,7 +153,7 @@ def _sample(topic: str) -> tuple[str, pa.RecordBatch]:
 
     from ratchet.ledger.work import OffsetRange
     from ratchet.operate.project.scaffold import SAMPLE_SIZE
-    from ratchet.source.columnar import ColumnarSource
+    from ratchet.source.fetch.reader import ColumnarSource
     from ratchet.source.kafka import Kafka
     from ratchet.source.port import SCHEMA
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 def compile_source() -> None:
     """Compile what is not compiled yet."""
     # Importing it is all: the signatures are stated, so nothing waits for a first call.
-    import ratchet.source.records  # pyright: ignore[reportUnusedImport]  # noqa: F401
+    import ratchet.source.fetch.scanner  # pyright: ignore[reportUnusedImport]  # noqa: F401
 
 
 if __name__ == "__main__":

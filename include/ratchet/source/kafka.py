@@ -30,7 +30,7 @@ from ratchet.errors import (
 from ratchet.ledger.topics import Topics, titled
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.client import TIMEOUT_MS
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
 from ratchet.source.lineage import Compared, EpochEnd, Lineage, compared
 from ratchet.source.metadata import Describing, Subscription, describing

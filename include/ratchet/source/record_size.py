@@ -8,10 +8,10 @@ import pyarrow as pa
 
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.aborted import Aborted, committed
-from ratchet.source.codec import Scratch, Undecodable
-from ratchet.source.columnar import ColumnarSource
-from ratchet.source.frames import CODEC, Frames
+from ratchet.source.fetch.aborted import Aborted, committed
+from ratchet.source.fetch.batches import CODEC, Frames
+from ratchet.source.fetch.codec import Scratch, Undecodable
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.offsets import TopicOffsets
 from ratchet.source.port import Origin
 from ratchet.spec.source import Topic

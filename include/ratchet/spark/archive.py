@@ -29,7 +29,7 @@ from ratchet.spec.pipeline import Pipeline
 _FROM_SPARK = frozenset({"pyspark", "pyspark-client", "py4j"})
 """Spark gives its Python workers these itself, but not their dependencies."""
 _COMPILED = (
-    "source.records",
+    "source.fetch.scanner",
     "sinks.xxh64",
     "formats.avro.scanner",
     "formats.protobuf.scanner",

@@ -11,7 +11,7 @@ from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
-from ratchet.source.columnar import ColumnarSource
+from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar

@@ -25,7 +25,7 @@ from pyspark import daemon
 
 from ratchet.spark.version_check import RELOADS
 
-LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.columnar")
+LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.fetch.reader")
 """What nearly every task imports, with all that these import."""
 _OWN = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
 """Packages whose code may change while a server runs, wherever they are installed."""

@@ -55,7 +55,7 @@ PLANTS = [
     ),
     plant(
         "of every topic rows carry the partitions that Kafka gives",
-        "source/columnar.py",
+        "source/fetch/reader.py",
         "*ends, source, range_.partition)",
         "*ends, source, place.partition)",
         layers=("spark",),

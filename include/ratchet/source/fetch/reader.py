@@ -21,10 +21,10 @@ from ratchet.errors import (
     UnknownTopic,
 )
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.aborted import Aborted
 from ratchet.source.cluster import Cluster
-from ratchet.source.cursor import Cursor, EmptyFetches, cursors_of
-from ratchet.source.frames import Frames, frames_of
+from ratchet.source.fetch.aborted import Aborted
+from ratchet.source.fetch.batches import Frames, frames_of
+from ratchet.source.fetch.cursor import Cursor, EmptyFetches, cursors_of
 from ratchet.source.port import Origin, Partition
 from ratchet.source.properties import client_settings, unfit_for_columnar
 from ratchet.source.wire import (
@@ -181,9 +181,9 @@ class ColumnarReading:
         decoder = self._decoder
         if decoder is None:
             # Loads compiled code, which only a process that reads should wait for.
-            from ratchet.source import columns
+            from ratchet.source.fetch import arrow
 
-            decoder = columns.Decoder(self._batch_bytes)
+            decoder = arrow.Decoder(self._batch_bytes)
         try:
             while any(cursor.ranges or cursor.asked for cursor in self._cursors):
                 self._find_leaders()

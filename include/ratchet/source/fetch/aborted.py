@@ -7,7 +7,7 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
-from ratchet.source.frames import CONTROL, TRANSACTIONAL, Frames
+from ratchet.source.fetch.batches import CONTROL, TRANSACTIONAL, Frames
 
 Aborted = Sequence[tuple[int, int]]
 """(producer id, first offset) of each aborted transaction in what was fetched, as the broker lists them."""

@@ -13,10 +13,10 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
-from ratchet.source import records as compiled
-from ratchet.source.aborted import Aborted, committed
-from ratchet.source.codec import Octets, Scratch, TooLarge, Undecodable
-from ratchet.source.frames import APPENDED, CODEC, Frames
+from ratchet.source.fetch import scanner as compiled
+from ratchet.source.fetch.aborted import Aborted, committed
+from ratchet.source.fetch.batches import APPENDED, CODEC, Frames
+from ratchet.source.fetch.codec import Octets, Scratch, TooLarge, Undecodable
 from ratchet.source.port import HEADER, HEADERS, SCHEMA, TIMESTAMP
 from ratchet.spec.limits import exceeded
 

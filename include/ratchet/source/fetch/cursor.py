@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from ratchet.errors import RecordsLost
 from ratchet.ledger.work import OffsetRange
-from ratchet.source.frames import Frames, Place
+from ratchet.source.fetch.batches import Frames, Place
 from ratchet.source.port import Partition
 
 _LEAST_FETCH = 64 * 2**10

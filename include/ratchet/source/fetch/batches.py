@@ -10,7 +10,7 @@ import numpy as np
 import numpy.typing as npt
 
 from ratchet.errors import BrokenBatch
-from ratchet.source.codec import Octets
+from ratchet.source.fetch.codec import Octets
 
 _HEADER = np.dtype(
     [

@@ -1,0 +1,1 @@
+"""Fetching Kafka record batches into Arrow columns."""
