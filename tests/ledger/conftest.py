@@ -4,7 +4,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from ratchet.airflow import waiting
+from ratchet.airflow import commit_listener
 from ratchet.dev.stack import CHECKOUT
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.actions import void
@@ -123,8 +123,8 @@ def stages(ledger_url, monkeypatch):
 @pytest.fixture
 def in_no_hurry(monkeypatch):
     """Whoever is told is told by a notification."""
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 3600.0)
-    monkeypatch.setattr(waiting, "FIRST_SECONDS", 0.05)
+    monkeypatch.setattr(commit_listener, "POLL_SECONDS", 3600.0)
+    monkeypatch.setattr(commit_listener, "FIRST_SECONDS", 0.05)
 
 
 @pytest.fixture

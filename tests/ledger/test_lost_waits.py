@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import make_url, text
 from structlog.testing import capture_logs
 
-from ratchet.airflow import waiting
-from ratchet.airflow.waiting import Waiting
+from ratchet.airflow import commit_listener
+from ratchet.airflow.commit_listener import Waiting
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.commit import commit
@@ -60,7 +60,7 @@ def test_a_connection_that_airflow_does_not_have_fails_all_who_wait_and_none_aft
 
 def test_what_is_not_answered_is_asked_over_another_connection(ledger, two, monkeypatch):
     """A lock that no reader should meet stands for a server that keeps its connection and says nothing."""
-    monkeypatch.setattr(waiting, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(commit_listener, "ANSWER_SECONDS", 0.3)
 
     async def waits() -> dict:
         who = at(ledger)
@@ -131,7 +131,7 @@ def test_a_wait_outlives_the_password_with_which_it_began(ledger, role, two, mon
         return with_password(ledger, role, passwords[-1])
 
     if not is_lost:
-        monkeypatch.setattr(waiting, "FRESH_SECONDS", 0.5)
+        monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.5)
 
     async def change() -> dict:
         who = Waiting(url)
@@ -171,8 +171,8 @@ def test_a_wait_listens_where_the_ledgers_connection_says(ledger, ledger_url, lo
 def test_a_wait_that_can_listen_nowhere_looks_and_says_so_once(ledger, log, monkeypatch, direct, why):
     nobody = make_url(ledger.url).set(port=1).render_as_string(hide_password=False)
     connections(monkeypatch, ledger=(ledger.url, direct), closed=nobody)
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 0.02)
-    monkeypatch.setattr(waiting, "FRESH_SECONDS", 0.2)
+    monkeypatch.setattr(commit_listener, "POLL_SECONDS", 0.02)
+    monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.2)
     connected = Counted(psycopg.AsyncConnection.connect)
     monkeypatch.setattr(psycopg.AsyncConnection, "connect", connected)
     # For more than one connection.

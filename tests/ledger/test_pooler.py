@@ -16,7 +16,7 @@ import pytest
 from psycopg import sql
 from sqlalchemy import make_url, text
 
-from ratchet.airflow import waiting
+from ratchet.airflow import commit_listener
 from ratchet.errors import NotMigrated
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.actions import void
@@ -238,7 +238,7 @@ def test_a_statement_that_is_repeated_finds_nothing_amiss_in_another_session(led
 
 def test_a_wait_is_told_of_its_turn_by_the_connection_past_the_pooler(pooled, ledger_url, log, monkeypatch):
     connections(monkeypatch, ledger=(pooled.url, "past"), past=ledger_url)
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 600)
+    monkeypatch.setattr(commit_listener, "POLL_SECONDS", 600)
     assert InLine(pooled.url, log).until(lambda: is_listening(ledger_url)) == (TAKEN_ALONG, [])
 
 
@@ -255,8 +255,8 @@ def test_a_wait_is_told_of_its_turn_by_the_connection_past_the_pooler(pooled, le
 )
 def test_a_wait_that_nobody_tells_looks_and_says_so_once(single, log, monkeypatch, direct, why):
     connections(monkeypatch, ledger=(single.url, direct), pooled=single.url)
-    monkeypatch.setattr(waiting, "POLL_SECONDS", 0.02)
-    monkeypatch.setattr(waiting, "FRESH_SECONDS", 0.5)
+    monkeypatch.setattr(commit_listener, "POLL_SECONDS", 0.02)
+    monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.5)
     connected = Counted(psycopg.AsyncConnection.connect)
     monkeypatch.setattr(psycopg.AsyncConnection, "connect", connected)
     # For more than one connection, each of which looks so often that psycopg would prepare it.

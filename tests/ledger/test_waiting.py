@@ -10,9 +10,9 @@ import pytest
 from sqlalchemy import text
 
 from ratchet import Append, Json, MaxDeadLetters, Pipeline, Topic
-from ratchet.airflow import waiting
+from ratchet.airflow import commit_listener
+from ratchet.airflow.commit_listener import Waiting
 from ratchet.airflow.trigger import TurnTrigger
-from ratchet.airflow.waiting import Waiting
 from ratchet.ledger.channel import channel_of
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
@@ -176,7 +176,7 @@ def test_all_who_wait_share_a_connection_that_ends_with_them(ledger, log, two, m
 
         tasks = [asyncio.ensure_future(fires(*each)) for each in waits]
         await sessions(ledger)
-        (who,) = waiting._OF.values()
+        (who,) = commit_listener._OF.values()
         await looked_at(who, len(waits))
         assert len(await sessions(ledger)) == 1
         # One that is cancelled takes nothing with it.
@@ -185,7 +185,7 @@ def test_all_who_wait_share_a_connection_that_ends_with_them(ledger, log, two, m
         await asyncio.to_thread(commit, ledger, LONG, long[0].claim)
         found = await asyncio.wait_for(asyncio.gather(*tasks), 20)
         await sessions(ledger, 0)
-        assert waiting._OF == {}
+        assert commit_listener._OF == {}
         return found
 
     assert asyncio.run(all_wait()) == [f"transaction {txid} is COMMITTED" for txid in (2, *range(3, 11))]

@@ -12,8 +12,8 @@ from airflow.sdk.exceptions import AirflowNotFoundException
 from sqlalchemy import make_url, text
 from structlog.testing import capture_logs
 
+from ratchet.airflow.commit_listener import Awaited, Waiting
 from ratchet.airflow.trigger import TurnTrigger
-from ratchet.airflow.waiting import Awaited, Waiting
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit

@@ -22,7 +22,7 @@ import psycopg
 import pytest
 import yaml
 
-from ratchet.airflow.waiting import Awaited, Waiting
+from ratchet.airflow.commit_listener import Awaited, Waiting
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.postgres import _as_somebody

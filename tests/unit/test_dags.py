@@ -26,14 +26,14 @@ from structlog.testing import capture_logs
 from ratchet import Accumulate, Append, Arrivals, Json, Pipeline, Topic, Upsert
 from ratchet.airflow import attend, connections
 from ratchet.airflow.arrivals import ArrivalsTrigger
+from ratchet.airflow.commit_listener import Awaited
 from ratchet.airflow.connect import ConnectJob
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.run import activity, final_errors, run_of
-from ratchet.airflow.started import drains, run_id_for
+from ratchet.airflow.run_launcher import drains, run_id_for
 from ratchet.airflow.submit import check, secrets_file
 from ratchet.airflow.trigger import TurnTrigger
-from ratchet.airflow.waiting import Awaited
 from ratchet.dev.stack import CHECKOUT
 from ratchet.errors import Fenced, LedgerUnreachable, SettingsError, TransformError
 from ratchet.ledger.work import Claim, Run

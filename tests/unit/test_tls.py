@@ -19,8 +19,8 @@ import pytest
 from airflow.sdk import Connection
 
 from ratchet import Append
+from ratchet.airflow.commit_listener import Waiting
 from ratchet.airflow.connections import _libpq_url
-from ratchet.airflow.waiting import Waiting
 from ratchet.cli import app, main
 from ratchet.errors import LedgerUnreachable
 from ratchet.ledger.connection import Ledger

@@ -8,7 +8,7 @@ from airflow.sdk.exceptions import AirflowRuntimeError
 
 from ratchet.airflow import connections
 from ratchet.airflow.run import activity, run_of
-from ratchet.airflow.started import BEGIN, REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
+from ratchet.airflow.run_launcher import BEGIN, REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import Run
 from ratchet.logs import get_logger

@@ -8,7 +8,7 @@ from typing import Any
 from airflow.sdk import Asset, AssetWatcher
 from airflow.triggers.base import BaseEventTrigger, TriggerEvent
 
-from ratchet.airflow import watching
+from ratchet.airflow import topic_watcher
 from ratchet.airflow.outlets import GROUP
 from ratchet.protocol.arrivals import Arriving
 from ratchet.spec.parts import Arrivals
@@ -55,7 +55,7 @@ class ArrivalsTrigger(BaseEventTrigger):
         return f"{type(self).__module__}.{type(self).__qualname__}", arguments
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
-        async for why in watching.watch(self.kafka, self.ledger, self.arriving):
+        async for why in topic_watcher.watch(self.kafka, self.ledger, self.arriving):
             yield TriggerEvent({"why": why})
 
 

@@ -12,7 +12,7 @@ from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
 from ratchet.airflow.run import activity, run_of, summarize, working_on
-from ratchet.airflow.started import BEGIN, REPLAY, SUMMARY, drains
+from ratchet.airflow.run_launcher import BEGIN, REPLAY, SUMMARY, drains
 from ratchet.errors import Halted, RatchetError
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger

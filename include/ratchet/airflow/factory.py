@@ -13,8 +13,8 @@ from ratchet.airflow.begin import BeginOperator
 from ratchet.airflow.commit import CommitOperator
 from ratchet.airflow.process import SLICE_NAME, ProcessOperator
 from ratchet.airflow.run import START
+from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
-from ratchet.airflow.started import BEGIN, PROCESS
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
 from ratchet.sinks.lookup import sinks_of

@@ -16,7 +16,7 @@ from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
 from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
-from ratchet.airflow.started import REPLAY, begins_to_come, is_paused, run_id_for, start_run
+from ratchet.airflow.run_launcher import REPLAY, begins_to_come, is_paused, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
 from ratchet.ledger.work import Run, counted, turn_of
 from ratchet.logs import about, get_logger, quiet_clients

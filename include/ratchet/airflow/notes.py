@@ -9,7 +9,7 @@ from typing import Any
 
 from airflow.listeners import hookimpl
 
-from ratchet.airflow.started import REPLAY, SUMMARY
+from ratchet.airflow.run_launcher import REPLAY, SUMMARY
 
 _MARKER = "ratchet: "
 _MAX_LENGTH = 1000

@@ -14,7 +14,7 @@ from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.outlets import tell
 from ratchet.airflow.run import run_of, summarize, withheld
-from ratchet.airflow.started import waiting_slices
+from ratchet.airflow.run_launcher import waiting_slices
 from ratchet.airflow.trigger import ClaimTrigger
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger import requests

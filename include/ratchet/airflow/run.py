@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from airflow.sdk.exceptions import AirflowException, AirflowFailException, AirflowRuntimeError
 
-from ratchet.airflow.started import SUMMARY
+from ratchet.airflow.run_launcher import SUMMARY
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger.work import Run
 from ratchet.logs import about, get_logger, quiet_clients

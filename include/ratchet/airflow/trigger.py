@@ -9,8 +9,8 @@ from typing import Any
 
 from airflow.triggers.base import BaseTrigger, TriggerEvent
 
-from ratchet.airflow import waiting
-from ratchet.airflow.waiting import Awaited
+from ratchet.airflow import commit_listener
+from ratchet.airflow.commit_listener import Awaited
 
 
 class TurnTrigger(BaseTrigger):
@@ -40,7 +40,7 @@ class TurnTrigger(BaseTrigger):
     async def run(self) -> AsyncIterator[TriggerEvent]:
         names = ("pipeline", "txid", "revision", "claim", "lease_seconds")
         awaited = Awaited(**{name: self.arguments[name] for name in names})
-        yield TriggerEvent(await waiting.wait(self.arguments["connection"], awaited))
+        yield TriggerEvent(await commit_listener.wait(self.arguments["connection"], awaited))
 
 
 class ClaimTrigger(BaseTrigger):
@@ -61,5 +61,7 @@ class ClaimTrigger(BaseTrigger):
     async def run(self) -> AsyncIterator[TriggerEvent]:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._seconds):
-                await waiting.wait(self._connection, Awaited(**self._claim, lease_seconds=self._seconds, is_own=False))
+                await commit_listener.wait(
+                    self._connection, Awaited(**self._claim, lease_seconds=self._seconds, is_own=False)
+                )
         yield TriggerEvent({})

@@ -176,7 +176,7 @@ _WRAPPED: dict[str, Callable[[ModuleType], None]] = {
     "ratchet.airflow.another": lambda module: wrap(module, "start_run", lambda *_: "ask for a run"),
     "ratchet.airflow.maintenance": _passes,
     "ratchet.airflow.trigger": _triggers,
-    "ratchet.airflow.waiting": _waitings,
+    "ratchet.airflow.commit_listener": _waitings,
     "ratchet.spark.decode": lambda module: _releases(module.Decoding),
     "ratchet.spark.writing": _writings,
     "ratchet.spark.worker_lane": _worker_lanes,

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from airflow.sdk.exceptions import AirflowRuntimeError
 
 from ratchet.airflow import connections
-from ratchet.airflow.started import begins_to_come
+from ratchet.airflow.run_launcher import begins_to_come
 from ratchet.errors import BrokerUnreachable, LedgerUnreachable, RatchetError, UnknownTopic
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger, quiet_clients
