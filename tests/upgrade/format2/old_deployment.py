@@ -11,11 +11,10 @@ import pytest
 
 from ratchet import command
 from ratchet.errors import SettingsError
-from ratchet.protocol.follow import nowhere
 from ratchet.spark.engine import driver_session
 
 from .records import publish, refund_file
-from .tasks import DagRun, ratchet
+from .tasks import DagRun, old_delivery, ratchet
 
 
 def write_history(run: Callable[..., DagRun]) -> None:
@@ -42,7 +41,7 @@ def write_history(run: Callable[..., DagRun]) -> None:
     publish(4)
     run("orders", "4").prepare()
     with pytest.raises(SettingsError):
-        run("orders", "4").commit(nowhere)
+        run("orders", "4").commit(old_delivery.nowhere)
 
     publish(5)
     run("orders", "5").prepare()
