@@ -65,7 +65,7 @@ def of_run(conn: Connection, pipeline: str, run: Run, *, before_clear: bool = Fa
 
 
 def store(conn: Connection, request: Request) -> None:
-    """Add a request, unless an overlapping try of the same task has, and end those from before a clear."""
+    """Add a request, unless an overlapping attempt of the same task has, and end those from before a clear."""
     c = requests.c
     earlier = c.pipeline == request.pipeline, c.run_id == request.run_id, c.clear_number < request.clear_number
     conn.execute(update(requests).where(*earlier, c.ended_at.is_(None)).values(ended_at=func.clock_timestamp()))

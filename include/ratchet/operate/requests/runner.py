@@ -105,14 +105,14 @@ class Runner:
         while idle_rounds < _MAX_IDLE_ROUNDS:
             idle_rounds += 1
             if (request := self._stored()).attempt != attempt:
-                raise Fenced(f"{self.spec.name}: try {request.attempt} of this task has taken over")
+                raise Fenced(f"{self.spec.name}: attempt {request.attempt} of this task has taken over")
             begun = self._claim_next(request)
             if isinstance(begun, Begun):
                 try:
                     process(begun)
                     self._commit(request, begun.claim, opens)
                 except Fenced as error:
-                    # An overlapping try of this task shares its claims.
+                    # An overlapping attempt of this task shares its claims.
                     get_logger().warning(str(error))
                     continue
                 idle_rounds = 0
