@@ -13,14 +13,14 @@ from ratchet.dev.stack import CHECKOUT
 
 
 def export(revision: str, folder: Path) -> Path:
-    """Replace `folder` with a checkout of the revision that has today's benchmarks."""
+    """Replace `folder` with a checkout of the revision, plus this benchmark."""
     archive = subprocess.run(["git", "archive", revision], cwd=CHECKOUT, stdout=subprocess.PIPE)
     if archive.returncode:
         raise SystemExit(f"git cannot export {revision}. Check the revision, and fetch the full history.")
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    shutil.copytree(CHECKOUT / "benchmarks", folder / "benchmarks", dirs_exist_ok=True)
+    shutil.copytree(Path(__file__).parent, folder / "benchmarks" / "replay", dirs_exist_ok=True)
     (folder / ".jars").symlink_to(CHECKOUT / ".jars")
     return folder
 
