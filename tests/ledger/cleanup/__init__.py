@@ -1,0 +1,1 @@
+"""Pruning, expiry, erasure and dropping in PostgreSQL."""

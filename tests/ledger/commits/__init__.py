@@ -1,0 +1,1 @@
+"""Commits: their effects, failures and locks."""

@@ -1,0 +1,1 @@
+"""Connections to PostgreSQL: limits, poolers and notifications."""

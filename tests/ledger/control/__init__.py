@@ -1,0 +1,1 @@
+"""Pauses, halt notices and dry runs of operator actions."""

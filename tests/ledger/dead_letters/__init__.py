@@ -1,0 +1,1 @@
+"""Releasing dead letters."""

@@ -1,0 +1,1 @@
+"""Status, transaction details and traces."""

@@ -1,0 +1,1 @@
+"""Changes to specs, tables and code."""

@@ -1,0 +1,1 @@
+"""Starting offsets, source generations and topic changes."""

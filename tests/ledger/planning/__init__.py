@@ -1,0 +1,1 @@
+"""Whether a run is needed, and which records it takes."""

@@ -1,0 +1,189 @@
+"""A run with a request succeeds only when its period has the current code's data."""
+
+from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
+from functools import partial
+
+import pytest
+
+from ratchet import Append, Files, Json, Pipeline, Topic
+from ratchet.errors import Fenced, NotRevisable
+from ratchet.ledger.period import Period
+from ratchet.ledger.work import Run, SliceWork
+from ratchet.operate import destinations, erase, pauses, replay
+from ratchet.operate.requests.outcome import finish
+from ratchet.operate.requests.runner import Runner
+from ratchet.protocol.begin_result import Begun
+from ratchet.protocol.commit import commit
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from ratchet.testing import Record, Sandbox
+
+AUDIT = "a test", "me"
+
+
+def day(number):
+    return datetime(2025, 3, 1, tzinfo=UTC) + timedelta(days=number - 1)
+
+
+def declare(field="wrong", to=()):
+    source = Topic("t", value=Json(f"v bigint from {field}"))
+    return Pipeline(name="sales", source=source, sinks=[Append("sales", columns="v bigint", to=to)])
+
+
+def records(*days):
+    return [Record({"wrong": -number, "correct": number}, timestamp=day(number)) for number in days]
+
+
+class Runs(Sandbox):
+    def runner(self, run_id, clear=0):
+        return Runner(self._ledger, self.spec, Run("sales", run_id, clear), self._topic, lambda *_: True)
+
+    def backfill(self, number, since=None, clear=0):
+        runner = self.runner(f"day_{number}", clear)
+        runner.submit(runner.plan_period(Period(day(number), day(number + 1)), since, load=True), "a test")
+        return runner
+
+    def process(self, begun):
+        if isinstance(work := take_try(self._ledger, self.spec, begun.claim, 0), SliceWork):
+            process_slice(self._ledger, self.spec, work, partial(self._job, work))
+
+    def work(self, runner, attempt=1):
+        return runner.work(self.process, self._open, attempt)
+
+    def settle(self, runner):
+        outcome = finish(self._ledger, runner.spec, runner.run, runner.request())
+        return outcome.succeeded, " ".join(outcome.lines)
+
+    def complete(self, runner):
+        runner.begin()
+        assert self.work(runner) is None
+        return self.settle(runner)
+
+    def values(self):
+        return [row["v"] for row in self.query("select v from sales order by _offset")]
+
+    def replayed(self):
+        query = "select txid from ratchet.transactions where revision > 0 and state = 'COMMITTED' order by txid"
+        return [row["txid"] for row in self.query(query)]
+
+
+@pytest.fixture
+def loaded(postgres):
+    """Return a function that loads one transaction for each list of days, and then corrects the spec."""
+    with ExitStack() as stack:
+
+        def load(*transactions, to=()):
+            box = stack.enter_context(Runs(declare(to=to), postgres.ledger_url, deliver=True))
+            for days in transactions:
+                box.commit(records(*days))
+            box.deploy(declare("correct", to))
+            return box
+
+        yield load
+
+
+def test_backfill_replays_and_loads_its_period(loaded):
+    box = loaded([1], [2, 3], [3], [4, 2], [5])
+    box._records += records(2)
+    succeeded, summary = box.complete(box.backfill(2))
+    assert succeeded and box.values() == [-1, 2, 3, -3, 4, 2, -5, 2]
+    assert "transactions 2, 4." in summary and "sales 4 → 4" in summary and "Loaded transaction 6" in summary
+    assert box.verify() == []
+
+
+def test_shared_transaction_is_replayed_once(loaded):
+    box, created = loaded([1, 2, 3]), datetime.now(UTC)
+    first = box.backfill(1, created)
+    assert isinstance(first.begin(), Begun)
+    second = box.backfill(2, created)
+    assert box.work(second).run_id == "day_1"
+    assert all(box.complete(each)[0] for each in (first, second))
+    assert box.complete(box.backfill(3, created))[0] and box.replayed() == [1]
+    assert box.complete(box.backfill(3, clear=1))[0] and box.replayed() == [1, 1]
+
+
+def test_waiting_run_adopts_a_failed_runs_replay(loaded):
+    box, created = loaded([1, 2]), datetime.now(UTC)
+    first, second = box.backfill(1, created), box.backfill(2, created)
+    first.begin()
+    succeeded, summary = box.settle(first)
+    assert not succeeded and "is unfinished" in summary
+    with pytest.raises(Fenced):
+        box.work(first)
+    assert box.complete(second)[0] and box.values() == [1, 2]
+
+
+@pytest.mark.parametrize("cause", ["was cancelled", "erased", "is detached", "is paused", "with code version"])
+def test_incomplete_backfill_fails(loaded, tmp_path, cause):
+    to = [Files(str(tmp_path / "files"))] if cause == "is detached" else []
+    box = loaded([1], to=to)
+    box._records += records(1) if cause == "is paused" else []
+    runner = box.backfill(1)
+    match cause:
+        case "was cancelled":
+            replay.take_back(box._ledger, box.spec, 1, 1, *AUDIT)
+        case "erased":
+            erase.erase(box._ledger, box.spec, "sales", {"v": "-1"}, *AUDIT)
+        case "is detached":
+            destinations.detach(box._ledger, "sales", to[0].address, *AUDIT)
+        case "is paused":
+            pauses.pause_at(box._ledger, box.spec, 1, *AUDIT)
+        case _:
+            box.deploy(declare())
+            box.commit()
+    succeeded, summary = box.complete(runner)
+    assert not succeeded and cause in summary, summary
+
+
+def test_earlier_prepared_transaction_is_replayed(loaded):
+    box = loaded([1])
+    box._records += records(2)
+    box.process(live := box.runner("live").begin())
+    runner = box.backfill(2)
+    assert box.work(runner).run_id == "live"
+    commit(box._ledger, box.spec, live.claim)
+    assert box.complete(runner)[0] and box.replayed() == [2]
+
+
+def test_later_attempt_fences_an_earlier_one(loaded):
+    box = loaded([1], [1])
+    runner = box.backfill(1)
+    with pytest.raises(Fenced, match="try 2"):
+        runner.work(lambda begun: (box.work(runner, attempt=2), box.process(begun)), box._open)
+    assert box.settle(runner)[0] and box.replayed() == [1, 2]
+
+
+def test_unknown_time_range_fails(loaded):
+    box = loaded([1], [2])
+    box.query("delete from ratchet.time_ranges where txid = 1")
+    succeeded, summary = box.complete(box.backfill(2))
+    assert not succeeded and "transaction 1, which may be from this period" in summary and box.values() == [-1, 2]
+
+
+def test_future_timestamp_does_not_widen_periods(loaded):
+    box = loaded([1, 40_000])
+    with pytest.raises(NotRevisable, match="no committed transaction"):
+        box.runner("dates").plan_period(Period(day(30_000), day(30_001)), None, load=False)
+
+
+@pytest.mark.parametrize("count", [4, pytest.param(100, marks=pytest.mark.all)])
+def test_cleared_runs_need_no_other_run(loaded, count):
+    box = loaded(*([n + 1] for n in range(count)))
+    runners = [box.runner(row["run_id"], 1) for row in box.query("select run_id from ratchet.runs order by txid")]
+    for runner in runners:
+        runner.begin()
+    for n, runner in reversed(list(enumerate(runners))):
+        assert box.complete(runner)[0] and box.values()[n] == n + 1
+    assert box.replayed() == list(range(1, count + 1))
+
+
+def test_replay_batch_precedes_new_records(loaded):
+    box = loaded([1], [2], [3])
+    box._records += records(4)
+    box.query("""update ratchet.pipelines set due = '{"0": 4}'""")
+    replay.ask(box._ledger, box.spec, 1, 3, *AUDIT)
+    runner = box.runner("replay_1")
+    assert runner.begin(drains=True, replay_first=True).txids == [1, 2, 3]
+    assert not box.settle(runner)[0]
+    assert box.complete(box.runner("replay_1", 1))[0] and box.values() == [1, 2, 3]

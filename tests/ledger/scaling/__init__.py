@@ -1,0 +1,1 @@
+"""Query cost with long histories and many pipelines."""

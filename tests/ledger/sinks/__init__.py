@@ -1,0 +1,1 @@
+"""Values, merges and storage of PostgreSQL sinks."""
