@@ -6,20 +6,20 @@ PY := .venv/bin/python
 # uv does not read pip's configuration, so a package mirror configured for pip is passed on.
 PIP_INDEX = $${PIP_INDEX_URL:-$$($(PY) -m pip config get global.index-url 2> /dev/null)}
 UV = UV_DEFAULT_INDEX="$${UV_DEFAULT_INDEX:-$(PIP_INDEX)}" UV_PYTHON=$(PY) .venv/bin/uv pip
-# What a user exports for other tools must not reach into this installation.
+# Variables exported for other tools must not affect this installation.
 unexport PYTHONPATH PYTHONHOME SPARK_HOME AIRFLOW_HOME
 # Tests start hundreds of Python processes, and each would compile its modules again.
 unexport PYTHONDONTWRITEBYTECODE
-# Most tests wait for servers, and those of one process wait one after the other; three have servers of up to 7 GiB.
+# Tests mostly wait for servers, so several processes save time. The servers of three processes need up to 7 GiB.
 PROCESSES ?= $(shell awk '/^MemTotal/ { print $$2 < 12000000 ? 1 : 3 }' /proc/meminfo)
 PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-reorder
-# Long work is also followed through a pipe.
+# Show progress even when the output is piped.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-all test-oldest test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-ledger-slow test-all test-oldest test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
-help:  ## this list
-	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+help:  ## list the targets
+	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
 
 install: .venv/.installed .jars/.installed  ## install everything into this checkout
 
@@ -27,30 +27,33 @@ demo: install  ## load real flight data through Airflow; runs until Ctrl-C
 	@$(PY) -m ratchet.dev.demo
 
 down:  ## stop the demo's servers from another terminal
-	@if [ -x $(PY) ]; then $(PY) -m ratchet stack down; else echo "nothing is installed, nothing runs"; fi
+	@if [ -x $(PY) ]; then $(PY) -m ratchet stack down; else echo "ratchet is not installed, so there are no servers to stop"; fi
 
 clean: down  ## delete the demo's data
 	@rm -rf .state/demo && echo "deleted .state/demo"
 
-test: install .jars/store/.installed  ## the default selection of tests, on embedded servers
+test: install .jars/store/.installed  ## run the default selection of tests, on embedded servers
 	@$(PY) -m pytest tests $(PARALLEL) --quick
 
-test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed  ## every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
+test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests, which `make test` leaves out
+	@$(PY) -m pytest tests/ledger $(PARALLEL) --slow
+
+test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \
-	  || { echo "test-all needs a PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }
+	  || { echo "test-all needs PostgreSQL with TLS; Debian: apt-get install postgresql" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v pgbouncer > /dev/null \
-	  || { echo "test-all needs a pooler; Debian: apt-get install pgbouncer" >&2; exit 1; }
+	  || { echo "test-all needs PgBouncer; Debian: apt-get install pgbouncer" >&2; exit 1; }
 	@command -v gcc > /dev/null \
-	  || { echo "test-all needs a C compiler, for clocks; Debian: apt-get install gcc libc6-dev" >&2; exit 1; }
+	  || { echo "test-all needs a C compiler, for the clock tests; Debian: apt-get install gcc libc6-dev" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v nginx > /dev/null \
-	  || { echo "test-all needs a proxy with TLS; Debian: apt-get install nginx-light" >&2; exit 1; }
+	  || { echo "test-all needs nginx, as a TLS proxy; Debian: apt-get install nginx-light" >&2; exit 1; }
 	@command -v prometheus > /dev/null && command -v promtool > /dev/null \
 	  || { echo "test-all needs Prometheus, for the alert rules; Debian: apt-get install prometheus" >&2; exit 1; }
 	@command -v chromium > /dev/null \
 	  || { echo "test-all needs Chromium, for the Transactions page; Debian: apt-get install chromium" >&2; exit 1; }
 	@PATH="$$PATH:/usr/sbin" command -v mariadbd > /dev/null \
 	  || { echo "test-all needs MariaDB, for Debezium and SqlTable; Debian: apt-get install mariadb-server" >&2; exit 1; }
-	@unshare --mount true 2> /dev/null || { echo "test-all mounts a disk that can be filled: run it as root, or by" \
+	@unshare --mount true 2> /dev/null || { echo "test-all mounts a small disk for the disk-full tests. Run it as root, or use" \
 	  "\`unshare --user --map-root-user --mount make test-all\`" >&2; exit 1; }
 	@command -v redis-server > /dev/null \
 	  || { echo "test-all needs Redis, for Celery and an example; Debian: apt-get install redis-server" >&2; exit 1; }
@@ -58,55 +61,55 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
 	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" $(if $(PART),--part "$(PART)")
 
-test-oldest: install  ## ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
+test-oldest: install  ## run the ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
 	@$(PY) -m tests.oldest
 
-test-unit: install  ## the fast part, without servers
+test-unit: install  ## run the unit tests, which need no servers
 	@$(PY) -m pytest tests/unit $(PARALLEL)
 
-model: install  ## every interleaving of the protocol's model, by spin (Debian: apt-get install spin gcc)
+model: install  ## check every interleaving of the protocol model with Spin (Debian: apt-get install spin gcc)
 	@$(PY) -m tests.proof.model.check
 
-simulate: install  ## schedules of the real ledger code, cut off between any two statements; SCHEDULES=20000 SEED=7 JOBS=2
+simulate: install  ## run the ledger code under random interleavings and crashes; SCHEDULES=20000 SEED=7 JOBS=2
 	@$(PY) -m tests.proof.simulate $(if $(SCHEDULES),--schedules $(SCHEDULES)) $(if $(SEED),--seed $(SEED)) $(if $(JOBS),--jobs $(JOBS))
 
-operations: install  ## 300 random sequences of operator commands
+operations: install  ## run 300 random sequences of operator commands
 	@$(PY) -m tests.operations --sequences 300 --steps 30 --jobs 2
 
-faults: install  ## every process killed at every step, and every fault of servers (SEED=1 PART=1/4, or POINT=… for one)
+faults: install  ## kill each process at each step, and inject server faults (SEED=1 PART=1/4, or POINT=… for one)
 	@status=0; $(PY) -m tests.proof.points || status=1; test -n "$(POINT)" || $(PY) -m tests.proof.faults || status=1; exit $$status
 
-campaign: install  ## a thousand random faults over ten million records, in parts of an hour (SEED=1 PART=1/10)
+campaign: install  ## inject 1,000 random faults while loading 10 million records, in one-hour parts (SEED=1 PART=1/10)
 	@$(PY) -m tests.proof.campaign
 
-soak: install  ## half an hour of steady load, and whether anything grows that should not; MINUTES=30
+soak: install  ## check for resource leaks under steady load; MINUTES=30
 	@$(PY) -m tests.proof.soak
 
 planted: install  ## inject known bugs and check that tests find them; PART=1/2, or PLANT=… for one
 	@$(PY) -m tests.proof.planted
 
-mutants: install  ## random changes of the protocol's code, and whether tests notice; MUTANTS=200 SEED=1 PART=1/4
+mutants: install  ## run mutation tests on the protocol code; MUTANTS=200 SEED=1 PART=1/4
 	@$(PY) -m tests.proof.mutants
 
-fuzz: install  ## mutated input for the parsers, with bounds checks; TARGET=batches|avro|protobuf|json|csv|sql MINUTES=10 SEED=1
+fuzz: install  ## fuzz the parsers, with bounds checks; TARGET=batches|avro|protobuf|json|csv|sql MINUTES=10 SEED=1
 	@$(PY) -m tests.fuzz $(if $(TARGET),--target $(TARGET)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED))
 
-bench: install  ## throughput through Airflow, beside Flink and Structured Streaming; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
+bench: install  ## compare throughput under Airflow with Flink and Structured Streaming; WORKS=append,wide RUNS=3 RECORDS=8000000 CONTESTANTS=ratchet
 	@$(PY) -m benchmarks.end_to_end $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS)) $(if $(CONTESTANTS),--contestants $(CONTESTANTS))
 
-bench-threads: install  ## throughput with threads in place of Airflow, for profiling; WORKS=append,commit RUNS=3 RECORDS=4000000
+bench-threads: install  ## measure throughput with threads in place of Airflow, for profiling; WORKS=append,commit RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.throughput $(if $(WORKS),--works $(WORKS)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))
 
-curves: install  ## how the cost grows: slices, partitions, sizes, history; CURVES=slices,messages RUNS=3 RECORDS=4000000
+curves: install  ## measure scaling with slices, partitions, sizes and history; CURVES=slices,messages RUNS=3 RECORDS=4000000
 	@$(PY) -m benchmarks.curves $(if $(CURVES),--curves $(CURVES)) $(if $(RUNS),--runs $(RUNS)) $(if $(RECORDS),--records $(RECORDS))
 
-lint: install  ## style, by ruff
+lint: install  ## check style with ruff
 	@.venv/bin/ruff check . && .venv/bin/ruff format --check .
 
-types: install  ## types, by pyright
+types: install  ## check types with pyright
 	@.venv/bin/basedpyright
 
-screenshot: install  ## the pictures of the docs, from a demo that runs (needs chromium); PICTURES="pipelines halted letters"
+screenshot: install  ## take the screenshots for the docs from a running demo (needs chromium); PICTURES="pipelines halted letters"
 	@$(PY) docs/screenshot.py $(PICTURES)
 
 page: install  ## rebuild the Transactions page from include/ratchet/page/web (Node.js 20 or later)
@@ -116,7 +119,7 @@ reference: install  ## regenerate the reference pages: commands, JSON schemas, s
 	@$(PY) -m ratchet.reference
 	@$(PY) -m tests.invariants
 
-site: install  ## the docs as pages in .state/site, every link checked
+site: install  ## build the docs in .state/site and check their links
 	@NO_MKDOCS_2_WARNING=1 $(PY) -m mkdocs build --strict && echo "open .state/site/index.html"
 
 LOCK = $(UV) compile --universal --python-version 3.11 --generate-hashes --no-header --quiet pyproject.toml
@@ -130,9 +133,9 @@ lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 # --no-build-isolation builds source distributions with the locked setuptools.
 .venv/.installed: requirements.txt pyproject.toml
 	@p="$(PYTHON)"; if [ -z "$$p" ] || ! "$$p" -c 'import sys; sys.exit(not (3, 11) <= sys.version_info < (3, 14))'; then \
-	  echo "ratchet needs Python 3.11, 3.12 or 3.13, and finds $${p:-none}; install one, or: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
+	  echo "ratchet needs Python 3.11, 3.12 or 3.13, but found $${p:-none}. Install a supported version, or run: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
 	@echo "installing Python packages into .venv (about 2 GB)"
-	@"$(PYTHON)" -m venv .venv || { echo "Python cannot make a virtual environment; Debian: apt-get install python3-venv" >&2; exit 1; }
+	@"$(PYTHON)" -m venv .venv || { echo "Python cannot create a virtual environment; Debian: apt-get install python3-venv" >&2; exit 1; }
 	@awk '/^[a-z]/ { wanted = /^(uv|setuptools)==/ } wanted' requirements.txt > .venv/installer.txt
 	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --require-hashes -r .venv/installer.txt
 	@$(UV) install -q --no-deps --no-build-isolation --compile-bytecode --require-hashes -r requirements.txt

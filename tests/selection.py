@@ -1,4 +1,7 @@
-"""The `--quick` option of `make test`: leave out the tests in slow.toml and draw fewer examples for properties.
+"""The options `--quick` and `--slow`, which divide the tests that are not marked `all` or `cluster`.
+
+A test is slow if slow.toml lists it or it is marked `slow`. With `slow(except_first=True)`, its first case is quick.
+Both options draw fewer examples for properties.
 
 PYTEST_DONT_REWRITE: sidebyside.py imports this module before pytest loads it as a plugin.
 """
@@ -37,9 +40,22 @@ def match(entries: Mapping[str, list[str]], nodeids: Iterable[str]) -> dict[str,
 
 def quick_tests(items: Iterable[pytest.Item]) -> list[pytest.Item]:
     """Return the tests that `make test` runs."""
-    unmarked = [item for item in items if not (item.get_closest_marker("all") or item.get_closest_marker("cluster"))]
-    slow = set().union(*match(slow_entries(), (item.nodeid for item in unmarked)).values())
-    return [item for item in unmarked if item.nodeid not in slow]
+    candidates = _default_tests(items)
+    slow = set(slow_tests(candidates))
+    return [item for item in candidates if item not in slow]
+
+
+def slow_tests(items: Iterable[pytest.Item]) -> list[pytest.Item]:
+    """Return the tests that `make test` leaves out only to save time."""
+    candidates = _default_tests(items)
+    slow = set().union(*match(slow_entries(), (item.nodeid for item in candidates)).values())
+    first_cases: dict[str, pytest.Item] = {}
+    for item in candidates:
+        first = first_cases.setdefault(item.nodeid.partition("[")[0], item)
+        marker = item.get_closest_marker("slow")
+        if marker and not (marker.kwargs.get("except_first") and item is first):
+            slow.add(item.nodeid)
+    return [item for item in candidates if item.nodeid in slow]
 
 
 def keep_only(config: pytest.Config, items: list[pytest.Item], nodeids: set[str]) -> None:
@@ -49,16 +65,23 @@ def keep_only(config: pytest.Config, items: list[pytest.Item], nodeids: set[str]
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.addoption("--quick", action="store_true", help="leave out tests/slow.toml and draw fewer examples")
+    parser.addoption("--quick", action="store_true", help="leave out the slow tests and draw fewer examples")
+    parser.addoption("--slow", action="store_true", help="run only the slow tests and draw fewer examples")
 
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     config.stash[COLLECTED] = list(items)
-    if config.getoption("quick"):
-        keep_only(config, items, {item.nodeid for item in quick_tests(items)})
+    quick, slow = config.getoption("quick"), config.getoption("slow")
+    if quick or slow:
+        selected = (quick_tests(items) if quick else []) + (slow_tests(items) if slow else [])
+        keep_only(config, items, {item.nodeid for item in selected})
         for item in items:
             _limit_examples(getattr(item, "function", None))
+
+
+def _default_tests(items: Iterable[pytest.Item]) -> list[pytest.Item]:
+    return [item for item in items if not (item.get_closest_marker("all") or item.get_closest_marker("cluster"))]
 
 
 def _limit_examples(test: object) -> None:

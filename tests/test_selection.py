@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from argparse import ArgumentTypeError
 from collections import Counter
 from pathlib import Path
@@ -13,6 +15,22 @@ from .sidebyside import ACCEPTANCE, FAULTS, SECONDS, SHARES, cost, group_of, mod
 
 TESTS = Path(__file__).parent
 RECOMMENDED_PARTS = 6
+MARKED_TESTS = """
+import pytest
+
+def test_plain(): ...
+
+@pytest.mark.slow
+def test_slow(): ...
+
+@pytest.mark.slow
+@pytest.mark.cluster
+def test_cluster(): ...
+
+@pytest.mark.slow(except_first=True)
+@pytest.mark.parametrize("n", [pytest.param(0, marks=pytest.mark.all), 1, 2, 3])
+def test_case(n): ...
+"""
 
 
 @pytest.fixture
@@ -37,6 +55,18 @@ def test_quick_selection_covers_every_invariant(suite):
 
 def test_quick_selection_runs_dags_in_airflow(suite):
     assert any(group_of(item.nodeid) == ACCEPTANCE and "whole" in item.fixturenames for item in quick_tests(suite))
+
+
+@pytest.mark.parametrize(
+    ("option", "expected"), [("--quick", ["plain", "case[1]"]), ("--slow", ["slow", "case[2]", "case[3]"])]
+)
+def test_options_select_by_marker(tmp_path, monkeypatch, option, expected):
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n all\n cluster\n")
+    (tmp_path / "test_marked.py").write_text(MARKED_TESTS)
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.selection", "--collect-only", "-q", str(tmp_path), option]
+    output = subprocess.check_output(command, cwd=TESTS.parent, text=True)
+    assert [line.partition("::test_")[2] for line in output.splitlines() if "::test_" in line] == expected
 
 
 def test_every_slow_entry_names_a_test(nodeids):

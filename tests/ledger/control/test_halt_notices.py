@@ -236,7 +236,7 @@ def test_private_pipeline_omits_error_messages(ledger, log):
     halt(ledger, log)
     calling.tell(ledger, spec_of("raises", private=True), "a")
     (_, _, error), *_ = told(ledger)
-    assert error.startswith("ConnectionError at ledger/control/test_halt_notices.py:") and "mail" not in error
+    assert error.startswith("ConnectionError at control/test_halt_notices.py:") and "mail" not in error
 
 
 @pytest.mark.slow
