@@ -1,8 +1,5 @@
 """Lossless conversion of PostgreSQL's CSV output to Arrow batches, for file-based destinations."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Generator, Sequence

@@ -1,8 +1,5 @@
 """The rule for single values that PostgreSQL holds and an output format does not."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import re

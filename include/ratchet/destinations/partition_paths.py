@@ -1,8 +1,5 @@
 """Hive-style partition directories of files and Delta Lake tables, and the rule for their values."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

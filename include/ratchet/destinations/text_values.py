@@ -1,8 +1,5 @@
 """Parses values that a database or a text file returns as text."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

@@ -1,8 +1,5 @@
 """Converts the rows of a direct write to their declared Arrow types."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import pyarrow as pa

@@ -3,9 +3,6 @@
 This module handles keys, timestamps and headers, and delegates values to the format's decoder.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

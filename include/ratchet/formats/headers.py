@@ -1,8 +1,5 @@
 """Access to record headers: list<struct<key string, value binary>>, or null for a record without any."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import numpy as np

@@ -1,8 +1,5 @@
 """Sizes, row counts and nesting depths, measured without creating an object for each element."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Iterator

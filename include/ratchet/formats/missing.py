@@ -1,8 +1,5 @@
 """Detection of declared fields that no value contains, which usually indicates a misspelled name."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import re

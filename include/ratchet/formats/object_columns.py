@@ -1,8 +1,5 @@
 """Vectorized conversion of parsed Python objects to columns, with `formats.objects` as the fallback."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

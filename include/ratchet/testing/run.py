@@ -1,8 +1,5 @@
 """A pipeline's transform on given records: decoded, transformed and combined by the code that jobs run."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

@@ -1,8 +1,5 @@
 """Applies a transaction's limits to the output of a transform, and turns the records that fail into dead letters."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Sequence

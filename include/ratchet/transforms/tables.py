@@ -1,8 +1,5 @@
 """Transforms over Arrow tables, and those by name alone: what each sink is given of a batch of records."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from datetime import datetime

@@ -4,9 +4,6 @@ The marker is two application transaction identifiers, for the step and its toke
 concurrent commits with the same identifier, which provides the compare-and-set.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Sequence

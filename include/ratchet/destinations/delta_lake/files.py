@@ -1,8 +1,5 @@
 """Lists a Delta table's data files, and selects them by their statistics."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import pyarrow as pa

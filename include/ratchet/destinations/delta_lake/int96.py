@@ -4,9 +4,6 @@ Spark stores timestamps as INT96 by default. delta-rs reads those as nanoseconds
 to 2261, so 9999-12-31 would become a day in 1816 when an update rewrites its file.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Iterator

@@ -4,9 +4,6 @@ delta-rs does not check files that it has not written, so tables whose features 
 use no retries of the library's own: a removal that it rebased over a compaction would keep the removed rows.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

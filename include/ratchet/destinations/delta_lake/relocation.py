@@ -6,9 +6,6 @@ delta-rs logs its removal as `b=Zo%C3%AB/`, so the file would stay beside its re
 Such a file is copied instead of being logged again in the other spelling, because VACUUM compares decoded paths.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

@@ -5,9 +5,6 @@ reader skips every file that lacks the bounds of a selected column, and there ar
 boolean that Spark has written.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

@@ -1,8 +1,5 @@
 """Reads Parquet, CSV and JSON files back."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import os

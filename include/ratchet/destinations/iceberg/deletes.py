@@ -1,8 +1,5 @@
 """Selects the rows to delete from an Iceberg table: by transaction, by key, or all."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from abc import ABC, abstractmethod

@@ -4,9 +4,6 @@ pyiceberg's own writer turns a null array of structs into an empty one, and need
 table. Only its metrics and options are used.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import uuid

@@ -1,8 +1,5 @@
 """Maps declared columns to Iceberg and Parquet types."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Sequence

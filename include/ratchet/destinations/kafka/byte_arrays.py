@@ -1,8 +1,5 @@
 """Arrow arrays of byte strings, built from buffers because `pyarrow.array` and `pyarrow.scalar` import pandas."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -3,9 +3,6 @@
 One text per row costs PostgreSQL and the driver much less than one value per column.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Sequence

@@ -1,8 +1,5 @@
 """The number of bytes that values take in a Kafka record, computed without PostgreSQL, which renders them."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import math

@@ -4,9 +4,6 @@ PostgreSQL sends each row as delimited cells and still formats every value excep
 and adds the names, the punctuation and the header, which take most of PostgreSQL's time in a complete rendering.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

@@ -1,8 +1,5 @@
 """The row checks of a Kafka topic."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence

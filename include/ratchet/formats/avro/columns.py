@@ -1,8 +1,5 @@
 """Vectorized conversion of scanned Avro fields to Arrow. Results must match fastavro and `formats.objects`."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from typing import Any

@@ -4,9 +4,6 @@ The reference path scans a value, parses it with fastavro and converts it with `
 schema, scalar columns are built directly from the scan, and only uncertain values take the reference path.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from functools import cached_property

@@ -12,9 +12,6 @@
 - An event whose data is missing or null produces one row with null data columns.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Mapping

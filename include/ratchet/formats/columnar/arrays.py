@@ -1,8 +1,5 @@
 """Vectorized conversion of parsed values to Arrow. Uncertain rows are declined and left to `Cells`."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable

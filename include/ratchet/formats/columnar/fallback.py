@@ -1,8 +1,5 @@
 """Merging of vectorized columns with the values that had to be decoded individually."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence

@@ -4,9 +4,6 @@ Columns are built directly from the scan if every schema in the batch allows it.
 are parsed by the format's library, which only sees values that passed the scan.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Sequence

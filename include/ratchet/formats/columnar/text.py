@@ -3,9 +3,6 @@
 Results must match `Cells.of_text`. Uncertain rows are declined and left to it.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from dataclasses import dataclass

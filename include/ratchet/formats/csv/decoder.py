@@ -13,9 +13,6 @@ back to `read` for the rest.
   Numbers use a decimal point and no digit grouping.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import re

@@ -10,9 +10,6 @@ compiled scanner and falls back to `read` for uncertain values.
   the whole value, even in undeclared fields. U+0000 is an error only in a declared column.
 """
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import re

@@ -1,8 +1,5 @@
 """Checks around the JSON decoder, for values that are more than plain JSON."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json

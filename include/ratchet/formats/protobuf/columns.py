@@ -1,8 +1,5 @@
 """Vectorized conversion of scanned Protobuf fields to Arrow. Results must match `protobuf.objects`."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from typing import TYPE_CHECKING

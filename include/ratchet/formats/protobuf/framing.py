@@ -1,8 +1,5 @@
 """Schema registry framing for Protobuf, which identifies a message type after the schema id."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from dataclasses import dataclass

@@ -1,8 +1,5 @@
 """Schema registry framing: the prefix or header that identifies a value's schema."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Mapping
