@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from itertools import islice
 from typing import Any, LiteralString, cast
 
 import psycopg
@@ -51,6 +52,8 @@ class Content:
     """In a trial delivery, the indexes of the rows to offer. Reading raises TrialEnded after the last one."""
     route: tuple[str, str] | None = field(default=None, kw_only=True)
     """A column and a value, to select only those of the offered rows that have it."""
+    on_read: Callable[[int], None] | None = field(default=None, kw_only=True, compare=False, repr=False)
+    """Called with the number of rows read so far, at intervals and at the end of each pass over the rows."""
 
     @property
     def columns(self) -> tuple[Column, ...]:
@@ -66,7 +69,11 @@ class Content:
         with self._translating_errors(), self.conn.cursor() as cursor:
             cursor.execute(UTF8)
             with cursor.copy(statement) as rows:
-                yield from rows
+                remaining = iter(rows)
+                for group, first in enumerate(remaining):
+                    self._report(group * _AT_A_TIME)
+                    yield first
+                    yield from islice(remaining, _AT_A_TIME - 1)
             self._finish(cursor.rowcount)
 
     def as_csv(self, columns: Sequence[sql.Composable]) -> Generator[bytes]:
@@ -83,11 +90,12 @@ class Content:
             with cursor.copy(statement) as rows:
                 # COPY yields single rows, which are too small to parse efficiently.
                 buffer = bytearray()
-                for row in rows:
+                for row_count, row in enumerate(rows, 1):
                     buffer += row
                     if len(buffer) >= _CHUNK_BYTES:
                         yield bytes(buffer)
                         buffer.clear()
+                        self._report(row_count)
                 if buffer:
                     yield bytes(buffer)
             self._finish(cursor.rowcount)
@@ -107,6 +115,8 @@ class Content:
             for row in cursor:
                 row_count += 1
                 yield row
+                if not row_count % _AT_A_TIME:
+                    self._report(row_count)
             self._finish(row_count)
 
     def joined(self, text: sql.Composable) -> Generator[bytes]:
@@ -128,6 +138,7 @@ class Content:
                     if size >= _CHUNK_BYTES:
                         yield b"".join(pieces)
                         size, pieces = 0, []
+                        self._report(row_count)
             if pieces:
                 yield b"".join(pieces)
             self._finish(row_count)
@@ -193,6 +204,11 @@ class Content:
     def _finish(self, row_count: int) -> None:
         self.end_trial()
         self._check(row_count)
+        self._report(row_count)
+
+    def _report(self, row_count: int) -> None:
+        if self.on_read is not None:
+            self.on_read(row_count)
 
     @property
     def _is_sorted(self) -> bool:

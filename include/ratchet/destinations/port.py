@@ -109,6 +109,9 @@ class Outside(ABC):
     RECORDS_OWNER: ClassVar[bool] = False
     """Whether the marker is stored with its pipeline and sink, so that `mark` never returns another sink's."""
 
+    written_version: str | None = None
+    """The version that this client's last write created, as the log shows it: "table version 4"."""
+
     def cause_of(self, error: DestinationRefused) -> object:
         """Return a value that is equal for refusals with the same cause.
 

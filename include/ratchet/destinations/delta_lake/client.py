@@ -277,6 +277,7 @@ class DeltaLakeClient(Outside):
             write_deltalake(table, nothing, mode="append", commit_properties=self._commit_properties(to))
         except CommitFailedError as error:
             return self._handle_failed_commit(before, at, error)
+        self.written_version = f"table version {table.version()}"
         return True
 
     def _write(self, table: DeltaTable, at: Mark | None, to: Mark, content: Content, write: _WriteFunction) -> bool:
@@ -308,6 +309,7 @@ class DeltaLakeClient(Outside):
             rows.close()
         if rows.failed is not None:
             raise rows.failed
+        self.written_version = f"table version {table.version()}" if table.version() > before else None
         return True
 
     def _merge(

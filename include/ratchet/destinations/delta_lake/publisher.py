@@ -114,6 +114,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             )
         except CommitFailedError as error:
             return self._handle_failed_commit(version, at, error)
+        self.written_version = f"table version {version + 1}"
         manifests.after_publishing(self._volume, staged, files, self._where)
         return True
 

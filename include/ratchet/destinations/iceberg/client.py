@@ -209,6 +209,7 @@ class IcebergClient(Outside):
             except CommitFailedException:
                 # Compare the marker again, which the library's own retry would not do.
                 continue
+            self.written_version = f"snapshot {table.metadata.current_snapshot_id}"
             return True
         raise self._conflict()
 

@@ -69,6 +69,7 @@ class IcebergPublisher(IcebergClient, Publisher):
                     transaction.commit_once()
                 except CommitFailedException:
                     continue
+                self.written_version = f"snapshot {table.metadata.current_snapshot_id}"
                 manifests.after_publishing(volume, staged, files, self._where)
                 return True
             raise self._conflict()
