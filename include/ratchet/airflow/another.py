@@ -10,7 +10,7 @@ from ratchet.airflow import connections
 from ratchet.airflow.run import activity, run_of
 from ratchet.airflow.run_launcher import BEGIN, REPLAY, begins_to_come, run_id_for, start_run, waiting_slices
 from ratchet.errors import RatchetError
-from ratchet.ledger.work import Run
+from ratchet.ledger.work import Run, counted
 from ratchet.logs import get_logger
 
 if TYPE_CHECKING:
@@ -46,16 +46,18 @@ def start_another(
         # The replay queue gets its own run, or a busy topic would starve it. Every task derives the same id.
         if replay := wanted if isinstance(wanted, AskedRevision) else asked_revision(ledger, spec):
             run_id = run_id_for(REPLAY, replay.txid, Run(spec.name, replay.entry))
-            log.info(f"starts run {run_id}: {replay.message}")
+            log.info(f"Starting run {run_id}: {replay.message}")
             if start_run(spec.name, run_id, replay.message) and wanted is replay:
                 return
         if isinstance(wanted, WaitingRecords) and (slices := waiting_slices(spec.name)):
-            log.info(f"starts no run, as {slices} slices wait for a slot: {wanted.message}")
+            log.info(
+                f"No follow-up run yet, with {counted(slices, 'slice')} waiting for a worker slot: {wanted.message}"
+            )
             return
         # A Backfill's queued runs may not begin for hours.
         coming = begins_to_come(spec.name, soon=wanted is not replay) - besides
         if coming > 0:
-            log.info(f"starts no run, as {coming} are about to begin: {wanted.message}")
+            log.info(f"No follow-up run is needed, with {counted(coming, 'run')} about to begin: {wanted.message}")
             return
         run_id = run_id_for(REPLAY if wanted is replay else ti.task_id, txid, run_of(context))
         if begins_to_come(spec.name) > besides:
@@ -64,10 +66,12 @@ def start_another(
                 line = read_line(conn, spec.name)
             work = "records" if isinstance(wanted, WaitingRecords) else repr(wanted)
             run_id = run_id_for(BEGIN, line.last_txid if line else 0, Run(spec.name, work))
-        log.info(f"starts run {run_id}: {wanted.message}")
+        log.info(f"Starting run {run_id}: {wanted.message}")
         start_run(spec.name, run_id, wanted.message)
     except (RatchetError, AirflowRuntimeError) as error:
-        log.warning(f"whether another run is wanted was not to be learned; the maintenance looks again: {error}")
+        log.warning(
+            f"Could not check for remaining work or start a follow-up run; the maintenance DAG will retry: {error}"
+        )
 
 
 def offsets_of(

@@ -45,7 +45,7 @@ def attend(job: Job, ledger: Ledger, claim: Claim, lease_seconds: int) -> str:
                 leases.renew(ledger, claim, lease_seconds)
             except LedgerUnreachable as error:
                 # The lease outlives a short loss; the vote will tell whether the ledger came back.
-                get_logger().warning(f"the lease was not renewed: {error}")
+                get_logger().warning(f"Could not renew the transaction's lease, retrying: {error}")
     finally:
         if not done.done():
             job.stop()

@@ -53,8 +53,8 @@ class CommitOperator(PipelineOperator):
                     get_logger().info(outcome.message)
                     if isinstance(outcome, Waits) and not held:
                         raise Fenced(
-                            f"{spec.name}: claim {claim.number} of transaction {claim.txid} is not this run's any "
-                            "more; the run that adopted it commits it, nothing is to be done here"
+                            f"{spec.name}: this run no longer holds transaction {claim.txid}. The run that takes it "
+                            "over will commit it, so no action is needed."
                         )
                     if isinstance(outcome, Committed):
                         # Which others a try before this one took along, nobody knows any more.

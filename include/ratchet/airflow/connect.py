@@ -55,4 +55,4 @@ class ConnectJob:
             session.interruptTag(self.tag)
         except Exception as error:
             # The try is fenced by the ledger, so it matters to nobody but the server.
-            get_logger().warning(f"{self.tag} was not interrupted: {failure.said(error)}")
+            get_logger().warning(f"Could not cancel Spark job {self.tag}: {failure.said(error)}")

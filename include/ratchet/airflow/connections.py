@@ -66,8 +66,9 @@ class SparkTarget:
         if not self.connect or is_near or is_safe:
             return None
         return (
-            f"connection {self.connection!r}: what is sent to Spark Connect at {address} is not encrypted, and the "
-            "logins of the ledger and of Kafka are part of it; put TLS before the server, and use_ssl into the extra"
+            f"connection {self.connection!r}: traffic to Spark Connect at {address} is not encrypted, and includes "
+            "the ledger and Kafka credentials. Put a TLS proxy in front of the server, and set use_ssl in the "
+            "connection's extra."
         )
 
 
@@ -121,7 +122,7 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
     if found.login or found.password:
         raise SettingsError(
             f"connection {connection!r}: login and password are not used; put security.protocol, sasl.mechanism "
-            "and sasl.jaas.config into its extra, as a Kafka client would have them"
+            "and sasl.jaas.config into its extra as Kafka client properties"
         )
     return properties
 
@@ -186,13 +187,13 @@ def endpoint(connection: str) -> Endpoint:
     found = _get(connection, "endpoint")
     if not found.host:
         raise SettingsError(
-            f"connection {connection!r} has no host; create it anew: " + _HOW["endpoint"].format(id=connection)
+            f"connection {connection!r} has no host. Recreate it: " + _HOW["endpoint"].format(id=connection)
         )
     url = urlsplit(found.host if "://" in found.host else f"{found.schema or 'http'}://{found.host}")
     if "@" in found.host or url.query or url.fragment:
         raise SettingsError(
-            f"connection {connection!r}: its host is no address of a server; put a login and a password into the "
-            "connection's own fields"
+            f"connection {connection!r}: its host must be a server address without credentials, query or fragment. "
+            "Use the connection's login and password fields."
         )
     at = f"{url.netloc}:{found.port}" if found.port and url.port is None else url.netloc
     whole = f"{url.scheme}://{at}{url.path.rstrip('/')}"
@@ -205,7 +206,7 @@ def spark_target(connection: str) -> SparkTarget:
     extra = _extra(found)
     if not found.host:
         raise SettingsError(
-            f"connection {connection!r} has no host; create it anew: " + _HOW["spark"].format(id=connection)
+            f"connection {connection!r} has no host. Recreate it: " + _HOW["spark"].format(id=connection)
         )
     if found.conn_type != "spark_connect":
         return SparkTarget(connection, connect=False, url=found.host, extra=extra)
@@ -230,7 +231,7 @@ def spark_page(connection: str) -> Callable[[str], str] | None:
         return None
     if not isinstance(ui, str) or not ui.startswith(("http://", "https://")) or APPLICATION not in ui:
         raise SettingsError(
-            f"connection {connection!r}: {UI!r} in its extra is no address of a page with a place for the application, "
+            f"connection {connection!r}: {UI!r} in its extra must be an HTTP or HTTPS URL that contains {APPLICATION}, "
             f"such as http://HOST:18080/history/{APPLICATION}/jobs/"
         )
     return lambda application: ui.replace(APPLICATION, quote(application, safe=""))
@@ -292,7 +293,7 @@ def _extra(found: Any) -> dict[str, Any]:
 def _as_property(connection: str, name: str, value: object) -> str:
     if not isinstance(value, str | int | float):
         raise SettingsError(
-            f"connection {connection!r}: Kafka property {name!r} in its extra is no text; write it as a Kafka client "
-            "would have it, for example HOST:9092,HOST:9092"
+            f"connection {connection!r}: Kafka property {name!r} in its extra must be a string, number or boolean. "
+            "Separate list items with commas, for example HOST:9092,HOST:9092"
         )
     return str(value).lower() if isinstance(value, bool) else str(value)

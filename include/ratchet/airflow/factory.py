@@ -93,7 +93,7 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             type=["null", "string"],
             maxLength=200,
             title="Reason",
-            description="Why you start this run, up to 200 characters; begin writes it to its log.",
+            description="The reason for this run, up to 200 characters. It appears in the log of the begin task.",
         ),
         "replay_from": Param(
             None,
@@ -152,19 +152,19 @@ def describe(spec: Pipeline) -> str:
         "### Limits",
         f"- {_sizes(spec)}",
         f"- at most {counted(spec.max_in_flight, 'transaction')} at once; "
-        "tasks start further runs while records are due",
+        "follow-up runs start automatically until the backlog is loaded",
         *(
-            [f"- an epoch that is not prepared after {spec.timeout_seconds} s is aborted"]
+            [f"- an attempt is aborted if processing takes longer than {spec.timeout_seconds} s"]
             if spec.timeout_seconds
             else []
         ),
         *(f"- gate: {gate.title}" for gate in spec.gates),
         f"- connections: `{spec.kafka}` (Kafka), `{spec.spark}` (Spark), `{spec.ledger}` (ledger and tables)",
         "",
-        "### When something failed",
-        "Clear the failed run, the whole of it: begin resumes its transaction. Or do nothing: the next run of any "
-        f"kind finishes what was left, in order. After {spec.max_failures} failures of one transaction the line halts "
-        "there; begin then says why and what to do.",
+        "### After a failure",
+        "Clear the whole run to resume its transaction, or let the next run finish it. After "
+        f"{counted(spec.max_failures, 'failure')} of one transaction the pipeline halts, and the log of the begin "
+        "task gives the cause and the remedy.",
         "",
         "### Replay",
         "Create a Backfill that reprocesses all runs, trigger a run with **Replay from**, or clear a whole run. The "
@@ -177,21 +177,21 @@ def describe(spec: Pipeline) -> str:
 def _sizes(spec: Pipeline) -> str:
     if spec.adapts_max_records:
         return "transaction and slice sizes are derived from the backlog"
-    slices = "slice sizes are derived from the backlog" if spec.adapts_sizes else f"{spec.slice_records:,} a slice"
-    return f"at most {counted(spec.max_records, 'record')} a transaction, {slices}"
+    slices = "slice sizes are derived from the backlog" if spec.adapts_sizes else f"{spec.slice_records:,} per slice"
+    return f"at most {counted(spec.max_records, 'record')} per transaction, {slices}"
 
 
 def _transform(spec: Pipeline) -> list[str]:
     """How records become rows, in Markdown."""
     match spec.transform:
         case None:
-            return ["Each sink takes the columns of its own names."]
+            return ["There is no transform, so columns are matched by name."]
         case str():
             return [f"The transform is `{spec.transform}`."]
         case Sql():
             lines: list[str] = []
             for name, statement in spec.transform.statements.items():
-                lines += [*([""] if lines else []), f"What `{name}` is given:", "", "```sql", statement.strip(), "```"]
+                lines += [*([""] if lines else []), f"Query for `{name}`:", "", "```sql", statement.strip(), "```"]
             return lines
 
 

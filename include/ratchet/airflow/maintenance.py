@@ -40,19 +40,18 @@ LOCK_SECONDS = 5.0
 """So long a pipeline's upkeep waits for a lock: whoever has it for longer is at work, and others wait behind."""
 
 DESCRIPTION = """
-Every minute, for each pipeline:
+Every minute, for each pipeline, this DAG:
 
-- epochs that are past their deadline are aborted, and claims of lost runs are ended;
-- stages of finished transactions are discarded, deltas older than `keep_deltas` are compacted, and rows that are older
-  than their sink keeps them are deleted;
-- the consumer group `ratchet-NAME` is set to where the ledger stands, for monitoring tools;
-- a compacted topic is looked at, by which is told until when its deletions can be read;
-- a run is started if work lies abandoned, if records are due that a schedule or a person has asked for and no run is
-  active, or if a revision is asked for.
+- aborts attempts that have timed out, and frees the transactions of runs that are no longer active;
+- removes the staged data of finished transactions, compacts deltas older than `keep_deltas`, and deletes rows past
+  their sink's retention;
+- copies the committed offsets to the consumer group `ratchet-NAME` for monitoring tools;
+- checks how long the tombstones of a compacted topic remain readable;
+- starts a run for an abandoned transaction, a queued replay, or a backlog that no active run is loading.
 
-A task works through up to 500 pipelines; what it has done for one is in its log with that one's name. What fails for
-one holds up no other, and the task fails in the end and names it. Nothing is lost while it is paused: runs do the same
-for themselves, only later.
+Each task handles up to 500 pipelines, and labels its log lines with the pipeline's name. If one pipeline fails, the
+task continues with the others, and then fails with a list of the errors. Pausing this DAG delays recovery and cleanup,
+but loses no data.
 """
 
 
@@ -62,7 +61,7 @@ def maintenance_dag(pipelines: int | Iterable[Pipeline], dag_id: str = "maintena
         pipelines = len(list(pipelines))
     with DAG(
         dag_id,
-        description="Keeps every pipeline's line going and clean",
+        description="Recovers unfinished work and cleans up for all ratchet pipelines",
         schedule="* * * * *",
         start_date=START,
         catchup=False,
@@ -96,19 +95,19 @@ class UpkeepOperator(BaseOperator):
         quiet_clients()
         specs, faults = read_specs()
         for fault in faults:
-            get_logger().warning(f"no upkeep for a spec that cannot be read: {fault}")
+            get_logger().warning(f"Skipping an invalid spec: {fault}")
         mine = sorted(specs.values(), key=lambda spec: spec.name)[self.part :: self.parts]
         upkeep = Pass(context)
         for connection, of in groupby(sorted(mine, key=lambda spec: spec.ledger), key=lambda spec: spec.ledger):
             upkeep.run(connection, list(of))
         get_logger().info(
-            f"looked at {counted(len(mine), 'pipeline')}: {upkeep.needy} needed something, "
+            f"Checked {counted(len(mine), 'pipeline')}: {upkeep.needy} needed maintenance, "
             f"{counted(upkeep.started, 'run')} started"
         )
         if upkeep.failed:
             said = "; ".join(f"{name}: {why.removeprefix(f'{name}: ')}" for name, why in sorted(upkeep.failed.items()))
             of = counted(len(mine), "pipeline")
-            raise AirflowFailException(f"the upkeep of {len(upkeep.failed)} of {of} failed: {said}")
+            raise AirflowFailException(f"Maintenance failed for {len(upkeep.failed)} of {of}: {said}")
 
 
 class Pass:
@@ -174,7 +173,7 @@ class Pass:
         from ratchet.protocol.halt_report import why_halted
 
         if monotonic() > self._until:
-            get_logger().info("the time is over; the next minute goes on")
+            get_logger().info("Time limit reached; leaving this pipeline to the next maintenance run.")
             return
         for line in upkeep(ledger, spec, self._is_active, connections.opener(spec)):
             get_logger().info(line)
@@ -223,11 +222,15 @@ class Pass:
             silent = 0
             for spec, step in steps:
                 if monotonic() > self._until:
-                    get_logger().info("the time is over; the next minute asks Kafka again")
+                    get_logger().info(
+                        "Time limit reached; leaving the remaining Kafka checks to the next maintenance run."
+                    )
                     return
                 with self._for(spec):
                     if silent >= SILENT:
-                        raise BrokerUnreachable(f"{spec.name}: Kafka did not answer for {silent} others; not asked")
+                        raise BrokerUnreachable(
+                            f"{spec.name}: skipped because Kafka was unreachable for {silent} other pipelines"
+                        )
                     try:
                         step()
                     except BrokerUnreachable:
@@ -281,19 +284,19 @@ class Pass:
         why, is_replay = wanted.message, isinstance(wanted, AskedRevision)
         # Other runs prefer new records to the replay queue.
         if not is_replay and begins_to_come(spec.name, soon=True):
-            get_logger().info(f"no run is due, as one is about to begin: {why}")
+            get_logger().info(f"Not starting a run because one is about to begin: {why}")
             return
         by = run_of(self._context)
         if begins_to_come(spec.name):
             if is_paused(spec.name):
-                get_logger().info(f"no run is due, as one is there and its DAG is paused: {why}")
+                get_logger().info(f"Not starting a run because the DAG is paused and already has one waiting: {why}")
                 return
             # One that is queued may be for tomorrow. By an id of its own, since more would only pile up behind it.
             by = Run(spec.name, "instead of others" if isinstance(wanted, WaitingRecords) else repr(wanted))
         prefix = REPLAY if is_replay else "maintenance"
         # A run with the common id may have ended without doing the work.
         for run_id in dict.fromkeys(run_id_for(prefix, turn, each) for each in (by, run_of(self._context))):
-            get_logger().info(f"starts run {run_id}: {why}")
+            get_logger().info(f"Starting run {run_id}: {why}")
             if start_run(spec.name, run_id, why) or not has_ended(self._ti, spec.name, run_id):
                 break
         self.started += 1
@@ -326,7 +329,7 @@ class Pass:
 
     def _fail(self, spec: Pipeline, error: Exception) -> None:
         if isinstance(error, Locked):
-            get_logger().info("somebody is at work on this line and has it locked; the next minute goes on")
+            get_logger().info("Another session has locked the pipeline; the next maintenance run will retry.")
         elif isinstance(error, RatchetError):
             get_logger().error(f"{error}")
             self.failed.setdefault(spec.name, f"{error}")
@@ -345,5 +348,5 @@ def _unless_told_apart(ask: Callable[[], dict[str, T]]) -> dict[str, T]:
     try:
         return ask()
     except RatchetError as error:
-        get_logger().info(f"asked for each by itself: {error}")
+        get_logger().info(f"The combined Kafka request failed, checking each pipeline separately: {error}")
         return {}

@@ -41,7 +41,7 @@ def activity(task_instance: Any) -> IsActive:
         except AirflowRuntimeError as error:
             if _says_deleted(error):
                 return False
-            get_logger().warning(f"run {run_id} counts as active: Airflow does not say what became of it")
+            get_logger().warning(f"Could not get the state of run {run_id} from Airflow; assuming that it is active.")
             return True
         return str(getattr(state, "value", state)) not in _INACTIVE
 

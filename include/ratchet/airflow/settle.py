@@ -42,7 +42,13 @@ class SettleOperator(PipelineOperator):
                 request = request_of(context, ledger, spec)
                 if request and request.serial:
                     ended = states.get("commit")
-                    conclude(context, ledger, spec, request, None if ended == "success" else f"commit ended as {ended}")
+                    conclude(
+                        context,
+                        ledger,
+                        spec,
+                        request,
+                        None if ended == "success" else f"the commit task's state is {ended}",
+                    )
                     return
                 claim = claims.claim_of(ledger, run)
                 with ledger.begin() as conn:
@@ -63,7 +69,7 @@ class SettleOperator(PipelineOperator):
                     if reason is None:
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:
-                how = "after its commit" if row.state == State.COMMITTED else "without its commit"
+                how = "after committing" if row.state == State.COMMITTED else "without committing"
                 raise AirflowFailException(f"the run ended {how}; {said}")
 
 
@@ -75,8 +81,8 @@ def _reason(states: dict[str, Any], row: Transaction, error: str | None) -> str 
     if row.state in (State.COMMITTED, State.VOIDED) and states.get("commit") == "success":
         return None
     failed = sorted(re.sub(r"_(\d+)$", r"[\1]", task) for task, state in states.items() if state == "failed")
-    said = f"failed: {', '.join(failed)}" if failed else f"commit ended as {states.get('commit')}"
+    said = f"failed tasks: {', '.join(failed)}" if failed else f"the commit task's state is {states.get('commit')}"
     why = row.reason if row.state == State.ABORTED else error
     if row.state == State.COMMITTED:
-        why = "it is committed, and nothing has to be cleared: what a destination lacks the maintenance sends"
+        why = "the transaction is committed, so do not clear the run; the maintenance DAG retries pending deliveries"
     return f"{said}: {why}" if why else said

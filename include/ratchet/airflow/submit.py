@@ -89,7 +89,7 @@ class SubmitJob:
                 unguarded(self._operator, self._context)
             except Exception as error:
                 raise self._reason() or _final(error) or error from error
-        return f"{token}: the submitted driver has voted"
+        return f"{token}: the submitted Spark job has finished"
 
     def stop(self) -> None:
         if self._operator is not None:
@@ -132,9 +132,12 @@ class SubmitJob:
             row = read_transaction(conn, token.pipeline, token.txid, token.revision)
         where = f"{token.pipeline}: {token}"
         if row.epoch != token.epoch:
-            return Fenced(f"{where}: epoch {row.epoch} has begun; this try of epoch {token.epoch} counts for nothing")
+            return Fenced(
+                f"{where}: the transaction was restarted (epoch {row.epoch}), so this attempt from epoch "
+                f"{token.epoch} is discarded"
+            )
         if row.state == State.ABORTED:
-            return Refused(f"{where} is aborted: {clause(row.reason)}; the next run tries it again in a new epoch")
+            return Refused(f"{where} is aborted: {clause(row.reason)}; the next run retries it")
         return None
 
 
@@ -142,7 +145,7 @@ def _final(error: Exception) -> TransformError | None:
     """What the driver's exit status says; only a driver that is our child's child has one."""
     if f"Error code is: {FAILED_FOR_GOOD}." not in str(error):
         return None
-    return TransformError("the submitted driver failed for good; its last lines, above, say why")
+    return TransformError("the Spark job failed with an error that a retry cannot fix. See the driver's output above.")
 
 
 @contextmanager
