@@ -116,8 +116,8 @@ def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:
             if "INVALID_HANDLE" not in str(error):
                 break
     raise EngineUnreachable(
-        f"{pipeline}: no session of Spark Connect at {url.partition(';')[0]}: {failure.said(gone)}; "
-        "check that the server runs, and takes the connection's password for its token"
+        f"{pipeline}: could not open a Spark Connect session at {url.partition(';')[0]}: {failure.said(gone)}; "
+        "check that the server is running, and that the connection's password is its token"
     ) from gone
 
 
@@ -161,4 +161,6 @@ def driver_session(name: str, *, quiet: bool = False) -> SparkSession:
     except (Py4JError, PySparkException) as error:
         # The master has said nothing for a minute, mostly.
         why = " ".join(failure.said(error).partition("\n\n")[0].split())
-        raise EngineUnreachable(f"{name}: no session of Spark: {why}; check that the master runs") from error
+        raise EngineUnreachable(
+            f"{name}: could not start a Spark session: {why}; check that the master is running"
+        ) from error

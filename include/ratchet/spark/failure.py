@@ -107,11 +107,10 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
             if is_of_the_engine(error):
                 if silent:
                     raise BrokerUnreachable(
-                        f"{where}: {silent}; Spark said: {told}; nothing was voted, the slice is tried again"
+                        f"{where}: {silent}; Spark reported: {told}; the slice will be retried"
                     ) from error
                 raise EngineLost(
-                    f"{where}: Spark, one of its workers or the connection to it went away: {told}; nothing was "
-                    "voted, the slice is tried again"
+                    f"{where}: lost the Spark server, an executor or the connection: {told}; the slice will be retried"
                 ) from error
             why = f"{transform} raised {told}" if _is_of_python(error, package) else f"the job failed: {told}"
         else:
@@ -124,7 +123,7 @@ def _noted(wrong: TransformError, error: Exception, package: str, private: bool)
     """The error with a note of the lines that led to it, which is for logs: a message names the innermost alone."""
     lines = listed(_all_frames(error, private), package)
     if lines:
-        wrong.add_note(f"in your code, the innermost last:\n{lines}")
+        wrong.add_note(f"Traceback of your code (most recent call last):\n{lines}")
     return wrong
 
 

@@ -283,13 +283,13 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
         absent = sorted({*names} - client.ids(names).keys())
         if not absent:
             raise
-        said = f"there is no {titled(absent)} in Kafka any more, and the planned records are gone"
+        said = f"Kafka no longer has {titled(absent)}, so the planned records are gone"
         raise UnknownTopic(f"{where}: {said}") from None
     for name in names:
         now, planned = offsets.topics.ids[name], work.topics.ids[name]
         if now != planned:
             raise TopicChanged(
-                f"{where}: topic {name} has id {now}, the plan is of {planned}: it was deleted and made again, and the "
+                f"{where}: topic {name} has id {now}, expected {planned}: it was deleted and recreated, and the "
                 "planned records are gone"
             )
     for r in work.ranges:
@@ -297,21 +297,21 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
         if len(r) and (beginning is None or beginning > r.from_offset):
             gone = f"{r.where}[{r.from_offset},{min(beginning or r.until_offset, r.until_offset)})"
             raise RecordsLost(
-                f"{where}: retention has deleted {gone}, which were planned and not yet committed; nothing was voted; "
-                "lengthen the topic's retention.ms"
+                f"{where}: retention has deleted {gone}, which were planned and not yet committed. Increase the "
+                "topic's retention.ms to prevent further losses."
             )
         # Spark would wait for two minutes for what is not there, and read what has come in its place.
         same = offsets.same(r.partition, r.until_offset)
         if len(r) and same < r.until_offset:
             raise RecordsLost(
-                f"{where}: {r.where} was cut at offset {same}, and [{max(same, r.from_offset)},"
-                f"{r.until_offset}) was planned, as by an unclean change of leader or a restored disk; nothing was "
-                f"voted; `ratchet accept-loss {spec.name} --reason …` goes on with what the log has now"
+                f"{where}: {r.where} was truncated at offset {same}, for example by an unclean leader election or a "
+                f"disk restore, so the planned offsets [{max(same, r.from_offset)},{r.until_offset}) are gone. Run "
+                f"`ratchet accept-loss {spec.name} --reason …` to continue with the remaining records."
             )
         if len(r) and offsets.stable[r.partition] < r.until_offset:
             raise IncompleteRead(
-                f"{where}: {r.where} is decided up to offset {offsets.stable[r.partition]} only, and "
-                f"{r} was planned; nothing was voted, the slice is tried again"
+                f"{where}: the last stable offset of {r.where} is {offsets.stable[r.partition]}, before the end of "
+                f"the planned range {r}; the slice will be retried"
             )
     return offsets.kept_tombstones
 
@@ -329,12 +329,12 @@ def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka, serve
         if position < r.until_offset:
             rest = OffsetRange(r.topic, r.partition, position, r.until_offset)
             if work.releases is not None:
-                raise IncompleteRead(f"{_where(spec, work)}: the job stopped before {rest}; the slice is tried again")
+                raise IncompleteRead(f"{_where(spec, work)}: the job stopped before {rest}; the slice will be retried")
             left = client.committed_records_between(rest)
             if left:
                 raise IncompleteRead(
                     f"{_where(spec, work)}: the job stopped before {rest}, which holds {left:,} committed records; "
-                    "nothing was voted, the slice is tried again"
+                    "the slice will be retried"
                 )
         until[r.partition] = r.until_offset
     return until

@@ -41,7 +41,7 @@ class Point:
 HEAD = Metric("ratchet.head", "{transaction}", "Txid of the latest transaction visible to readers")
 LAST = Metric("ratchet.last", "{transaction}", "Txid of the latest planned transaction")
 IN_FLIGHT = Metric(
-    "ratchet.in_flight", "{transaction}", "Unfinished transactions and revisions in this state", (PIPELINE, STATE)
+    "ratchet.in_flight", "{transaction}", "Unfinished transactions and replays in this state", (PIPELINE, STATE)
 )
 HALTED = Metric("ratchet.halted", "{line}", "1 if the pipeline is halted, otherwise 0")
 PAUSED = Metric("ratchet.paused", "s", "Time since an operator paused the pipeline; 0 if not paused")
@@ -53,7 +53,7 @@ OLDEST = Metric(
 )
 COMMITTED = Metric("ratchet.since_commit", "s", "Time since the last commit; absent before the first")
 MAINTAINED = Metric("ratchet.since_maintenance", "s", "Time since maintenance last ran; absent if it never has")
-REPLAYS = Metric("ratchet.replays_waiting", "{revision}", "Requested revisions that have not started")
+REPLAYS = Metric("ratchet.replays_waiting", "{revision}", "Requested replays that have not started")
 GIVEN_UP = Metric(
     "ratchet.replays_given_up",
     "{revision}",
