@@ -70,6 +70,8 @@ class BeginOperator(PipelineOperator):
                 with about(begun.claim if isinstance(begun, Begun) else spec.name):
                     if isinstance(begun, Begun | Skipped):
                         log.info(begun.message)
+                    for part in begun.slices if isinstance(begun, Begun) else ():
+                        log.info(f"Offsets of slice {part.number}: {', '.join(map(str, part.ranges)) or 'none'}")
                     if not isinstance(begun, Skipped):
                         row_limits.refresh(ledger, spec, partial(connections.connection_of, spec))
                 # Also where it is skipped: others have left it to this run.

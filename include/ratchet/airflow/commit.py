@@ -3,15 +3,22 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from time import monotonic
+from typing import TYPE_CHECKING, Any
 
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.outlets import alias_of, tell
+from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import run_of, working_on
 from ratchet.errors import Fenced
+from ratchet.ledger.work import counted, name_of
 from ratchet.logs import about, get_logger
+from ratchet.spec.pipeline import DEAD_LETTERS
+
+if TYPE_CHECKING:
+    from ratchet.operate.effects import Effect
 
 
 class CommitOperator(PipelineOperator):
@@ -48,7 +55,8 @@ class CommitOperator(PipelineOperator):
                     announce(context, ledger, spec, request)
                     return
                 claim = claims.claim_of(ledger, run_of(context))
-                with about(claim):
+                with about(claim), log_progress(f"committing and delivering {claim}"):
+                    started = monotonic()
                     outcome = commit(ledger, spec, claim, connections.opener(spec), partial(offsets_of, spec, None))
                     get_logger().info(outcome.message)
                     if isinstance(outcome, Waits) and not held:
@@ -59,8 +67,15 @@ class CommitOperator(PipelineOperator):
                     if isinstance(outcome, Committed):
                         # Which others a try before this one took along, nobody knows any more.
                         besides = spec.max_in_flight if context["ti"].try_number > 1 else 0
-                        tell(context, spec, effects_of(ledger, claim, outcome.txids, besides))
+                        effects = effects_of(ledger, claim, outcome.txids, besides)
+                        for effect in effects.transactions:
+                            if effect.txid in (claim.txid, *outcome.txids):
+                                get_logger().info(_row_counts(effect))
+                        if outcome.txids:
+                            get_logger().info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
+                        tell(context, spec, effects)
             if isinstance(outcome, Waits):
+                get_logger().info("This task is deferred, and resumes automatically when the transaction can commit.")
                 trigger = TurnTrigger(
                     connection=spec.ledger,
                     pipeline=claim.pipeline,
@@ -71,3 +86,12 @@ class CommitOperator(PipelineOperator):
                     lease_seconds=spec.lease_seconds,
                 )
                 self.defer(trigger=trigger, method_name="resume")
+
+
+def _row_counts(effect: Effect) -> str:
+    counts = [
+        f"{counted(rows, 'row')} for {sink}" for sink, rows in sorted(effect.rows.items()) if sink != DEAD_LETTERS
+    ]
+    if DEAD_LETTERS in effect.rows:
+        counts.append(counted(effect.rows[DEAD_LETTERS], "dead letter"))
+    return f"{name_of(effect.txid, effect.revision)}: {', '.join(counts)}"

@@ -6,6 +6,7 @@ import threading
 from functools import partial
 from typing import Any
 
+from ratchet.airflow.progress import report_spark_tasks
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork
 from ratchet.logs import get_logger
@@ -36,6 +37,7 @@ class ConnectJob:
         with recorded, session_for(self._spec, self._url) as session:
             session.addTag(self.tag)
             self._session = session
+            self._session.registerProgressHandler(report_spark_tasks)
             try:
                 run = partial(run_slice, session, self._spec, self._work, self._ledger.url, self._servers)
                 return str(process_slice(self._ledger, self._spec, self._work, run))

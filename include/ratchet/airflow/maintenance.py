@@ -15,6 +15,7 @@ from airflow.sdk import DAG, BaseOperator
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow import connections, halted
+from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import START, activity, has_ended, run_of, withheld
 from ratchet.airflow.run_launcher import REPLAY, begins_to_come, is_paused, run_id_for, start_run
 from ratchet.errors import BrokerUnreachable, GroupHasMembers, Locked, NotGranted, RatchetError, UnknownTopic
@@ -99,7 +100,8 @@ class UpkeepOperator(BaseOperator):
         mine = sorted(specs.values(), key=lambda spec: spec.name)[self.part :: self.parts]
         upkeep = Pass(context)
         for connection, of in groupby(sorted(mine, key=lambda spec: spec.ledger), key=lambda spec: spec.ledger):
-            upkeep.run(connection, list(of))
+            with log_progress("checking pipelines"):
+                upkeep.run(connection, list(of))
         get_logger().info(
             f"Checked {counted(len(mine), 'pipeline')}: {upkeep.needy} needed maintenance, "
             f"{counted(upkeep.started, 'run')} started"
@@ -311,7 +313,7 @@ class Pass:
     @contextmanager
     def _for(self, spec: Pipeline) -> Iterator[None]:
         """What is done for one pipeline: its lines name it, and an error ends this alone."""
-        with about(spec.name):
+        with about(spec.name), log_progress(f"maintaining pipeline {spec.name}"):
             try:
                 with withheld(spec):
                     yield

@@ -11,7 +11,9 @@ from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.connections import SparkTarget
 from ratchet.airflow.operator import PipelineOperator
+from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import run_of, working_on
+from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger
 from ratchet.spec.pipeline import Pipeline
 
@@ -60,7 +62,7 @@ class ProcessOperator(PipelineOperator):
                 with about(claim):
                     if self.item.get("starts_run"):
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
-                    process(claim, self.item["slice"], self.item["name"])
+                    process(claim, self.item["slice"])
 
     def _process(
         self,
@@ -71,7 +73,6 @@ class ProcessOperator(PipelineOperator):
         servers: Servers,
         claim: Claim,
         number: int,
-        name: str,
     ) -> None:
         from ratchet.airflow.attend import attend
         from ratchet.protocol import votes
@@ -84,10 +85,11 @@ class ProcessOperator(PipelineOperator):
         if isinstance(work, NothingToDo):
             log.info(work.message)
             return
-        with about(work.token):
+        with about(work.token), log_progress(f"processing {work.token}"):
+            attempt = f" (attempt {work.token.try_number})" if work.token.try_number > 1 else ""
             log.info(
-                f"{claim}, slice {name}: try {work.token.try_number}, "
-                f"{sum(map(len, work.ranges)):,} offsets, on {target.connection}"
+                f"{work.token}: processing {counted(sum(map(len, work.ranges)), 'offset')} on Spark connection "
+                f"{target.connection}{attempt}: {', '.join(map(str, work.ranges))}"
             )
             self._job = prepare(target, spec, work, ledger, servers, context)
             try:

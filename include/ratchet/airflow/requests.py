@@ -1,4 +1,4 @@
-"""What the process, commit and settle tasks do in a run that has a request."""
+"""The process, commit and settle tasks of a run that has a backfill or replay request."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.outlets import tell
+from ratchet.airflow.progress import log_progress, set_detail
 from ratchet.airflow.run import run_of, summarize, withheld
 from ratchet.airflow.run_launcher import waiting_slices
 from ratchet.airflow.trigger import ClaimTrigger
@@ -39,7 +40,7 @@ def request_of(context: Any, ledger: Ledger, spec: Pipeline) -> Request | None:
 
 
 def work(
-    context: Any, ledger: Ledger, spec: Pipeline, process_slice: Callable[[Claim, int, str], None]
+    context: Any, ledger: Ledger, spec: Pipeline, process_slice: Callable[[Claim, int], None]
 ) -> ClaimTrigger | None:
     """Do as much of the request as possible, and return the trigger to defer on if another run holds the rest."""
     from ratchet.source.kafka import Kafka
@@ -50,9 +51,11 @@ def work(
         with about(begun.claim):
             log.info(begun.message)
             for part in begun.slices:
-                process_slice(begun.claim, part.number, part.name)
+                process_slice(begun.claim, part.number)
+        set_detail(f"committing and delivering {begun.claim}")
 
     def share_slot() -> None:
+        set_detail(None)
         if monotonic() - started > SLOT_SECONDS and waiting_slices(spec.name):
             log.info("Other tasks are waiting for a worker slot, so this task continues after them.")
             # There is no transaction 0, so the trigger fires at once.
@@ -84,12 +87,14 @@ def work(
 
 def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> None:
     """Finish the deliveries, and update the sinks' assets with the run's commits."""
-    for line in follow(ledger, spec, connections.opener(spec)):
+    with log_progress("delivering to destinations"):
+        deliveries = follow(ledger, spec, connections.opener(spec))
+    for line in deliveries:
         get_logger().info(line)
     with ledger.begin() as conn:
         commits = own_commits(conn, request)
     get_logger().info(f"Commits by this run: {len(commits):,}.")
-    # A group commit may have included the transactions behind each load.
+    # A group commit may have included the transactions after each load.
     commits += [(txid + n, 0) for txid, revision in commits if not revision for n in range(1, spec.max_in_flight)]
     if commits:
         tell(context, spec, effects_of_commits(ledger, spec.name, commits))
