@@ -1,4 +1,4 @@
-"""What a spec passes to its DAG, with what it names imported and held against what Airflow takes."""
+"""Builds DAG and task arguments from a spec, importing and validating the callbacks that it names."""
 
 from __future__ import annotations
 
@@ -13,26 +13,26 @@ from ratchet.spec.reference import load
 
 
 def of_dag(spec: Pipeline) -> dict[str, Any]:
-    """Arguments of the DAG, without `default_args`; SpecError where one cannot be imported, or is not what it must."""
-    given = {name: value for name, value in spec.airflow.given.items() if name != "default_args"}
-    return {name: _loaded(value, name, f"airflow.{name}") for name, value in given.items()}
+    """Return the DAG's arguments except `default_args`. Raises SpecError for an invalid reference."""
+    arguments = {name: value for name, value in spec.airflow.given.items() if name != "default_args"}
+    return {name: _resolve(value, name, f"airflow.{name}") for name, value in arguments.items()}
 
 
 def of_tasks(spec: Pipeline) -> dict[str, Any]:
-    """Arguments of every task; SpecError likewise."""
+    """Return the arguments common to all tasks. Raises SpecError for an invalid reference."""
     args = spec.airflow.default_args
     return {
         "owner": args.owner,
         "retries": args.retries,
         "retry_delay": args.retry_delay,
-        # Where slots are short, what is prepared is committed before anything else begins.
+        # When worker slots are scarce, prepared transactions commit before new ones begin.
         "weight_rule": "upstream",
-        **{name: _loaded(value, name, f"airflow.default_args.{name}") for name, value in args.given.items()},
+        **{name: _resolve(value, name, f"airflow.default_args.{name}") for name, value in args.given.items()},
     }
 
 
 def fault(spec: Pipeline) -> str | None:
-    """What is wrong with what the spec names for Airflow and for halts, in a line; None where all of it is there."""
+    """Return the first problem with the spec's Airflow arguments or `on_halt` callbacks, or None."""
     try:
         of_dag(spec)
         of_tasks(spec)
@@ -44,21 +44,21 @@ def fault(spec: Pipeline) -> str | None:
 
 
 def called(reference: str, field: str) -> Callable[[Any], object]:
-    """What a reference in a field of a spec names, which can be called; SpecError if it cannot."""
-    found = load(reference, field)
-    if not callable(found):
-        raise SpecError(f"Pipeline.{field}: {reference!r} is a {type(found).__name__}, which cannot be called")
-    return found
+    """Import the callable that a spec field refers to. Raises SpecError if it is missing or not callable."""
+    loaded = load(reference, field)
+    if not callable(loaded):
+        raise SpecError(f"Pipeline.{field}: {reference!r} is a {type(loaded).__name__}, which cannot be called")
+    return loaded
 
 
-def _loaded(value: Any, name: str, field: str) -> Any:
+def _resolve(value: Any, name: str, field: str) -> Any:
     if name == "deadline":
-        return [_deadline(reference, field) for reference in value]
+        return [_load_deadline(reference, field) for reference in value]
     return [called(reference, field) for reference in value] if name.endswith("_callback") else value
 
 
-def _deadline(reference: str, field: str) -> DeadlineAlert:
-    found = load(reference, field)
-    if not isinstance(found, DeadlineAlert):
-        raise SpecError(f"Pipeline.{field}: {reference!r} is a {type(found).__name__}, not a DeadlineAlert")
-    return found
+def _load_deadline(reference: str, field: str) -> DeadlineAlert:
+    loaded = load(reference, field)
+    if not isinstance(loaded, DeadlineAlert):
+        raise SpecError(f"Pipeline.{field}: {reference!r} is a {type(loaded).__name__}, not a DeadlineAlert")
+    return loaded

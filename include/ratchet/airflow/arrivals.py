@@ -1,4 +1,4 @@
-"""Runs that records start: the asset that stands for a pipeline's arrivals, and the trigger that watches for them."""
+"""Event-driven scheduling: an asset for a pipeline's new records, and the trigger that updates it."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ from ratchet.spec.subscription import Subscription
 
 
 class ArrivalsTrigger(BaseEventTrigger):
-    """Fires each time that the pipeline's records are a reason for a run, as its spec's `runs` says.
+    """Fires whenever the pending records meet the thresholds in the spec's `runs`.
 
-    The event is `{"why": a line}`. The arguments hold no secret: Kafka and the ledger are named by their Airflow
-    connections. They hold what is needed of the spec, since a triggerer lives longer than a spec.
+    The event is `{"why": message}`. Kafka and the ledger are given as connection ids, so the arguments hold no secrets.
+    They include the spec's settings, because a triggerer outlives changes to the spec.
     """
 
     def __init__(
@@ -55,12 +55,12 @@ class ArrivalsTrigger(BaseEventTrigger):
         return f"{type(self).__module__}.{type(self).__qualname__}", arguments
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
-        async for why in topic_watcher.watch(self.kafka, self.ledger, self.arriving):
-            yield TriggerEvent({"why": why})
+        async for reason in topic_watcher.watch(self.kafka, self.ledger, self.arriving):
+            yield TriggerEvent({"why": reason})
 
 
 def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:
-    """The asset that is updated when records are a reason for a run of the pipeline."""
+    """Return the asset that is updated when new records should start a run."""
     trigger = ArrivalsTrigger(
         kafka=spec.kafka,
         ledger=spec.ledger,

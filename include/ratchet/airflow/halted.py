@@ -1,4 +1,4 @@
-"""Calls what a spec names in `on_halt`: functions, and notifiers of Airflow's own kind."""
+"""Calls the functions and Airflow notifiers in a spec's `on_halt`."""
 
 from __future__ import annotations
 
@@ -18,47 +18,47 @@ if TYPE_CHECKING:
     from ratchet.spec.pipeline import Pipeline
 
 LONGEST_SECONDS = 30
-"""Who has not returned by then was not told; the task that calls goes on."""
+"""A callback that takes longer counts as failed, and the task continues."""
 
 
-def tell(ledger: Ledger, spec: Pipeline, who: str) -> None:
-    """Tell those whom the spec names of the halt of its line, if it is halted and they have not been; never raises."""
+def tell(ledger: Ledger, spec: Pipeline, actor: str) -> None:
+    """If the pipeline is halted, call the callbacks that have not been notified yet. Never raises."""
     if not spec.on_halt:
         return
     from ratchet.protocol import notices
 
     try:
-        for notice in notices.tell(ledger, spec, who, lambda name, halt: _told(spec, name, halt)):
+        for notice in notices.tell(ledger, spec, actor, lambda name, halt: _call_with_timeout(spec, name, halt)):
             log = get_logger()
             (log.info if notice.error is None else log.error)(str(notice))
     except Exception as error:
-        # What a task is there for is done, and maintenance tells what is left to be told.
-        said = named(error) if spec.private else f"{type(error).__name__}: {error}"
-        get_logger().error(f"the halt notification may not have been sent: {said}")
+        # The task's own work is done, and the maintenance DAG sends the remaining notifications.
+        message = named(error) if spec.private else f"{type(error).__name__}: {error}"
+        get_logger().error(f"the halt notification may not have been sent: {message}")
 
 
-def _told(spec: Pipeline, name: str, halt: Halt) -> str | None:
-    """Call what is named so, for so long at most; what went wrong, in a line."""
-    went_wrong = [f"timed out after {LONGEST_SECONDS} s"]
+def _call_with_timeout(spec: Pipeline, name: str, halt: Halt) -> str | None:
+    """Run a callback, and return its error message or None."""
+    errors = [f"timed out after {LONGEST_SECONDS} s"]
 
     def work() -> None:
         try:
             _call(name, halt)
-            went_wrong.clear()
+            errors.clear()
         except Exception as error:
-            went_wrong[:] = [named(error) if spec.private else " ".join(f"{type(error).__name__}: {error}".split())]
+            errors[:] = [named(error) if spec.private else " ".join(f"{type(error).__name__}: {error}".split())]
 
-    # A daemon: a task ends though what it has called does not.
+    # A daemon thread lets the task exit even if the callback hangs.
     thread = threading.Thread(target=work, name=f"on_halt {name}", daemon=True)
     thread.start()
     thread.join(LONGEST_SECONDS)
-    return next(iter(list(went_wrong)), None)
+    return next(iter(list(errors)), None)
 
 
 def _call(name: str, halt: Halt) -> None:
-    found = called(name, "on_halt")
-    if isinstance(found, BaseNotifier):
+    callback = called(name, "on_halt")
+    if isinstance(callback, BaseNotifier):
         # It renders its templates in place.
-        copy.copy(found)({"halt": halt})
+        copy.copy(callback)({"halt": halt})
     else:
-        found(halt)
+        callback(halt)

@@ -1,4 +1,4 @@
-"""What other DAGs are told of commits: an asset for each sink, updated with the transactions that are committed."""
+"""One Airflow asset per sink, through which other DAGs learn of commits."""
 
 from __future__ import annotations
 
@@ -14,29 +14,29 @@ GROUP = "ratchet"
 
 
 def alias_of(pipeline: str) -> AssetAlias:
-    """All sinks of a pipeline, as the commit task names them before it knows whether it has anything to tell."""
+    """Return the commit task's outlet. It is an alias because the task may have no asset to update."""
     return AssetAlias(f"x-ratchet://{pipeline}/sinks", group=GROUP)
 
 
 def asset_of(pipeline: str, sink: str) -> Asset:
-    """A sink, named as the spec names it."""
+    """Return the asset of a sink."""
     return Asset(f"x-ratchet://{pipeline}/sinks/{sink}", group=GROUP)
 
 
 def tell(context: Any, spec: Pipeline, effects: Effects) -> None:
-    """Have Airflow update the asset of each sink when this task has succeeded, if anything is committed.
+    """Add an asset event for each sink with commits. Airflow publishes the events if the task succeeds.
 
-    All in one update: of several at once Airflow gives the first alone to the run that it starts.
+    One event lists all transactions, because a triggered run receives only the first of simultaneous events.
     """
     events = context["outlet_events"][alias_of(spec.name)]
     for sink in spec.sinks:
-        # One that came into the spec after a commit has nothing of it.
-        told = [effect for effect in effects.transactions if sink.name in effect.rows]
-        if told:
-            events.add(asset_of(spec.name, sink.name), _extra(effects, sink.name, told))
+        # A sink that was added after a commit has no rows from it.
+        commits = [effect for effect in effects.transactions if sink.name in effect.rows]
+        if commits:
+            events.add(asset_of(spec.name, sink.name), _extra(effects, sink.name, commits))
 
 
-def _extra(effects: Effects, sink: str, told: list[Effect]) -> dict[str, Any]:
+def _extra(effects: Effects, sink: str, commits: list[Effect]) -> dict[str, Any]:
     return {
         "pipeline": effects.pipeline,
         "sink": sink,
@@ -51,7 +51,7 @@ def _extra(effects: Effects, sink: str, told: list[Effect]) -> dict[str, Any]:
                 "rows": effect.rows[sink],
                 "committed_at": effect.committed_at.isoformat(),
             }
-            for effect in told
+            for effect in commits
         ],
         "watermark": dict(effects.watermark),
     }

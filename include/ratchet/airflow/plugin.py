@@ -1,7 +1,7 @@
-"""Mounts the Transactions page in Airflow's API server, and shows it in Airflow's UI.
+"""Mounts the Transactions page in Airflow's API server, and links it from Airflow's UI.
 
-Airflow loads plugins in each of its processes; only the one that is asked for the page loads what answers.
-Those that fork tasks or DAG parsers preload libraries for them.
+Every Airflow process loads plugins, so the web application is imported only on its first request. Processes that fork
+tasks or DAG parsers preload libraries for them.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ preload()
 
 
 async def page(scope: Any, receive: Any, send: Any) -> None:
-    """The application, loaded by its first request, while the server answers others."""
-    loaded = await asyncio.to_thread(import_module, "ratchet.page.app")
-    await loaded.app(scope, receive, send)
+    """Serve a request. The import runs in a thread so that it does not block other requests."""
+    module = await asyncio.to_thread(import_module, "ratchet.page.app")
+    await module.app(scope, receive, send)
 
 
 class Transactions(AirflowPlugin):
     name = "ratchet"
     listeners = [notes]
     fastapi_apps = [{"app": page, "url_prefix": "/ratchet", "name": "ratchet"}]
-    # Where Airflow's UI shows it: beside the DAGs, at each DAG and at each run.
+    # The page appears in the navigation bar, and as a tab of each DAG and each run.
     external_views = [
         {"name": "Pipelines", "href": "/ratchet/", "url_route": "transactions", "destination": "nav"},
         {"name": "Transactions", "href": "/ratchet/#/{DAG_ID}", "url_route": "of_dag", "destination": "dag"},

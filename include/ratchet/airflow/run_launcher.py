@@ -1,4 +1,4 @@
-"""Runs that are started here: how they are, and what tells them from others."""
+"""Starts follow-up runs, and recognizes them by their ids."""
 
 from __future__ import annotations
 
@@ -15,30 +15,28 @@ REPLAY = "replay"
 """The id prefix of a run that is started for the replay queue."""
 SUMMARY = "ratchet_summary"
 """The XCom key of the text for a run's note."""
-_NOT_ENDED = [
+_UNFINISHED_STATES = [
     "null",
     *("scheduled", "queued", "running", "restarting", "deferred", "up_for_retry", "up_for_reschedule"),
 ]
-"""The states of a task that is still to decide; `null` is how Airflow's API writes that it has none yet."""
-_ABOUT_TO = ["scheduled", "queued", "running", "restarting"]
-"""Those of a task that decides within moments. The others may last: a run may be for tomorrow, or its DAG paused."""
+"""Airflow's API uses `null` for a task that has no state yet."""
+_IMMINENT_STATES = ["scheduled", "queued", "running", "restarting"]
+"""A task can stay in the other states for long, as when its run is for tomorrow or its DAG is paused."""
 
 
-def start_run(pipeline: str, run_id: str, why: str) -> bool:
-    """Have Airflow's supervisor start a run at once, with `why` as its note. Returns False if the id is taken."""
+def start_run(pipeline: str, run_id: str, note: str) -> bool:
+    """Start a run through Airflow's supervisor. Returns False if the id is taken."""
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import ErrorResponse, TriggerDagRun
 
-    # It answers with an error, and raises none, where the run is there already.
-    answer = task_runner.SUPERVISOR_COMMS.send(TriggerDagRun(dag_id=pipeline, run_id=run_id, note=why))
-    return not isinstance(answer, ErrorResponse)
+    # If the run exists, the supervisor returns an error instead of raising it.
+    response = task_runner.SUPERVISOR_COMMS.send(TriggerDagRun(dag_id=pipeline, run_id=run_id, note=note))
+    return not isinstance(response, ErrorResponse)
 
 
 def begins_to_come(pipeline: str, *, soon: bool = False) -> int:
-    """How many runs of the pipeline have a begin that has not ended: each may take what waits. With `soon`, only those
-    whose begin is about to decide.
-    """
-    return _count(pipeline, BEGIN, _ABOUT_TO if soon else _NOT_ENDED)
+    """Count the unfinished begin tasks, which may take pending work. With `soon`, count only the imminent ones."""
+    return _count(pipeline, BEGIN, _IMMINENT_STATES if soon else _UNFINISHED_STATES)
 
 
 def waiting_slices(pipeline: str) -> int:
@@ -50,10 +48,10 @@ def _count(pipeline: str, task_id: str, states: list[str]) -> int:
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import GetTICount, TICount
 
-    asked = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states)
-    answer = task_runner.SUPERVISOR_COMMS.send(asked)
-    # Of an answer that tells of nothing, a run too many is the harmless reading.
-    return answer.count if isinstance(answer, TICount) else 0
+    request = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states)
+    response = task_runner.SUPERVISOR_COMMS.send(request)
+    # After an unexpected response, 0 is safe: at worst it starts an unnecessary run.
+    return response.count if isinstance(response, TICount) else 0
 
 
 def is_paused(pipeline: str) -> bool:
@@ -61,21 +59,20 @@ def is_paused(pipeline: str) -> bool:
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import DagResult, GetDag
 
-    answer = task_runner.SUPERVISOR_COMMS.send(GetDag(dag_id=pipeline))
-    return isinstance(answer, DagResult) and answer.is_paused
+    response = task_runner.SUPERVISOR_COMMS.send(GetDag(dag_id=pipeline))
+    return isinstance(response, DagResult) and response.is_paused
 
 
-OWN = re.compile(r"(begin|process|settle|maintenance|replay)_\d+_[0-9a-f]{6}")
-"""The ids of runs that are started here."""
+_FOLLOW_UP_RUN_ID = re.compile(r"(begin|process|settle|maintenance|replay)_\d+_[0-9a-f]{6}")
 
 
 def drains(context: Any) -> bool:
-    """Whether the run was started here, and not by a schedule, an asset, a person or a DAG of theirs."""
+    """Whether ratchet started the run, rather than a schedule, an asset, a user or another DAG."""
     dag_run = context["dag_run"]
-    return dag_run.run_type == "operator_triggered" and OWN.fullmatch(dag_run.run_id) is not None
+    return dag_run.run_type == "operator_triggered" and _FOLLOW_UP_RUN_ID.fullmatch(dag_run.run_id) is not None
 
 
 def run_id_for(task_id: str, txid: int, run: Run) -> str:
-    """The id of the run that this task may start: `begin_12_5f0c21`."""
-    asked_by = hashlib.sha256(f"{run.run_id}#{run.clear_number}".encode()).hexdigest()[:6]
-    return f"{task_id}_{txid}_{asked_by}"
+    """Return a deterministic id for a task's follow-up run, such as `begin_12_5f0c21`."""
+    digest = hashlib.sha256(f"{run.run_id}#{run.clear_number}".encode()).hexdigest()[:6]
+    return f"{task_id}_{txid}_{digest}"
