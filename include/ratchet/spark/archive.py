@@ -47,7 +47,7 @@ exec "${{RATCHET_PYTHON:-{PYTHON}}}" -s "$@"
 
 @dataclass(frozen=True)
 class Contents:
-    """What an archive holds besides ratchet."""
+    """The contents of an archive besides ratchet."""
 
     packages: list[str]
     """Top-level packages and modules that are copied from their source folders."""

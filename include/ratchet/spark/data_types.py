@@ -1,4 +1,4 @@
-"""Declared types as Spark's: JSON, UUIDs and times of day are strings there."""
+"""Maps declared types to Spark types. JSON, UUIDs and times of day become strings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Decoding on Spark's workers: the records of a slice, as Arrow batches, through the envelope."""
+"""Decodes a slice's Kafka records into a DataFrame on Spark's workers."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from ratchet.spec.source import Topic
 from ratchet.values.arrow import arrow_type
 
 NO_ROW = -1
-"""The `_n` of a record that is good and gives no row."""
+"""The `_n` of a valid record that produces no row."""
 END = -2
-"""The `_n` of a task's last row, which is no record."""
+"""The `_n` of the extra row that ends a task's output."""
 TALLY = "_tally"
 """The task's tally in that row, and null in all others."""
 
@@ -55,20 +55,20 @@ _HIDDEN = [
 ]
 
 
-def decode(given: DataFrame, intake: Intake, spec: Pipeline | None = None) -> DataFrame:
-    """Rows of the declared columns, value's then key's, and hidden ones, of what an intake reads of a frame.
+def decode(source: DataFrame, intake: Intake, spec: Pipeline | None = None) -> DataFrame:
+    """Read and decode records into the declared value columns, the key columns, and hidden columns.
 
-    Hidden: `_partition`, `_offset`, `_n`, `_timestamp`, `_key`, `_headers`, `_record` struct(timestamp timestamp,
-    key binary, value binary, headers string), `_deleted` boolean where tombstones are deletions, `_error` string, null
-    where the record is good, and TALLY. Where there is an error the declared columns are null; so they are where `_n`
-    is NO_ROW, or END.
+    The hidden ones are those of `_HIDDEN`, `_deleted` if tombstones are deletions, `_error` (null for a valid record)
+    and TALLY. Declared columns are null if there is an error, or if `_n` is NO_ROW or END.
     """
-    told = [spark.StructField("_error", spark.StringType()), spark.StructField(TALLY, spark.StringType())]
-    return given.mapInArrow(checked(Decoding(intake), spec), spark.StructType([*good_fields(intake.topic), *told]))
+    status_fields = [spark.StructField("_error", spark.StringType()), spark.StructField(TALLY, spark.StringType())]
+    return source.mapInArrow(
+        checked(Decoding(intake), spec), spark.StructType([*good_fields(intake.topic), *status_fields])
+    )
 
 
 def good_fields(topic: Topic) -> list[spark.StructField]:
-    """The columns of good records, but the time of their transaction, as a transform over DataFrames is given them."""
+    """Return the input columns of a DataFrame transform, except `_txn_time`."""
     fields = [spark.StructField(c.name, data_type(c.type)) for c in topic.columns]
     fields += [spark.StructField(name, kind) for name, kind in _HIDDEN]
     deleted = [spark.StructField("_deleted", spark.BooleanType())] if topic.deletes else []
@@ -77,7 +77,7 @@ def good_fields(topic: Topic) -> list[spark.StructField]:
 
 @dataclass(frozen=True)
 class Decoding:
-    """What each Spark task does with its batches of records; carried to the workers by value."""
+    """The Spark task that decodes records. It is pickled to the workers."""
 
     intake: Intake
 
@@ -86,20 +86,20 @@ class Decoding:
         return self.intake.private
 
     @withholding
-    def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """Every record once, and then a row with their tally, which only a whole read reaches."""
+    def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Yield the decoded records, and then a row with their tally, which proves that the read was complete."""
         tally = Tally()
-        for opened in self.intake.opened(given, tally):
-            yield self._frame(opened)
-        yield self._end(tally)
+        for opened in self.intake.opened(batches, tally):
+            yield self._to_batch(opened)
+        yield self._tally_row(tally)
 
-    def _end(self, tally: Tally) -> pa.RecordBatch:
-        nothing = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items()}
+    def _tally_row(self, tally: Tally) -> pa.RecordBatch:
+        nulls = {name: pa.nulls(1, kind) for name, kind in frame_schema(self.intake.topic).items()}
         cells = {"_n": pa.array([END], pa.int32()), TALLY: pa.array([tally.to_json()], pa.string())}
-        return pa.RecordBatch.from_pydict(nothing | cells)
+        return pa.RecordBatch.from_pydict(nulls | cells)
 
-    def _frame(self, opened: Opened) -> pa.RecordBatch:
-        """All records of a batch, rows first, then dead letters, then those that give no row."""
+    def _to_batch(self, opened: Opened) -> pa.RecordBatch:
+        """Concatenate a batch's rows, its dead letters, and its records that produced no row."""
         rows, dead, empty = opened.rows, opened.dead, opened.empty
         counts = (rows.num_rows, dead.num_rows, empty.num_rows)
         arrays: dict[str, pa.Array] = {}
@@ -107,8 +107,8 @@ class Decoding:
             parts = [array]
             for other in (dead, empty):
                 if other.num_rows:
-                    has = name in other.schema.names
-                    parts.append(other.column(name) if has else pa.nulls(other.num_rows, array.type))
+                    has_column = name in other.schema.names
+                    parts.append(other.column(name) if has_column else pa.nulls(other.num_rows, array.type))
             arrays[name] = parts[0] if len(parts) == 1 else pa.concat_arrays(parts)
         if counts[2]:
             numbers = arrays["_n"].to_pylist()
@@ -131,7 +131,7 @@ def _input_of(report: str) -> str:
 
 
 def frame_schema(topic: Topic) -> dict[str, pa.DataType]:
-    """The columns of a frame of decoded records, as Arrow has them."""
+    """Return the Arrow types of the decoded DataFrame's columns."""
     declared = {c.name: arrow_type(c.type) for c in topic.columns}
     deleted = {"_deleted": pa.bool_()} if topic.deletes else {}
     return {**declared, **HIDDEN, **deleted, "_error": pa.string(), TALLY: pa.string()}

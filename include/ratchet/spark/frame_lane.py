@@ -1,4 +1,4 @@
-"""The DataFrame lane: Spark runs what a transform over DataFrames or in SQL plans; each sink is a job of its own."""
+"""The DataFrame execution path, which runs a DataFrame or SQL transform as one Spark job per sink."""
 
 from __future__ import annotations
 
@@ -29,38 +29,38 @@ from ratchet.spec.sql import Sql
 from ratchet.transforms.result import check_names, raised
 from ratchet.transforms.screen import Screen
 
-NOTHING = SinkVote((), 0, 0)
+_NO_ROWS = SinkVote((), 0, 0)
 KEEP_FROM = 20_000
-"""From so many offsets it pays to keep the decoded records between the passes; below it costs more than it saves."""
+"""The number of offsets from which caching the decoded records saves more than it costs."""
 
 Step = Callable[[str], AbstractContextManager[None]]
 """Times a step by its name."""
 
 
 def run(
-    given: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, screen: Screen, step: Step
+    source: DataFrame, spec: Pipeline, intake: Intake, work: SliceWork, into: Into, screen: Screen, step: Step
 ) -> tuple[dict[str, SinkVote], Tally]:
     """Write a slice, a job for each sink; the first pass over the records also counts them.
 
-    1. Read and decode; where several sinks need the records they are kept.
+    1. Read and decode; cache the records if several sinks need them.
     2. Transform the good ones.
     3. Check and write each sink's rows in one pass, until a row fails.
     4. If one failed, remove the bad records from every sink. The vote will not name the writers of step 3, so their
        rows are discarded like those of a repeated Spark task.
     5. Write the dead letters, and after step 4 all sinks.
     """
-    with ExitStack() as kept:
+    with ExitStack() as stack:
         # Step 1
         with step("decode"):
-            decoded = decode(given, intake, spec)
+            decoded = decode(source, intake, spec)
             if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= KEEP_FROM:
-                decoded = kept.enter_context(_kept(decoded))
+                decoded = stack.enter_context(_kept(decoded))
             observation = Observation(f"read_{work.token.txid}_{work.token.slice}_{time.monotonic_ns()}")
             observed = decoded.observe(observation, *_measures())
         # Step 2
         with step("transform"):
             result = transformed(spec, work.txn_time, observed)
-            spent = _is_spent(observation)
+            is_consumed = _is_consumed(observation)
             *declared, dead_letters = sinks_of(spec)
             rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in declared}
         # Step 3
@@ -69,7 +69,7 @@ def run(
             for sink in declared:
                 with step(f"write {sink.name}"), told(spec, sink.name):
                     votes[sink.name] = write(rows[sink.name], sink, into, screen)
-        tally = _seen(observed, None if spent else observation)
+        tally = _collect_tally(observed, None if is_consumed else observation)
         dead = dead_letter_rows(spec, observed, result, errors=tally.errors)
         if dead is not None:
             rows[DEAD_LETTERS] = dead
@@ -78,23 +78,23 @@ def run(
             with step("screen"):
                 rows, votes = screened(spec, screen, decoded, rows), {}
         # Step 5: a lookup may have changed since step 4. With alternatives, only a whole record can be judged.
-        again = screen if len(work.limits.alternatives) == 1 else None
+        recheck = screen if len(work.limits.alternatives) == 1 else None
         for sink in (*declared, dead_letters):
             if sink.name in rows.keys() - votes.keys():
                 with step(f"write {sink.name}"), told(spec, sink.name):
-                    votes[sink.name] = write(rows[sink.name], sink, into, None if sink is dead_letters else again)
-        votes.setdefault(DEAD_LETTERS, NOTHING)
+                    votes[sink.name] = write(rows[sink.name], sink, into, None if sink is dead_letters else recheck)
+        votes.setdefault(DEAD_LETTERS, _NO_ROWS)
     return votes, tally
 
 
 def transformed(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[str, DataFrame]:
-    """What the transform makes of the good records, by sink."""
+    """Transform the records that were decoded successfully, and return the results by sink."""
     return applied(spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", TALLY))
 
 
 def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
-    """What the transform makes of good records, which have the time of their transaction then."""
-    result = _results(spec, good.withColumn("_txn_time", F.lit(txn_time)))
+    """Add `_txn_time` to valid records and transform them."""
+    result = _call_transform(spec, good.withColumn("_txn_time", F.lit(txn_time)))
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
     if letters is None or not spec.source.value.may_give_several_rows:
         return result
@@ -106,13 +106,13 @@ def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, Da
     return {**result, DEAD_LETTERS: letters.drop("_record").join(records, position, "left")}
 
 
-def _results(spec: Pipeline, given: DataFrame) -> dict[str, DataFrame]:
+def _call_transform(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
     if isinstance(spec.transform, Sql):
-        return results(spec, given)
+        return results(spec, records)
     function = spec.load_transform()
     assert function is not None
     try:
-        returned = function(given)
+        returned = function(records)
     except Exception as error:
         if spec.private and not is_sparks(error):
             raise raised(spec, error) from None
@@ -123,7 +123,7 @@ def _results(spec: Pipeline, given: DataFrame) -> dict[str, DataFrame]:
 def dead_letter_rows(
     spec: Pipeline, observed: DataFrame, result: dict[str, DataFrame], errors: int
 ) -> DataFrame | None:
-    """The rows of the dead letters' sink, from the decoder and from the transform; None if there can be none."""
+    """Return the dead letters from the decoder and the transform, or None if there can be none."""
     frames: list[DataFrame] = []
     if errors:
         bad = observed.where(F.col("_error").isNotNull())
@@ -138,35 +138,35 @@ def dead_letter_rows(
 
 @contextmanager
 def _kept(decoded: DataFrame) -> Iterator[DataFrame]:
-    """The records, decoded by whichever pass comes first; later ones neither read Kafka nor decode again."""
-    kept = decoded.persist()
+    """Cache the records, so that only the first pass reads Kafka and decodes."""
+    persisted = decoded.persist()
     try:
-        yield kept
+        yield persisted
     finally:
-        with suppress(PySparkException):  # a session that is lost has kept nothing, and has an error of its own
-            kept.unpersist()
+        with suppress(PySparkException):  # A lost session has no cache, and raises its own error elsewhere.
+            persisted.unpersist()
 
 
 def _measures() -> list[Column]:
-    """Collect the tasks' own tallies, because Spark evaluates every measure for every row."""
+    """Collect the tasks' own tallies, because Spark evaluates every observed aggregate for every row."""
     # A string, which every kind of session converts for Python. The tallies are JSON without line breaks.
     return [F.concat_ws("\n", F.collect_list(TALLY)).alias("tallies")]
 
 
-def _is_spent(observation: Observation) -> bool:
-    """Whether an action of the transform's own has filled it: a classic session counts the first one alone."""
+def _is_consumed(observation: Observation) -> bool:
+    """Whether an action in the transform completed the observation. A classic session observes only the first."""
     java = getattr(observation, "_jo", None)
     return java is not None and java.future().isCompleted()
 
 
-def _seen(observed: DataFrame, observation: Observation | None) -> Tally:
-    """What a pass over all records tells: the writing's own, or where that was not observed one more."""
+def _collect_tally(observed: DataFrame, observation: Observation | None) -> Tally:
+    """Return the tally observed while writing, or compute it in another pass."""
     try:
-        seen = observation.get if observation is not None else {}
+        metrics = observation.get if observation is not None else {}
     except Py4JError:
-        # What a Connect server leaves empty, a classic session cannot even read.
-        seen = {}
-    if not seen:
+        # A classic session raises where Spark Connect returns an empty observation.
+        metrics = {}
+    if not metrics:
         # A transform that drops everything may let Spark drop the read as well.
-        seen = observed.agg(*_measures()).collect()[0].asDict()
-    return total((seen["tallies"] or "").splitlines())
+        metrics = observed.agg(*_measures()).collect()[0].asDict()
+    return total((metrics["tallies"] or "").splitlines())

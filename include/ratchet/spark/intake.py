@@ -1,4 +1,4 @@
-"""The intake of a task: the records of its part of a slice, by the columnar source, or as Spark's source hands them."""
+"""Reads a Spark task's share of a slice, with the columnar reader or from Spark's Kafka source."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from ratchet.spec.source import DeletionColumns, Topic
 
 @dataclass(frozen=True)
 class Intake:
-    """What tasks read of a slice and how they open it, carried to the workers by value; `topics` are those of the plan.
+    """The settings with which tasks read and decode a slice. They are pickled to the workers.
 
-    With `parts` each task is given numbers of parts and reads those itself; without, its batches are records already.
-    Those of a release are `letters`, and Kafka is not asked.
+    `topics` are those of the plan. With `parts`, a task's input is part numbers, and it reads those parts itself;
+    otherwise its input is records. A release reads from `letters` instead of Kafka.
     """
 
     topic: Topic
@@ -69,22 +69,22 @@ class Intake:
         # The servers' settings hold passwords, and Spark may print a plan.
         return f"Intake({self.topic.title}, {self.parts})"
 
-    def batches(self, given: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[pa.RecordBatch]:
-        """The records of a task, counted; raises what a source raises."""
+    def batches(self, inputs: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[pa.RecordBatch]:
+        """Yield a task's records, and count them in `tally`."""
         if self.parts is None:
-            for batch in given:
+            for batch in inputs:
                 if batch.num_rows:
                     tally.read(batch)
                     tally.passed_by(batch)
                     yield batch
             return
-        for numbers in given:
+        for numbers in inputs:
             for number in numbers.column(0).to_pylist():
                 yield from self._part(self.parts[number], tally)
                 tally.parts.add(number)
 
     def _part(self, ranges: Sequence[OffsetRange], tally: Tally) -> Iterator[pa.RecordBatch]:
-        """The records of a part; IncompleteRead unless the source has come to the end of each range."""
+        """Yield a part's records. Raises IncompleteRead if the reader stops before the end of a range."""
         if self.letters is not None:
             for batch in self.letters.read(ranges):
                 tally.read(batch)
@@ -93,62 +93,62 @@ class Intake:
         compacted = self.topic.compacted
         origins = {name: Origin(0, topic_id, compacted) for name, topic_id in self.topics.ids.items()}
         limit = None if self.was_committed else self.topic.limits.batch_bytes
-        reading = ColumnarSource(self.servers.kafka, origins, batch_bytes=limit).read(ranges)
+        reader = ColumnarSource(self.servers.kafka, origins, batch_bytes=limit).read(ranges)
         try:
-            for batch in reading:
+            for batch in reader:
                 tally.read(batch)
                 yield batch
         finally:
-            reading.close()
+            reader.close()
         for r in ranges:
-            position = reading.reached.get(r.place, r.from_offset)
+            position = reader.reached.get(r.place, r.from_offset)
             if position < r.until_offset:
                 raise IncompleteRead(f"the source stopped at offset {position} of {r}. The slice will be retried.")
 
-    def _names(self, partitions: pa.Int32Array) -> pa.StringArray:
-        """The topic of each of these partitions of the line."""
+    def _topic_names(self, partitions: pa.Int32Array) -> pa.StringArray:
+        """Return the topic name for each of the pipeline's partition numbers."""
         numbers = partitions.to_numpy() // PER_TOPIC
         return pa.array(self.topics.names, pa.string()).take(pa.array(numbers))
 
-    def opened(self, given: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[Opened]:
-        """Rows and dead letters of a task's records, batch by batch, counted."""
+    def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[Opened]:
+        """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
         envelope = Envelope(
             self.topic,
             key_required=self.key_required,
             whole_key=self.whole_key,
             private=self.private,
             endpoints=self.servers.endpoints,
-            topics_of=self._names,
+            topics_of=self._topic_names,
             deletions=self.deletions,
             place_of=self.topics.place,
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
         )
-        for batch in self.batches(given, tally):
+        for batch in self.batches(inputs, tally):
             for opened in envelope.open_in_pieces(batch):
                 tally.opened(opened)
                 yield opened
 
 
 def spark_instead(topic: Topic, kafka: Mapping[str, str]) -> str | None:
-    """Why Spark's Kafka source reads a topic instead of the columnar one, in a line; None where the columnar one does.
+    """Return the reason to use Spark's Kafka source, or None to use the columnar reader.
 
-    The spec and the properties of the connection decide, before anything is read: every try gives the same answer, and
-    what goes wrong while the columnar source reads is an error. SettingsError where Spark's cannot read either.
+    The choice depends only on the spec and the connection, so every attempt makes the same one, and a read error never
+    causes a fallback. Raises SettingsError if Spark's source cannot read the topic either.
     """
-    why = 'the spec sets reader="spark"' if topic.reader == "spark" else unfit_for_columnar(kafka)
-    if why is not None:
+    reason = 'the spec sets reader="spark"' if topic.reader == "spark" else unfit_for_columnar(kafka)
+    if reason is not None:
         if topic.compacted:
             raise SettingsError(
                 f"topic {topic.title} is compacted, but this connection requires Spark's Kafka source, which treats "
-                f"compacted records as lost: {why}. Correct the connection."
+                f"compacted records as lost: {reason}. Correct the connection."
             )
         check_for_spark(kafka)
-    return why
+    return reason
 
 
 def parts_of(ranges: Sequence[OffsetRange]) -> tuple[tuple[OffsetRange, ...], ...]:
-    """The parts of a slice that tasks read, of nearly equal size."""
+    """Split a slice into parts of nearly equal size."""
     total = sum(map(len, ranges))
     count = max(1, min(MOST_PARTS, round(total / PART_OFFSETS)))
     return tuple(divided(ranges, -(-total // count))) if total else ()

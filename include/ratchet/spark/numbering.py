@@ -1,4 +1,4 @@
-"""The numbers of rows that a generator makes of a record: Spark's tasks count them, one after the other."""
+"""Numbers the rows that a SQL generator, such as `explode`, produces from each record."""
 
 from __future__ import annotations
 
@@ -13,17 +13,15 @@ from ratchet.spark.withholding import withholding
 
 @dataclass(frozen=True)
 class Numbering:
-    """What each Spark task does with rows that still stand in the order of their records: `_n` counts those of one
-    record from 0. Carried to the workers by value.
-    """
+    """The Spark task that sets `_n` to 0, 1, … within each record. A record's rows must be adjacent."""
 
     private: bool
 
     @withholding
-    def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
-        """The same batches with other numbers; a record's rows may go on in the next one."""
+    def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        """Renumber the batches. A record's rows may continue in the next batch."""
         last, count = None, 0
-        for batch in given:
+        for batch in batches:
             if not batch.num_rows:
                 continue
             partitions, offsets = (batch.column(name).to_numpy() for name in ("_partition", "_offset"))
@@ -34,5 +32,5 @@ class Numbering:
             if (partitions[0], offsets[0]) == last:
                 numbers[: lengths[0]] += count
             last, count = (partitions[-1], offsets[-1]), int(numbers[-1]) + 1
-            place = batch.schema.get_field_index("_n")
-            yield batch.set_column(place, batch.schema.field(place), pa.array(numbers, pa.int32()))
+            index = batch.schema.get_field_index("_n")
+            yield batch.set_column(index, batch.schema.field(index), pa.array(numbers, pa.int32()))

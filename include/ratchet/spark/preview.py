@@ -1,4 +1,4 @@
-"""A preview: what the records of a slice become, by the code of a slice and without writing anything."""
+"""Previews a slice's output with the code that processes slices, without writing anything."""
 
 from __future__ import annotations
 
@@ -21,9 +21,9 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import kind_of
 from ratchet.values.withheld import WITHHELD
 
-MOST_ROWS = 1000
-"""So many rows of a sink are given at most; a record may become any number of them."""
-_PLACE = tuple(column.name for column in POSITION)
+MAX_ROWS = 1000
+"""The limit per sink, since one record can produce any number of rows."""
+_POSITION_NAMES = tuple(column.name for column in POSITION)
 
 
 @dataclass(frozen=True)
@@ -39,42 +39,42 @@ class Preview:
 
 
 def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSession | None) -> Preview:
-    """What a slice's records become, by Spark or, where it is None, by the worker lane in this process.
+    """Compute a slice's rows in Spark, or in this process if `spark` is None.
 
-    Nothing is written. Raises what `run_slice` raises, and SettingsError where only Spark can do it.
+    Raises the errors of `run_slice`, and SettingsError if the pipeline needs Spark and has no session.
     """
     if not any(map(len, work.ranges)):
         return Preview(spec.name, (), "nothing to read", {sink.name: () for sink in sinks_of(spec)})
     if spark is None:
-        tables, engine = _here(spec, work, servers), "this process"
+        tables, engine = _run_locally(spec, work, servers), "this process"
     else:
-        tables, engine = slices.given(spark, spec, work, servers, MOST_ROWS), "Spark"
+        tables, engine = slices.given(spark, spec, work, servers, MAX_ROWS), "Spark"
     sinks = {sink.name: _rows(tables.get(sink.name), private=spec.private) for sink in sinks_of(spec)}
     return Preview(spec.name, tuple(r.told for r in work.ranges), engine, sinks)
 
 
-def _here(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:
-    """The tasks of the worker lane, one after the other, without Spark."""
-    instead = kind_of(spec).only_spark or spark_instead(spec.source, servers.kafka)
-    if instead:
-        raise SettingsError(f"{spec.name}: this requires Spark because {instead}. Set RATCHET_SPARK=sc://HOST:15002")
+def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:
+    """Run the tasks of the worker path sequentially, without Spark."""
+    reason = kind_of(spec).only_spark or spark_instead(spec.source, servers.kafka)
+    if reason:
+        raise SettingsError(f"{spec.name}: this requires Spark because {reason}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)
     intake = Intake.of(spec, work.topics, servers, parts)
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-    found: dict[str, pa.Table] = {}
+    tables: dict[str, pa.Table] = {}
     for sink in sinks_of(spec):
         batches = list(worker_lane.Giving(spec, intake, work, sink.name)(iter([numbers])))
         if batches:
-            found[sink.name] = pa.Table.from_batches(batches)
-    return found
+            tables[sink.name] = pa.Table.from_batches(batches)
+    return tables
 
 
 def _rows(table: pa.Table | None, *, private: bool) -> tuple[dict[str, Any], ...]:
-    """The first rows of a sink by their records' places; values of a private pipeline are left out."""
+    """Return a sink's first rows in offset order, with values redacted for a private pipeline."""
     if table is None:
         return ()
-    by = [(name, "ascending") for name in _PLACE if name in table.column_names]
-    rows = table.sort_by(by).slice(0, MOST_ROWS).to_pylist()
+    order = [(name, "ascending") for name in _POSITION_NAMES if name in table.column_names]
+    rows = table.sort_by(order).slice(0, MAX_ROWS).to_pylist()
     if private:
-        rows = [{c: v if c in _PLACE or v is None else WITHHELD for c, v in row.items()} for row in rows]
+        rows = [{c: v if c in _POSITION_NAMES or v is None else WITHHELD for c, v in row.items()} for row in rows]
     return tuple(rows)

@@ -1,4 +1,4 @@
-"""The application that spark-submit runs: one try at one slice.
+"""The application that spark-submit runs: one attempt at one slice.
 
 `process_slice.py PIPELINE TXID REVISION EPOCH SLICE TRY NONCE`
 
@@ -43,16 +43,16 @@ def main(arguments: list[str]) -> None:
         spark = driver_session(f"{token.pipeline} {token.dotted}", quiet=spec.private)
         try:
             with about(token):
-                done = process_slice(ledger, spec, work, lambda: run_slice(spark, spec, work, ledger_url, servers))
-                get_logger().info(str(done))
+                result = process_slice(ledger, spec, work, lambda: run_slice(spark, spec, work, ledger_url, servers))
+                get_logger().info(str(result))
         finally:
             spark.stop()
 
 
 def end_with_parent(seconds: float = 1.0) -> None:
-    """End this process soon after the JVM that has started it.
+    """Kill this process soon after its parent JVM exits.
 
-    A JVM that is killed takes nobody along: its driver would stay for as long as the transform does not ask it.
+    A killed JVM leaves its Python driver running until the transform next calls Spark.
     """
     parent = os.getppid()
 
@@ -65,7 +65,7 @@ def end_with_parent(seconds: float = 1.0) -> None:
 
 
 def token_of(arguments: list[str]) -> SliceToken:
-    """The token that the arguments name; SettingsError when they name none."""
+    """Parse the arguments into a slice token. Raises SettingsError if they are invalid."""
     if len(arguments) != 7 or not all(re.fullmatch("[0-9]{1,19}", number) for number in arguments[1:]):
         raise SettingsError(
             "process_slice expects PIPELINE TXID REVISION EPOCH SLICE TRY NONCE (a name and six numbers), got "
@@ -76,55 +76,57 @@ def token_of(arguments: list[str]) -> SliceToken:
 
 
 def secrets() -> tuple[str, Servers]:
-    """The ledger's URL and the other servers; SettingsError when they are missing, unfit or open to others."""
+    """Return the ledger URL and the other servers. Raises SettingsError if they are missing, invalid or exposed."""
     file = os.environ.get("RATCHET_SECRETS_FILE")
     if file:
-        said = _json("RATCHET_SECRETS_FILE", _private(Path(file)))
-        if not isinstance(said, dict) or not isinstance(said.get("ledger_url"), str):
+        content = _parse_json("RATCHET_SECRETS_FILE", _read_secrets_file(Path(file)))
+        if not isinstance(content, dict) or not isinstance(content.get("ledger_url"), str):
             raise SettingsError(
                 "the file in RATCHET_SECRETS_FILE has no ledger_url. It must contain ledger_url and kafka."
             )
-        kafka = _properties("RATCHET_SECRETS_FILE", said.get("kafka"))
-        return said["ledger_url"], Servers(kafka, endpoints_of("RATCHET_SECRETS_FILE", said.get("connections", {})))
+        kafka = _properties("RATCHET_SECRETS_FILE", content.get("kafka"))
+        return content["ledger_url"], Servers(
+            kafka, endpoints_of("RATCHET_SECRETS_FILE", content.get("connections", {}))
+        )
     try:
         url, kafka = os.environ["RATCHET_LEDGER_URL"], os.environ["RATCHET_KAFKA"]
     except KeyError as missing:
         raise SettingsError(f"neither {missing.args[0]} nor RATCHET_SECRETS_FILE is set. Set one of them.") from None
-    connections = _json(CONNECTIONS, os.environ.get(CONNECTIONS, "{}").encode())
-    properties = _properties("RATCHET_KAFKA", _json("RATCHET_KAFKA", kafka.encode()))
+    connections = _parse_json(CONNECTIONS, os.environ.get(CONNECTIONS, "{}").encode())
+    properties = _properties("RATCHET_KAFKA", _parse_json("RATCHET_KAFKA", kafka.encode()))
     return url, Servers(properties, endpoints_of(CONNECTIONS, connections))
 
 
-def _json(where: str, said: bytes) -> object:
+def _parse_json(source: str, text: bytes) -> object:
     try:
-        return json.loads(said)
+        return json.loads(text)
     except (ValueError, RecursionError):
         # Not shown: it may hold a password.
-        raise SettingsError(f"{where}: invalid JSON") from None
+        raise SettingsError(f"{source}: invalid JSON") from None
 
 
-def _properties(where: str, said: object) -> dict[str, str]:
-    if not isinstance(said, dict) or not all(isinstance(value, str) for value in said.values()):
+def _properties(source: str, properties: object) -> dict[str, str]:
+    if not isinstance(properties, dict) or not all(isinstance(value, str) for value in properties.values()):
         raise SettingsError(
-            f'{where}: Kafka properties must be a JSON object of strings, such as {{"bootstrap.servers": …}}'
+            f'{source}: Kafka properties must be a JSON object of strings, such as {{"bootstrap.servers": …}}'
         )
-    return said
+    return properties
 
 
-def _private(file: Path) -> bytes:
-    """What is in the file of secrets; SettingsError when it cannot be read, or can be by others."""
+def _read_secrets_file(file: Path) -> bytes:
+    """Read the file. Raises SettingsError if it is unreadable, or accessible to other users."""
     try:
-        _check_private(file)
+        _check_permissions(file)
         return file.read_bytes()
     except OSError as error:
         raise SettingsError(f"RATCHET_SECRETS_FILE: {error}") from None
 
 
-def _check_private(file: Path) -> None:
-    """As libpq has it for keys: the owner alone, or root's file that a group may read, as Kubernetes mounts it."""
-    found = file.stat()
-    root_s = found.st_uid == 0 and os.geteuid() != 0
-    if found.st_mode & (0o037 if root_s else 0o077):
+def _check_permissions(file: Path) -> None:
+    """Apply libpq's rule for keys: owner only, or group-readable if root owns the file, as in Kubernetes mounts."""
+    status = file.stat()
+    is_owned_by_root = status.st_uid == 0 and os.geteuid() != 0
+    if status.st_mode & (0o037 if is_owned_by_root else 0o077):
         raise SettingsError(f"{file} is accessible to other users. Restrict it with chmod 600.")
 
 
@@ -135,9 +137,9 @@ def run() -> None:
         choose_form()
         main(sys.argv[1:])
     except RatchetError as error:
-        # The lines of a person's own code that led to it are its notes.
-        said = "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
-        get_logger().error(said, code=error.code)
+        # The notes hold the traceback of the user's code.
+        message = "\n".join([f"{type(error).__name__}: {error}", *getattr(error, "__notes__", ())])
+        get_logger().error(message, code=error.code)
         sys.exit(1 if isinstance(error, WORTH_ANOTHER_TRY) else FAILED_FOR_GOOD)
 
 

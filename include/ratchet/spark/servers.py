@@ -1,4 +1,4 @@
-"""The servers that the job of a slice asks, besides Spark and the ledger."""
+"""Connection settings for the servers that a Spark job uses besides Spark and the ledger."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True)
 class Servers:
-    """Kafka, by its client's properties, and the endpoints that a spec names; its repr shows neither."""
+    """Kafka's client properties and the spec's endpoints. Both may hold secrets, so the repr omits them."""
 
     kafka: dict[str, str] = field(repr=False)
     endpoints: Mapping[str, Endpoint] = field(default_factory=dict[str, Endpoint], repr=False)

@@ -1,4 +1,4 @@
-"""What tasks tell of what they read: records by partition, parts, fields that were found, moments that were cut."""
+"""Statistics that Spark tasks report about the records they read."""
 
 # pyarrow makes its functions when it is imported.
 # pyright: reportAttributeAccessIssue=false
@@ -17,20 +17,20 @@ import pyarrow.compute as pc
 from ratchet.formats.envelope import Opened
 from ratchet.source.timestamps import clamped
 
-NAMES_KEPT = 40
-"""So many names beside an absent field are told."""
+_MAX_SIBLINGS = 40
+"""The number of sibling field names to keep as suggestions for a missing field."""
 
 
 @dataclass
 class Tally:
-    """Counts over some batches; adding two is counting over both."""
+    """Statistics for some batches, which can be summed across tasks."""
 
     records: dict[int, int] = field(default_factory=dict[int, int])
     """By partition."""
     parts: set[int] = field(default_factory=set[int])
     """The numbers of the parts that were read to their ends."""
     passed: dict[int, int] = field(default_factory=dict[int, int])
-    """By partition: the position behind the last record, which is all that is known of Spark's own source."""
+    """The offset after each partition's last record. Spark's Kafka source reports no position of its own."""
     errors: int = 0
     good: int = 0
     found: set[str] = field(default_factory=set[str])
@@ -59,44 +59,44 @@ class Tally:
             self.micros = min(values), max(values)
 
     def passed_by(self, batch: pa.RecordBatch) -> None:
-        """Note the position behind the last record of each partition."""
+        """Record the offset after each partition's last record."""
         for partition in pc.unique(batch.column("_partition")).to_pylist():
-            mine = batch.column("_offset").filter(pc.equal(batch.column("_partition"), partition))
-            self.passed[partition] = max(self.passed.get(partition, 0), pc.max(mine).as_py() + 1)
+            offsets = batch.column("_offset").filter(pc.equal(batch.column("_partition"), partition))
+            self.passed[partition] = max(self.passed.get(partition, 0), pc.max(offsets).as_py() + 1)
 
     def opened(self, batch: Opened) -> None:
-        """Count what became of them."""
+        """Count a decoded batch's rows, dead letters and truncated timestamps, and record its fields."""
         self.errors += batch.dead.num_rows
         self.good += batch.rows.num_rows
         self.cut += batch.cut
         self.found |= batch.found
-        self._beside(batch.beside)
+        self._add_siblings(batch.beside)
 
-    def _beside(self, said: Mapping[str, Iterable[str]]) -> None:
-        for column, names in said.items():
+    def _add_siblings(self, siblings: Mapping[str, Iterable[str]]) -> None:
+        for column, names in siblings.items():
             kept = self.beside.setdefault(column, set())
-            kept.update(sorted(names)[: NAMES_KEPT - len(kept)])
+            kept.update(sorted(names)[: _MAX_SIBLINGS - len(kept)])
 
     def to_json(self) -> str:
-        """Its stored form."""
+        """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
         return json.dumps({**vars(self), "found": sorted(self.found), "parts": sorted(self.parts), "beside": beside})
 
     @classmethod
     def sum(cls, stored: Iterable[str]) -> Tally:
-        """The tally over all of these."""
-        whole = cls()
+        """Add up serialized tallies."""
+        total = cls()
         for text in stored:
-            said: dict[str, Any] = json.loads(text)
-            for partition, count in said["records"].items():
-                whole.records[int(partition)] = whole.records.get(int(partition), 0) + count
-            for partition, position in said["passed"].items():
-                whole.passed[int(partition)] = max(whole.passed.get(int(partition), 0), position)
-            whole.parts |= set(said["parts"])
-            whole.errors += said["errors"]
-            whole.good += said["good"]
-            whole._include(said["micros"])
-            whole.cut += said["cut"]
-            whole.found |= set(said["found"])
-            whole._beside(said["beside"])
-        return whole
+            report: dict[str, Any] = json.loads(text)
+            for partition, count in report["records"].items():
+                total.records[int(partition)] = total.records.get(int(partition), 0) + count
+            for partition, position in report["passed"].items():
+                total.passed[int(partition)] = max(total.passed.get(int(partition), 0), position)
+            total.parts |= set(report["parts"])
+            total.errors += report["errors"]
+            total.good += report["good"]
+            total._include(report["micros"])
+            total.cut += report["cut"]
+            total.found |= set(report["found"])
+            total._add_siblings(report["beside"])
+        return total

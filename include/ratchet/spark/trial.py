@@ -1,4 +1,4 @@
-"""A trial of a release: what today's code makes of dead letters, by the code of a slice; nothing is written."""
+"""The dry run of a release, which processes dead letters with the current code and writes nothing."""
 
 from __future__ import annotations
 
@@ -28,22 +28,22 @@ def failing(
     endpoints: Mapping[str, Endpoint],
     spark: SparkSession | None,
 ) -> dict[str, int]:
-    """{error: number} of the dead letters of a release's slices that would be dead letters again.
+    """Count, by error, the dead letters that would fail again.
 
-    By Spark or, where it is None, by the worker lane in this process. Raises TransformError and what else a slice
-    raises, and SettingsError where only Spark can do it.
+    Runs in this process if `spark` is None. Raises the errors of `run_slice`, and SettingsError if the transform needs
+    Spark and has no session.
     """
     if spark is not None:
         return slices.failing(spark, spec, works, ledger_url, endpoints)
     only_spark = kind_of(spec).only_spark
     if only_spark:
         raise SettingsError(f"{spec.name}: this requires Spark because {only_spark}. Set RATCHET_SPARK=sc://HOST:15002")
-    found: Counter[str] = Counter()
+    errors: Counter[str] = Counter()
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
         intake = replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
         for batch in worker_lane.Giving(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
-            found.update(batch.column("error").to_pylist())
-    return dict(found)
+            errors.update(batch.column("error").to_pylist())
+    return dict(errors)

@@ -1,4 +1,4 @@
-"""What Spark's tasks let out of errors: Spark logs whatever a task raises, so values are left out there already."""
+"""Redacts record values from errors inside Spark tasks, because Spark logs whatever a task raises."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ import pyarrow as pa
 from ratchet.values.withheld import kept_out
 
 Task = Callable[[Any, Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]]
-"""The `__call__` of what a task does; the object says whether it is `private`."""
+"""The `__call__` method of a task object that has a `private` attribute."""
 
 
 def withholding(task: Task) -> Task:
-    """The task, whose errors hold no values where its pipeline is private."""
+    """Decorate a task so that its errors contain no record values if the pipeline is private."""
 
     @wraps(task)
-    def call(self: Any, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def call(self: Any, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         with kept_out(self.private):
-            yield from task(self, given)
+            yield from task(self, batches)
 
     return call

@@ -1,4 +1,4 @@
-"""The worker lane: a job of one stage, in which each task reads, decodes, transforms, combines and writes its part."""
+"""The worker execution path: a single Spark stage whose tasks read, decode, transform, combine and write."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _ARROW = pa.schema([("written", pa.string()), ("tally", pa.string())])
 
 @dataclass(frozen=True)
 class WorkerLane:
-    """What each task does; carried to the workers by value."""
+    """The Spark task that writes to all sinks. It is pickled to the workers."""
 
     spec: Pipeline
     job_hash: str
@@ -46,7 +46,7 @@ class WorkerLane:
         return self.spec.private
 
     @withholding
-    def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """Write this task's part of the slice into all sinks in one pass, and report it in one row.
 
         Memory is bounded by a batch of the source and by what the writer keeps of each sink.
@@ -62,15 +62,15 @@ class WorkerLane:
         transform, sinks = TableTransform(self.spec), sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         with Writer(self.into, tag, sinks) as writer:
-            for opened in self.intake.opened(given, tally):
+            for opened in self.intake.opened(batches, tally):
                 if opened.rows.num_rows:
                     good = records(opened.rows, self.txn_time)
                     for name, rows in self.screen(good, transform(good), normalized=True).items():
                         writer.write(by_name[name], rows, normalized=True)
                 if opened.dead.num_rows:
                     writer.write(by_name[DEAD_LETTERS], letters(opened.dead))
-            done = writer.finish()
-        written = {name: astuple(of) for name, of in done.items() if of.rows}
+            results = writer.finish()
+        written = {name: astuple(result) for name, result in results.items() if result.rows}
         cells = [[json.dumps(written)], [tally.to_json()]]
         yield pa.RecordBatch.from_arrays(
             [pa.array(cell, kind) for cell, kind in zip(cells, _ARROW.types, strict=True)], schema=_ARROW
@@ -79,7 +79,7 @@ class WorkerLane:
 
 @dataclass(frozen=True)
 class Giving:
-    """What each task gives one sink, without writing it."""
+    """The Spark task that computes one sink's rows without writing them."""
 
     spec: Pipeline
     intake: Intake
@@ -91,35 +91,35 @@ class Giving:
         return self.spec.private
 
     @withholding
-    def __call__(self, given: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
         transform = TableTransform(self.spec)
         screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
-        for opened in self.intake.opened(given, Tally()):
+        for opened in self.intake.opened(batches, Tally()):
             tables: list[pa.Table] = []
             if opened.rows.num_rows:
                 good = records(opened.rows, self.work.txn_time)
-                made = screen(good, transform(good))
-                tables += [made[self.sink]] if self.sink in made else []
+                outputs = screen(good, transform(good))
+                tables += [outputs[self.sink]] if self.sink in outputs else []
             if opened.dead.num_rows and self.sink == DEAD_LETTERS:
                 tables.append(letters(opened.dead))
             for table in tables:
                 yield from table.to_batches()
 
 
-def rows_of(given: DataFrame, giving: Giving) -> DataFrame:
-    """What a sink is given of a slice, as a frame."""
-    sink = sink_of(giving.spec, giving.sink)
+def rows_of(source: DataFrame, task: Giving) -> DataFrame:
+    """Return one sink's rows of a slice as a DataFrame."""
+    sink = sink_of(task.spec, task.sink)
     hidden = [DELETED] if DELETED in sink.written else []
     fields = [StructField(c.name, data_type(c.type)) for c in (*sink.needed, *hidden, *POSITION)]
-    return given.mapInArrow(checked(giving, giving.spec), StructType(fields))
+    return source.mapInArrow(checked(task, task.spec), StructType(fields))
 
 
-def run(given: DataFrame, lane: WorkerLane) -> tuple[dict[str, SinkVote], Tally]:
-    """Run the lane over a frame of part numbers, or of records; votes name the writers of accepted attempts."""
-    reports = given.mapInArrow(checked(lane, lane.spec), _REPORT).collect()
-    told = [json.loads(r.written) for r in reports]
+def run(source: DataFrame, task: WorkerLane) -> tuple[dict[str, SinkVote], Tally]:
+    """Run the job over part numbers or records. The votes name only the writers of attempts that Spark accepted."""
+    reports = source.mapInArrow(checked(task, task.spec), _REPORT).collect()
+    writes = [json.loads(r.written) for r in reports]
     votes: dict[str, SinkVote] = {}
-    for sink in sinks_of(lane.spec):
-        votes[sink.name] = vote_for(Written(*written[sink.name]) for written in told if sink.name in written)
+    for sink in sinks_of(task.spec):
+        votes[sink.name] = vote_for(Written(*written[sink.name]) for written in writes if sink.name in written)
     return votes, Tally.sum(r.tally for r in reports)

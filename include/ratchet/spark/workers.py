@@ -1,8 +1,8 @@
-"""Spark's Python workers, forked from one process that has loaded their libraries: they start at once and share memory.
+"""A Spark worker daemon that preloads libraries, so that its forks start quickly and share memory.
 
-A server uses them with `spark.python.daemon.module=ratchet.spark.workers`. A worker that serves several sessions must
-not work with code that has changed meanwhile, so before each task it looks whether a file that it has loaded has
-changed, and if so becomes a new interpreter, which keeps the process and its connection to Spark.
+Enable it with `spark.python.daemon.module=ratchet.spark.workers`. Workers serve several sessions and must not run stale
+code. If a loaded file has changed before a task, the worker executes a new interpreter, which keeps the process and its
+connection to Spark.
 """
 
 from __future__ import annotations
@@ -26,32 +26,32 @@ from pyspark import daemon
 from ratchet.spark.version_check import RELOADS
 
 LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.fetch.reader")
-"""What nearly every task imports, with all that these import."""
-_OWN = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
+"""The modules that nearly every task imports."""
+_RELOADABLE = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
 """Packages whose code may change while a server runs, wherever they are installed."""
 
 Main = Callable[[BinaryIO, BinaryIO], None]
 
 
 def main(arguments: list[str]) -> None:
-    """`MODULE`: be the daemon whose workers run `MODULE`. `MODULE FD NS`: go on as a worker on the open socket `FD`.
+    """With `MODULE`, run the daemon for that worker module. With `MODULE FD NS`, resume a worker on socket `FD`.
 
-    `NS` is when the interpreter was replaced: code that changes from then on is not what it will have loaded.
+    `NS` is the time of the restart. Files changed since then count as stale.
     """
     module, *replaced = arguments
     os.environ[RELOADS] = "1"
-    began = int(replaced[1]) if replaced else _now() - _age()
+    started = int(replaced[1]) if replaced else _now() - _age()
     for library in LIBRARIES:
         importlib.import_module(library)
     worker: Any = importlib.import_module(module)
-    worker.main = Fresh(module, worker.main, began, is_new=not replaced)
+    worker.main = Fresh(module, worker.main, started, is_new=not replaced)
     if "worker_main" in vars(daemon):
         # Older versions of the daemon bind the function on import.
         cast(Any, daemon).worker_main = worker.main
-    # What the collector never visits stays shared between the forks.
+    # Objects that the collector never visits stay shared between the forks.
     gc.freeze()
     if replaced:
-        _go_on(socket.socket(fileno=int(replaced[0])))
+        _serve_tasks(socket.socket(fileno=int(replaced[0])))
     else:
         _defer_hangups()
         daemon.manager()
@@ -75,19 +75,19 @@ def _defer_hangups() -> None:
 
 
 class Fresh:
-    """A worker's main function that first sees to it that the code which it has loaded is what is on the disk."""
+    """Wraps a worker's main function, and restarts the interpreter first if its code is stale."""
 
-    def __init__(self, module: str, worker_main: Main, began: int, *, is_new: bool):
-        self._module, self._main, self._began = module, worker_main, began
+    def __init__(self, module: str, worker_main: Main, started: int, *, is_new: bool):
+        self._module, self._main, self._started = module, worker_main, started
         self._is_new, self._has_worked = is_new, False
 
     def __call__(self, infile: BinaryIO, outfile: BinaryIO) -> None:
-        """Run one task; nothing has been read of it when the interpreter is replaced."""
+        """Run one task. A restart happens before any of the task's input is read."""
         if not self._is_new:
-            # Spark keeps a worker idle between tasks, and in that time code changes. A new one is given a task at once.
+            # Code may change while a worker is idle, so wait for the task. A new worker gets one at once.
             select.select([infile], [], [])
         self._is_new = False
-        if changed_since(self._began):
+        if changed_since(self._started):
             connection = infile.fileno()
             os.set_inheritable(connection, True)
             command = ["-m", "ratchet.spark.workers", self._module, str(connection), str(_now())]
@@ -95,20 +95,20 @@ class Fresh:
         self._main(infile, outfile)
         if not self._has_worked:
             self._has_worked = True
-            # Spark collects garbage after every task, which took longer than a tenth of one for what tasks import.
+            # Spark collects garbage after every task, and scanning the imported modules cost over a tenth of a task.
             gc.collect()
             gc.freeze()
 
 
-def changed_since(moment: int) -> bool:
-    """Whether the file of a module that is loaded was changed or removed since `moment`, in ns of the disk's clock."""
+def changed_since(timestamp: int) -> bool:
+    """Whether a loaded module's file was changed or removed since `timestamp`, in file system nanoseconds."""
     for name, module in list(sys.modules.items()):
         file = getattr(module, "__file__", None)
-        if not file or (file.startswith(_INSTALLED) and not f"{name}.".startswith(_OWN)):
+        if not file or (file.startswith(_INSTALLED) and not f"{name}.".startswith(_RELOADABLE)):
             continue
         try:
-            # The time of the change of the inode: a file that replaces another may keep an older time of its content.
-            if os.stat(file).st_ctime_ns >= moment:
+            # Use ctime, because a replacement file may keep an older mtime.
+            if os.stat(file).st_ctime_ns >= timestamp:
                 return True
         except OSError:
             if Path(file).parent.is_dir():
@@ -117,13 +117,13 @@ def changed_since(moment: int) -> bool:
 
 
 def _now() -> int:
-    """The time as the disk stamps files, which may be behind the system's by a tick."""
+    """Return the file system's current time, which may lag the system clock by a tick."""
     with tempfile.TemporaryFile() as file:
         return os.fstat(file.fileno()).st_ctime_ns
 
 
 def _age() -> int:
-    """How many ns this process is old, rounded up to the kernel's tick."""
+    """Return this process's age in nanoseconds, rounded up to a kernel tick."""
     ticks = int(Path("/proc/self/stat").read_text().rpartition(")")[2].split()[19])
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME) - (ticks - 1) * 10**9 // os.sysconf("SC_CLK_TCK")
 
@@ -135,7 +135,7 @@ def _installed() -> tuple[str, ...]:
 _INSTALLED = _installed()
 
 
-def _go_on(connection: socket.socket) -> None:
+def _serve_tasks(connection: socket.socket) -> None:
     """Serve tasks as a worker that the daemon has forked does, until Spark closes the connection."""
     signal.signal(signal.SIGHUP, signal.SIG_DFL)
     reuse: Any = os.environ.get("SPARK_REUSE_WORKER")
