@@ -1,4 +1,4 @@
-"""Measures, traces and lineage of all lines, read from the ledger by a process of its own, for monitoring.
+"""Metrics, traces and lineage for all pipelines, which the exporter process reads from the ledger.
 
 Imports: destinations, errors, ledger, logs, operate, source, spec.
 """

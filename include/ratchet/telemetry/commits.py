@@ -1,4 +1,4 @@
-"""Commits in the order of each line, from the moment at which somebody began to follow them."""
+"""Reads new commits from the ledger's history, in order within each pipeline."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from ratchet.ledger.history import IS_COMMIT
 from ratchet.ledger.schema import events, heads
 from ratchet.operate.snapshot.transaction import Whole, transaction
 
-AT_ONCE = 100
-"""Of each line so many commits are followed in one go."""
+_BATCH_SIZE = 100
+"""The maximum number of commits per pipeline and poll."""
 
 
 @dataclass(frozen=True)
 class Commit:
-    """A commit of a transaction or of a revision, by the number of its event, with all that the ledger has of it."""
+    """The commit of a transaction or replay, with its event id and the transaction's details."""
 
     event: int
     whole: Whole
@@ -27,45 +27,45 @@ class Commit:
 
 
 class Commits:
-    """What was committed since it was made. Kept in memory: what is committed while nobody follows is not followed.
+    """An in-memory cursor that starts at its first poll, so commits made while the exporter is down are skipped.
 
-    Events are followed line by line: within a line their numbers ascend as commits do, and across lines they need not.
+    It keeps a position per pipeline, because event ids follow commit order only within a pipeline.
     """
 
     def __init__(self) -> None:
         self._seen: dict[str, int] | None = None
 
     def since(self, ledger: Ledger) -> Iterator[Commit]:
-        """What is new, in each line's order; it is new until it is `told`."""
-        newest = _newest(ledger)
+        """Yield the unacknowledged commits, in order within each pipeline."""
+        newest = _latest_events(ledger)
         if self._seen is None:
             self._seen = dict(newest)
         c = events.c
         for pipeline, last in newest.items():
-            # A ledger that was restored gives numbers again: what is followed is what comes from now on.
+            # A restored ledger reuses event ids, so move the cursor back to its latest commit.
             seen = self._seen[pipeline] = min(self._seen.get(pipeline, 0), last)
             if seen == last:
                 continue
-            mine = select(c.id, c.txid, c.revision).where(c.pipeline == pipeline, IS_COMMIT, c.id > seen)
+            query = select(c.id, c.txid, c.revision).where(c.pipeline == pipeline, IS_COMMIT, c.id > seen)
             with ledger.begin() as conn:
-                found = conn.execute(mine.order_by(c.id).limit(AT_ONCE)).all()
-            for event, txid, revision in found:
+                rows = conn.execute(query.order_by(c.id).limit(_BATCH_SIZE)).all()
+            for event, txid, revision in rows:
                 try:
                     yield Commit(event, transaction(ledger, pipeline, txid), revision)
                 except Fenced:
-                    # It is pruned, or its line dropped, since.
+                    # The transaction was pruned or its pipeline dropped in the meantime.
                     self._seen[pipeline] = event
 
     def told(self, commit: Commit) -> None:
-        """It is not new any more."""
+        """Advance the cursor past a commit."""
         if self._seen is not None:
             self._seen[commit.whole.pipeline] = commit.event
 
 
-def _newest(ledger: Ledger) -> dict[str, int]:
-    """{pipeline: the number of its latest commit}, in the order of names."""
+def _latest_events(ledger: Ledger) -> dict[str, int]:
+    """Return the event id of each pipeline's latest commit, sorted by pipeline name."""
     c = events.c
-    mine = select(func.max(c.id).label("id")).where(c.pipeline == heads.c.pipeline, IS_COMMIT).lateral("newest")
+    query = select(func.max(c.id).label("id")).where(c.pipeline == heads.c.pipeline, IS_COMMIT).lateral("newest")
     with ledger.begin() as conn:
-        found = conn.execute(select(heads.c.pipeline, mine.c.id).join(mine, true()).order_by(heads.c.pipeline))
-        return {pipeline: newest or 0 for pipeline, newest in found}
+        rows = conn.execute(select(heads.c.pipeline, query.c.id).join(query, true()).order_by(heads.c.pipeline))
+        return {pipeline: newest or 0 for pipeline, newest in rows}

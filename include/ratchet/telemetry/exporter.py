@@ -1,4 +1,4 @@
-"""The process that looks at all lines every few seconds: measures, traces and lineage, each for who asks."""
+"""The exporter, which polls all pipelines and publishes metrics, traces and lineage."""
 
 from __future__ import annotations
 
@@ -33,88 +33,91 @@ from ratchet.telemetry.traces import spans
 
 
 @dataclass(frozen=True)
-class Reading:
-    """What one look has found; `up` says of each server whether it has answered."""
+class PollResult:
+    """The samples from one poll, and whether each server responded."""
 
     points: tuple[Point, ...]
     up: Mapping[str, bool]
 
 
 class Eye:
-    """Looks at a ledger, and at Kafka where its properties are given; use it as a context manager."""
+    """Polls the ledger, and Kafka if its properties are given. Use it as a context manager."""
 
     def __init__(self, ledger_url: str, kafka: dict[str, str] | None):
         self._url, self._kafka = ledger_url, kafka
         self._ledger: Ledger | None = None
         self._topics: Topics | None = None
-        self._open = ExitStack()
+        self._stack = ExitStack()
 
     def __enter__(self) -> Eye:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._open.close()
+        self._stack.close()
 
     @property
     def brokers(self) -> str | None:
-        """The bootstrap servers, where there are any."""
+        """The bootstrap servers, if Kafka is configured."""
         return (self._kafka or {}).get("bootstrap.servers")
 
     @property
     def ledger(self) -> Ledger:
-        """The ledger, whose connection is made where there is none."""
+        """The ledger, connected on first use."""
         if self._ledger is None:
-            self._ledger = self._open.enter_context(Ledger(self._url, waits=False))
+            self._ledger = self._stack.enter_context(Ledger(self._url, waits=False))
         return self._ledger
 
-    def look(self) -> Reading:
-        """Every value of every line. What does not answer is said by `ratchet.up`, and has no other values."""
-        began = time.monotonic()
+    def look(self) -> PollResult:
+        """Sample all pipelines. An unreachable server has `ratchet.up` 0, and its other metrics are omitted."""
+        started = time.monotonic()
         up = {"ledger": False, **({"kafka": False} if self._kafka is not None else {})}
-        found: list[Point] = []
+        samples: list[Point] = []
         try:
             with self.ledger.snapshot() as conn:
-                standing = statuses(conn, known(conn))
+                by_pipeline = statuses(conn, known(conn))
             up["ledger"] = True
-            found += points(standing.values(), ())
+            samples += points(by_pipeline.values(), ())
             if self._kafka is not None:
-                found += points((), self._lags([t for s in standing.values() for t in s.topics], list(standing)))
+                samples += points(
+                    (), self._lags([t for s in by_pipeline.values() for t in s.topics], list(by_pipeline))
+                )
                 up["kafka"] = True
         except PASSES as error:
-            self._forget(error)
-        found += [Point(UP.name, {SERVER: server}, int(answers)) for server, answers in up.items()]
-        return Reading((*found, Point(READ.name, {}, time.monotonic() - began)), up)
+            self._disconnect(error)
+        samples += [Point(UP.name, {SERVER: server}, int(is_up)) for server, is_up in up.items()]
+        return PollResult((*samples, Point(READ.name, {}, time.monotonic() - started)), up)
 
     def _lags(self, topics: list[str], names: list[str]) -> Iterable[Lag]:
         if self._topics is None:
-            self._topics = self._open.enter_context(Topics(self._kafka or {}))
-        # How far topics reach is asked while no snapshot is held; the times of a few records are, within it.
+            self._topics = self._stack.enter_context(Topics(self._kafka or {}))
+        # Fetch the end offsets before taking the snapshot. Only a few timestamps are fetched while it is held.
         ends = self._topics.ends(set(topics))
         with self.ledger.snapshot() as conn:
             return lags(conn, names, ends, self._topics.times).values()
 
-    def _forget(self, error: Exception) -> None:
-        """Connect anew the next time: whatever was wrong with a connection is over then."""
+    def _disconnect(self, error: Exception) -> None:
+        """Log a failed poll and close the connections, so that the next poll starts with new ones."""
         get_logger().warning(f"poll failed, retrying: {' '.join(str(error).split())}")
-        self._open.close()
+        self._stack.close()
         self._ledger = self._topics = None
 
 
 class Exporter:
-    """Looks every so many seconds until it is stopped; use it as a context manager.
+    """Polls every `interval` seconds until it is stopped. Use it as a context manager.
 
-    Prometheus is served at `host`:`port`, 0 for a free one, where a port is given; a scrape gives what the last look
-    has found, so that scrapes cost the ledger nothing. Measures and traces go by OTLP where the environment names where
-    to (`OTEL_EXPORTER_OTLP_ENDPOINT`, or those of metrics and traces alone), lineage where OpenLineage's own variables
-    do (`OPENLINEAGE_URL` and others), with the destinations that are `named`.
+    With a `port` (0 for any free one), it serves the latest poll to Prometheus, so scrapes do not query the ledger. It
+    sends metrics and traces if `OTEL_EXPORTER_OTLP_ENDPOINT` or a per-signal endpoint is set. It sends lineage if
+    OpenLineage is configured, for example by `OPENLINEAGE_URL`, and `datasets` names the destinations.
     """
 
-    def __init__(self, eye: Eye, every: float, host: str, port: int | None, named: lineage.Named = lambda pipeline: {}):
-        self._eye, self._every = eye, every
-        self._reading = eye.look()
+    def __init__(
+        self, poller: Eye, interval: float, host: str, port: int | None, datasets: lineage.Named = lambda pipeline: {}
+    ):
+        self._poller, self._interval = poller, interval
+        self._latest = poller.look()
         self._stopped = threading.Event()
         self.began = threading.Event()
-        """Set once it has looked and sent for the first time: what is committed from then on is told."""
+        """Set after the first poll. Commits from then on are exported."""
         resource = Resource.create({"service.name": "ratchet"})
         readers: list[MetricReader] = []
         self.port: int | None = None
@@ -124,17 +127,17 @@ class Exporter:
             readers.append(PrometheusMetricReader(True, scope_info_enabled=False, registry=registry))
             self._server, _ = start_http_server(port, host, registry)
             self.port = self._server.server_port
-        if _is_named("METRICS"):
-            readers.append(PeriodicExportingMetricReader(OTLPMetricExporter(), every * 1000))
+        if _has_otlp_endpoint("METRICS"):
+            readers.append(PeriodicExportingMetricReader(OTLPMetricExporter(), interval * 1000))
         self._provider = MeterProvider(readers, resource)
         meter = self._provider.get_meter("ratchet")
-        for m in MEASURES.values():
-            meter.create_observable_gauge(m.name, [self._observe(m.name)], m.unit, m.meaning)
-        self._following: list[Following] = []
-        if _is_named("TRACES"):
-            self._following.append(Following("trace", _sending(OTLPSpanExporter(), resource)))
+        for metric in MEASURES.values():
+            meter.create_observable_gauge(metric.name, [self._observe(metric.name)], metric.unit, metric.meaning)
+        self._forwarders: list[Following] = []
+        if _has_otlp_endpoint("TRACES"):
+            self._forwarders.append(Following("trace", _trace_sender(OTLPSpanExporter(), resource)))
         if lineage.is_named():
-            self._following.append(Following("lineage", lineage.Lineage(eye.brokers, named).send))
+            self._forwarders.append(Following("lineage", lineage.Lineage(poller.brokers, datasets).send))
 
     def __enter__(self) -> Exporter:
         return self
@@ -147,35 +150,35 @@ class Exporter:
             self._server.server_close()
 
     def stop(self) -> None:
-        """End `run` after the look that it is at."""
+        """End `run` after the current poll."""
         self._stopped.set()
 
     def run(self) -> None:
-        """Look and send, until `stop`."""
+        """Poll and export until `stop` is called."""
         while not self._stopped.is_set():
-            self._reading = self._eye.look()
-            for each in self._following if self._reading.up["ledger"] else ():
-                each.go_on(self._eye.ledger)
+            self._latest = self._poller.look()
+            for forwarder in self._forwarders if self._latest.up["ledger"] else ():
+                forwarder.go_on(self._poller.ledger)
             self.began.set()
-            self._stopped.wait(self._every)
+            self._stopped.wait(self._interval)
 
     def _observe(self, name: str) -> Callable[[CallbackOptions], Iterable[Observation]]:
         def observe(_: CallbackOptions) -> Iterable[Observation]:
-            return [Observation(p.value, p.labels) for p in self._reading.points if p.measure == name]
+            return [Observation(p.value, p.labels) for p in self._latest.points if p.measure == name]
 
         return observe
 
 
-def _sending(exporter: SpanExporter, resource: Resource) -> Callable[[Ledger, Commit], bool]:
-    """How the trace of a commit is sent."""
+def _trace_sender(exporter: SpanExporter, resource: Resource) -> Callable[[Ledger, Commit], bool]:
+    """Return a function that exports a commit's trace."""
 
     def send(_: Ledger, commit: Commit) -> bool:
-        of = list(spans(commit.whole, commit.revision, resource))
-        return exporter.export(of) is SpanExportResult.SUCCESS
+        trace = list(spans(commit.whole, commit.revision, resource))
+        return exporter.export(trace) is SpanExportResult.SUCCESS
 
     return send
 
 
-def _is_named(what: str) -> bool:
-    """Whether the environment says where metrics or traces go."""
-    return any(os.environ.get(f"OTEL_EXPORTER_OTLP_{part}ENDPOINT") for part in ("", f"{what}_"))
+def _has_otlp_endpoint(signal: str) -> bool:
+    """Whether an OTLP endpoint is configured for METRICS or TRACES."""
+    return any(os.environ.get(f"OTEL_EXPORTER_OTLP_{part}ENDPOINT") for part in ("", f"{signal}_"))

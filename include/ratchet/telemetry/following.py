@@ -1,4 +1,4 @@
-"""Sends something of each transaction that is committed, in each line's order, at least once."""
+"""Forwards each commit to a collector at least once, in order within each pipeline."""
 
 from __future__ import annotations
 
@@ -13,41 +13,41 @@ from ratchet.ledger.connection import Ledger
 from ratchet.logs import get_logger
 from ratchet.telemetry.commits import Commit, Commits
 
-TRIES = 100
-"""What a collector has refused so often is given up, and what is behind it in its line goes on."""
+_MAX_RETRIES = 100
+"""After this many retries a commit is dropped, so that the pipeline's later commits can be sent."""
 PASSES = (RatchetError, psycopg.Error, sqlalchemy.exc.SQLAlchemyError)
-"""What may be gone the next time."""
+"""The errors after which the next poll retries."""
 
 
 class Following:
-    """Of what is committed from now on, one collector is told; `send` says whether it has taken a commit."""
+    """Forwards new commits to one collector. `send` returns whether the collector accepted a commit."""
 
-    def __init__(self, what: str, send: Callable[[Ledger, Commit], bool]):
-        self._what, self._send = what, send
+    def __init__(self, signal: str, send: Callable[[Ledger, Commit], bool]):
+        self._signal, self._send = signal, send
         self._commits = Commits()
-        self._tries: Counter[int] = Counter()
+        self._retries: Counter[int] = Counter()
 
     def go_on(self, ledger: Ledger) -> int:
-        """Send what was committed since the last time; how many. What is not taken is sent the next time."""
+        """Send the pending commits, and return how many were accepted. The next call retries the others."""
         sent = 0
         refused: set[str] = set()
         try:
             for commit in self._commits.since(ledger):
                 name = commit.whole.pipeline
                 if name in refused:
-                    # In the line's order: what comes behind is told behind.
+                    # Later commits must not overtake the rejected one.
                     continue
-                about = f"{name}: the {self._what} of transaction {commit.whole.txid}"
+                subject = f"{name}: the {self._signal} of transaction {commit.whole.txid}"
                 if self._send(ledger, commit):
                     sent += 1
-                elif self._tries[commit.event] < TRIES:
-                    self._tries[commit.event] += 1
-                    get_logger().warning(f"{about} was not accepted, retrying")
+                elif self._retries[commit.event] < _MAX_RETRIES:
+                    self._retries[commit.event] += 1
+                    get_logger().warning(f"{subject} was not accepted, retrying")
                     refused.add(name)
                     continue
                 else:
-                    get_logger().error(f"{about} was dropped after repeated failures")
-                self._tries.pop(commit.event, None)
+                    get_logger().error(f"{subject} was dropped after repeated failures")
+                self._retries.pop(commit.event, None)
                 self._commits.told(commit)
         except PASSES as error:
             get_logger().warning(f"could not read recent commits, retrying: {' '.join(str(error).split())}")

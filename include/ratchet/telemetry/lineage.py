@@ -1,9 +1,7 @@
-"""Lineage of committed transactions, as OpenLineage has it: a run from topics to the tables of the sinks, and to where
-their rows go besides.
+"""OpenLineage events for committed transactions, from topics to sink tables and destinations.
 
-Made from the ledger after the commit, so it names exactly the records and rows that count. Datasets have the names
-that OpenLineage gives them, by which other tools' events are of the same ones:
-https://openlineage.io/docs/spec/naming
+Events are built from the ledger after the commit, so they cover exactly the committed records and rows. Dataset names
+follow https://openlineage.io/docs/spec/naming, so they match those of other tools.
 """
 
 from __future__ import annotations
@@ -41,9 +39,9 @@ from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.telemetry.commits import Commit
 
 PRODUCER = "urn:ratchet"
-"""OpenLineage wants to know by a URI who has made an event."""
+"""The URI that identifies the producer of an event."""
 NAMESPACE = "OPENLINEAGE_NAMESPACE"
-"""OpenLineage's own variable: whose jobs these are."""
+"""The standard environment variable for the job namespace."""
 _COLUMNS = text(
     "select column_name, data_type from information_schema.columns where table_schema = :schema and table_name = :name "
     "order by ordinal_position"
@@ -51,7 +49,7 @@ _COLUMNS = text(
 
 
 def is_named(variables: Mapping[str, str] = os.environ) -> bool:
-    """Whether the environment says where lineage goes, by the variables of OpenLineage's client."""
+    """Whether the environment configures a transport for the OpenLineage client."""
     return any(
         variables.get(name) and (name in ("OPENLINEAGE_URL", "OPENLINEAGE_CONFIG") or "__TRANSPORT" in name)
         for name in variables
@@ -60,8 +58,8 @@ def is_named(variables: Mapping[str, str] = os.environ) -> bool:
 
 
 @attr.define
-class Transaction(RunFacet):
-    """What OpenLineage has no facet for: which transaction a run was, and of exactly which records."""
+class TransactionFacet(RunFacet):
+    """A custom run facet with the transaction's identity and offset ranges."""
 
     pipeline: str
     txid: int
@@ -74,22 +72,22 @@ class Transaction(RunFacet):
 
 
 Named = Callable[[str], Mapping[str, Dataset]]
-"""{address: what it is called} of those destinations of a pipeline whose names are known."""
+"""Returns the datasets of a pipeline's destinations by address, omitting those without a known name."""
 
 
 class Lineage:
     """Sends the events of a commit. `servers` are Kafka's bootstrap servers, the first of which names the topics."""
 
-    def __init__(self, servers: str | None, named: Named):
+    def __init__(self, servers: str | None, datasets: Named):
         if not servers:
             raise SettingsError(
                 "OpenLineage needs the Kafka brokers to name topics. Set RATCHET_KAFKA, or unset OPENLINEAGE_URL."
             )
-        self._servers, self._named = servers, named
+        self._servers, self._datasets = servers, datasets
         self._client = OpenLineageClient()
 
     def send(self, ledger: Ledger, commit: Commit) -> bool:
-        """Whether both events of a revision were taken: the start of its run, and its end with what it has done."""
+        """Send a commit's START and COMPLETE events, and return whether both were accepted."""
         row = next(row for row in commit.whole.revisions if row.revision == commit.revision)
         try:
             for event in self.events(ledger, commit.whole, row):
@@ -100,12 +98,14 @@ class Lineage:
             return False
         return True
 
-    def events(self, ledger: Ledger, of: Whole, row: Revision) -> tuple[RunEvent, RunEvent]:
-        """The start and the end of a committed revision; both again have the same run id."""
-        run_id = str(generate_static_uuid(row.opened_at, repr((of.pipeline, of.txid, row.revision)).encode()))
-        about = Transaction(
-            of.pipeline,
-            of.txid,
+    def events(self, ledger: Ledger, transaction: Whole, row: Revision) -> tuple[RunEvent, RunEvent]:
+        """Build the START and COMPLETE events. The run id is deterministic, so they can be resent."""
+        run_id = str(
+            generate_static_uuid(row.opened_at, repr((transaction.pipeline, transaction.txid, row.revision)).encode())
+        )
+        facet = TransactionFacet(
+            transaction.pipeline,
+            transaction.txid,
             row.revision,
             row.epoch,
             row.code,
@@ -113,16 +113,20 @@ class Lineage:
             row.run_id,
             [
                 {"topic": r.topic, "partition": r.partition, "from": r.from_offset, "until": r.until_offset}
-                for r in of.ranges
+                for r in transaction.ranges
             ],
         )
-        run = Run(run_id, {"ratchet_transaction": cast(RunFacet, about)})
+        run = Run(run_id, {"ratchet_transaction": cast(RunFacet, facet)})
         kind = job_type_job.JobTypeJobFacet(processingType="BATCH", integration="RATCHET", jobType="TRANSACTION")
-        job = Job(os.environ.get(NAMESPACE, "default"), of.pipeline, {"jobType": cast(JobFacet, kind)})
-        done, inputs, outputs = row.committed_at or row.opened_at, self._inputs(of, row), self._outputs(ledger, of, row)
+        job = Job(os.environ.get(NAMESPACE, "default"), transaction.pipeline, {"jobType": cast(JobFacet, kind)})
+        finished_at, inputs, outputs = (
+            row.committed_at or row.opened_at,
+            self._inputs(transaction, row),
+            self._outputs(ledger, transaction, row),
+        )
         return (
             RunEvent(
-                eventTime=_at(row.opened_at),
+                eventTime=_isoformat(row.opened_at),
                 eventType=RunState.START,
                 run=run,
                 job=job,
@@ -131,7 +135,7 @@ class Lineage:
                 outputs=[OutputDataset(each.namespace, each.name) for each in outputs],
             ),
             RunEvent(
-                eventTime=_at(done),
+                eventTime=_isoformat(finished_at),
                 eventType=RunState.COMPLETE,
                 run=run,
                 job=job,
@@ -141,29 +145,29 @@ class Lineage:
             ),
         )
 
-    def _inputs(self, of: Whole, row: Revision) -> list[InputDataset]:
-        """The topics that the transaction has ranges of; how many records each has given is known of one alone."""
-        topics = sorted({r.topic for r in of.ranges})
+    def _inputs(self, transaction: Whole, row: Revision) -> list[InputDataset]:
+        """Return the transaction's topics. The record count is known only if there is a single topic."""
+        topics = sorted({r.topic for r in transaction.ranges})
         read = input_statistics_input_dataset.InputStatisticsInputDatasetFacet(rowCount=row.records or 0)
         facets = {"inputStatistics": cast(InputDatasetFacet, read)} if len(topics) == 1 else {}
-        named = (Dataset.of_topic(self._servers, topic) for topic in topics)
-        return [InputDataset(each.namespace, each.name, facets) for each in named]
+        datasets = (Dataset.of_topic(self._servers, topic) for topic in topics)
+        return [InputDataset(each.namespace, each.name, facets) for each in datasets]
 
-    def _outputs(self, ledger: Ledger, of: Whole, row: Revision) -> list[OutputDataset]:
-        """The tables, and the destinations that get the rows of these."""
+    def _outputs(self, ledger: Ledger, transaction: Whole, row: Revision) -> list[OutputDataset]:
+        """Return the sinks' tables and their destinations."""
         with ledger.begin() as conn:
-            places = destinations_of(conn, of.pipeline)
-        sent = [place.destination for place in places if place.is_attached and place.sink in row.rows]
-        names = self._named(of.pipeline) if sent else {}
-        direct = {place.destination: place.sink for place in places if place.direct}
-        made = {
+            destinations = destinations_of(conn, transaction.pipeline)
+        sent = [entry.destination for entry in destinations if entry.is_attached and entry.sink in row.rows]
+        names = self._datasets(transaction.pipeline) if sent else {}
+        direct = {entry.destination: entry.sink for entry in destinations if entry.direct}
+        facets_by_dataset = {
             names[address]: _row_count(row.rows[direct[address]]) if address in direct else {}
             for address in sent
             if address in names
         }
         in_postgres = {sink: rows for sink, rows in row.rows.items() if sink not in direct.values()}
-        outside = (OutputDataset(each.namespace, each.name, facets) for each, facets in made.items())
-        return [*_tables(ledger, in_postgres), *outside]
+        external = (OutputDataset(each.namespace, each.name, facets) for each, facets in facets_by_dataset.items())
+        return [*_tables(ledger, in_postgres), *external]
 
 
 def _row_count(rows: int) -> dict[str, OutputDatasetFacet]:
@@ -172,8 +176,8 @@ def _row_count(rows: int) -> dict[str, OutputDatasetFacet]:
 
 
 def _tables(ledger: Ledger, counts: dict[str, int]) -> list[OutputDataset]:
-    """The tables that readers see, with their columns of today, and the rows that the transaction has in each."""
-    made: list[OutputDataset] = []
+    """Return the sinks' tables with their current columns and the transaction's row counts."""
+    outputs: list[OutputDataset] = []
     with ledger.begin() as conn:
         info = driver_of(conn).info
         for sink, rows in counts.items():
@@ -185,17 +189,17 @@ def _tables(ledger: Ledger, counts: dict[str, int]) -> list[OutputDataset]:
                     for column, kind in conn.execute(_COLUMNS, where)
                 ]
             )
-            named = Dataset.of_table(info.host, info.port, info.dbname, (where["schema"], name))
-            made.append(
+            dataset = Dataset.of_table(info.host, info.port, info.dbname, (where["schema"], name))
+            outputs.append(
                 OutputDataset(
-                    named.namespace,
-                    named.name,
+                    dataset.namespace,
+                    dataset.name,
                     _row_count(rows),
                     facets={"schema": cast(DatasetFacet, columns)},
                 )
             )
-    return made
+    return outputs
 
 
-def _at(moment: datetime) -> str:
-    return moment.astimezone(UTC).isoformat()
+def _isoformat(timestamp: datetime) -> str:
+    return timestamp.astimezone(UTC).isoformat()

@@ -97,15 +97,15 @@ TOPIC_AVAILABLE = Metric(
 UP = Metric("ratchet.up", "{server}", "1 if the last poll of this server succeeded, otherwise 0", (SERVER,))
 READ = Metric("ratchet.read_time", "s", "Duration of the last poll of the ledger and Kafka", ())
 
-MEASURES = {measure.name: measure for measure in list(globals().values()) if isinstance(measure, Metric)}
+MEASURES = {metric.name: metric for metric in list(globals().values()) if isinstance(metric, Metric)}
 _UNFINISHED = (State.OPEN, State.PREPARED, State.ABORTED)
 
 
 def _status_points(status: Status) -> Iterator[Point]:
     """Yield the samples that need only the ledger."""
 
-    def point(measure: Metric, value: float, **labels: str) -> Point:
-        return Point(measure.name, {PIPELINE: status.pipeline, **labels}, value)
+    def point(metric: Metric, value: float, **labels: str) -> Point:
+        return Point(metric.name, {PIPELINE: status.pipeline, **labels}, value)
 
     def age(at: datetime) -> float:
         return max((status.at - at).total_seconds(), 0.0)
@@ -141,8 +141,8 @@ def _status_points(status: Status) -> Iterator[Point]:
 def _lag_points(lag: Lag) -> Iterator[Point]:
     """Yield the samples that need Kafka. For an unavailable or recreated topic, yield only its availability."""
 
-    def point(measure: Metric, value: float) -> Point:
-        return Point(measure.name, {PIPELINE: lag.pipeline}, value)
+    def point(metric: Metric, value: float) -> Point:
+        return Point(metric.name, {PIPELINE: lag.pipeline}, value)
 
     is_available = lag.is_told and not lag.is_made_again
     yield point(TOPIC_AVAILABLE, int(is_available))
