@@ -1,8 +1,5 @@
 """Statistics that Spark tasks report about the records they read."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json
