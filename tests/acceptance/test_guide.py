@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from ratchet.dev.stack import CHECKOUT
+
 from .followed import followed, table
 
 pytestmark = pytest.mark.timeout(600)
@@ -14,8 +16,11 @@ pytestmark = pytest.mark.timeout(600)
 
 @pytest.mark.all
 def test_the_guide_works_as_it_is_written(scratch: Path):
+    page = scratch / "guide.md"
+    parts = [CHECKOUT / "docs/guides/pipelines.md", Path(__file__).with_name("guide_steps.md")]
+    page.write_text("\n".join(part.read_text() for part in parts))
     with followed(scratch / "guide", scratch / "guide-stack") as place:
-        said = place.run("guides/pipelines.md", 560)
+        said = place.run(str(page), 560)
 
     assert re.search(r"^1 passed", said["4"], re.MULTILINE)
     assert "orders: orders → jobs.orders:transform over pyspark.sql.DataFrame → orders, turnover" in said["5"]

@@ -18,7 +18,7 @@ from ratchet.operate.preview_ranges import next_records, records_at
 from ratchet.spark.preview import preview
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.answers import answer
-from tests.ledger.test_upcoming import everything
+from tests.ledger.planning.test_next_plan import everything
 
 from .rig import SINK, numbered, spec_of
 
