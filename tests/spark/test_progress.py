@@ -2,13 +2,40 @@
 
 import re
 import threading
+import time
 
 import pytest
 from structlog.testing import capture_logs
 
 from ratchet.airflow import progress
+from ratchet.airflow.attend import attend
+from ratchet.airflow.connect import ConnectJob
 from ratchet.airflow.progress import log_progress, set_detail
 from tests.until import until
+
+from .rig import SINK, numbered, spec_of
+
+
+def slow(df):
+    def pause(batches):
+        # Spark Connect reports progress every two seconds.
+        time.sleep(5)
+        yield from batches
+
+    return {SINK: df.mapInArrow(pause, df.schema)}
+
+
+def test_slow_job_logs_its_spark_tasks(rig, spark_connect, monkeypatch):
+    monkeypatch.setattr(progress, "INTERVAL_SECONDS", 0.1)
+    topic = rig.topic()
+    rig.send(topic, *numbered(range(10)))
+    spec = spec_of(topic, slow, value="a int")
+    (work,) = rig.begin(spec)
+    job = ConnectJob(spark_connect.spark, spec, work, rig.ledger, rig.servers)
+    with capture_logs() as logs, log_progress("processing"):
+        attend(job, rig.ledger, rig.claim, spec.lease_seconds)
+    pattern = r"Still processing \(.* elapsed\): 0 of 1 Spark task finished, 1 running\."
+    assert any(re.fullmatch(pattern, entry["event"]) for entry in logs), logs
 
 
 def test_innermost_activity_is_logged_repeatedly(monkeypatch):
