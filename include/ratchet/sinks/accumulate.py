@@ -50,11 +50,13 @@ class Accumulate(Keyed, frozen=True):
                         f"cast it in the transform and declare {column.name} decimal(18,6)"
                     )
                 if not is_scalar(column.type):
-                    raise ValueError(f"{name}: {column.name!r} is a {column.type}, whose values have no order")
+                    raise ValueError(
+                        f"{name}: {column.name!r} is a {column.type}, which cannot be sorted; use a scalar column"
+                    )
                 if name in ("min", "max") and isinstance(column.type, Boolean | Uuid):
                     other = "int" if isinstance(column.type, Boolean) else "string"
                     raise ValueError(
-                        f"{name}: {column.name!r} is a {column.type}, of which PostgreSQL has no {name}; "
+                        f"{name}: {column.name!r} is a {column.type}, for which PostgreSQL has no {name}; "
                         f"cast it in the transform and declare {column.name} {other}"
                     )
                 if name == "sum" and not column.exact:
@@ -64,19 +66,21 @@ class Accumulate(Keyed, frozen=True):
         names = self.key_names + self.measures
         for measure in self.measures:
             if len(measure) > LONGEST_NAME:
-                raise ValueError(f"{measure!r} is too long: PostgreSQL's names end at {LONGEST_NAME}; shorten it")
+                raise ValueError(
+                    f"{measure!r} is too long: PostgreSQL allows {LONGEST_NAME} characters in a name; shorten it"
+                )
         for was in (was for new, old in self.renamed for was in self.stored_as(new, old).values()):
             if was in names:
-                raise ValueError(f"renamed: {was!r} is a column of the table still, and cannot be what another was")
+                raise ValueError(f"renamed: the old name {was!r} is still a column; remove that column or the entry")
         if not self.measures:
             raise ValueError("declare at least one of sum, min, max, count")
         if len(set(names)) != len(names):
-            raise ValueError(f"two columns have one name among {', '.join(names)}")
+            raise ValueError(f"duplicate column name among {', '.join(names)}; rename one of the columns")
         kinds: dict[str, Type] = {}
         for column in (c for part in ("key", *PARTS) for c in self.columns_of(part)):
             if kinds.setdefault(column.name, column.type) != column.type:
                 raise ValueError(
-                    f"{column.name!r} is declared {kinds[column.name]} and {column.type}; one column has one type"
+                    f"{column.name!r} is declared {kinds[column.name]} and {column.type}; use the same type in both places"
                 )
         return self
 

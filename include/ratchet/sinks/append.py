@@ -79,17 +79,19 @@ class Append(Kept, frozen=True):
         for index in self.indexes:
             for name in _names(index):
                 if name not in known:
-                    raise ValueError(f"indexes: {name!r} is not one of columns: {', '.join(known)}")
+                    raise ValueError(f"indexes: {name!r} is not declared in columns: {', '.join(known)}")
         if self.existing and self.indexes:
-            raise ValueError("indexes: a table of your own has those that you give it; leave indexes or existing out")
+            raise ValueError(
+                "indexes: ratchet does not index an existing table; remove indexes and create them yourself"
+            )
         if self.existing and self.to:
-            raise ValueError("to: a table of your own keeps no copy of what goes elsewhere; leave to or existing out")
+            raise ValueError("to: an existing table cannot have destinations; remove to= or existing=")
         for destination in listed(self.to):
             misfit = destination.misfit(self.fields, ())
             if misfit:
                 raise ValueError(f"to: {misfit}")
         if self.existing and self.keep is not None:
-            raise ValueError("keep: from a table of your own you delete rows yourself; leave keep or existing out")
+            raise ValueError("keep: ratchet does not expire the rows of an existing table; remove keep= or existing=")
         return self
 
     @property

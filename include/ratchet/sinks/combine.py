@@ -66,12 +66,12 @@ def last(
     living = pc.invert(rows.column("_deleted"))
     if order and pc.any(pc.and_(rows.column("_deleted"), pc.is_null(rows.column(order)))).as_py():
         raise TransformError(
-            f"{sink}: a deletion has no {order}, so nothing says which rows of its key it deletes; give it that of the "
-            "record"
+            f"{sink}: a deletion has no {order}, so it cannot be ordered among the rows of its key. Set {order} for "
+            "deletions in the transform."
         )
     for name in required:
         if pc.any(pc.and_(living, pc.is_null(rows.column(name)))).as_py():
-            raise TransformError(f"{sink}: column {name} is declared not null and is null")
+            raise TransformError(f"{sink}: column {name} is declared not null but contains a null")
     ranked: dict[str, pa.ChunkedArray] = {}
     for name in by:
         values = rows.column(name)

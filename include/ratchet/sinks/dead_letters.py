@@ -73,7 +73,7 @@ class DeadLetters(Kept, frozen=True):
 
     @property
     def described(self) -> str:
-        return "records that cannot be read or that the transform gives up, with the reason"
+        return "records that cannot be read or that the transform rejects, with the reason"
 
     def mine(self, rows: FromClause, pipeline: str) -> list[ColumnElement[bool]]:
         return [rows.c._pipeline == pipeline]
@@ -87,8 +87,8 @@ class DeadLetters(Kept, frozen=True):
         conn.execute(delete(self.rows_table).where(*which))
         if taken.rows != of.release.letters:
             raise StageMismatch(
-                f"{of.pipeline}: transaction {of.txid}: {taken.rows:,} dead letters would be taken away, the release's "
-                f"votes say {of.release.letters:,}"
+                f"{of.pipeline}: transaction {of.txid}: the release would remove {taken.rows:,} dead letters, but its "
+                f"votes record {of.release.letters:,}"
             )
         return taken
 

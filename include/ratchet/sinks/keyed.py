@@ -312,7 +312,7 @@ class Keyed(Sink, frozen=True):
 
     def verify_state(self, conn: Connection, since: int, head: int) -> Check:
         unlike = self.unlike(conn, head, since)
-        faults = (f"{unlike:,} rows of the state are not what the deltas fold to",) if unlike else ()
+        faults = (f"{unlike:,} rows of the table differ from the merged deltas",) if unlike else ()
         return Check(f"{self.name}: state", 1, faults)
 
     def contents(self, conn: Connection, of: Voted) -> tuple[int, int]:
@@ -418,7 +418,10 @@ class Keyed(Sink, frozen=True):
         if "fingerprint" in (before.applied or {}):
             self._check_deltas(conn, [before], faults)
         if faults.lines:
-            raise StageMismatch(f"{of.pipeline}: {faults.lines[0]}, as `ratchet verify` tells; nothing is added to it")
+            raise StageMismatch(
+                f"{of.pipeline}: {faults.lines[0]}, so no rows were released. Run `ratchet verify {of.pipeline}` for "
+                "details."
+            )
 
     def _touch(self, conn: Connection, touched: Table, rows: sa.Select) -> None:
         """Add the keys of rows of deltas."""

@@ -61,15 +61,23 @@ class Made:
         )
 
     def __str__(self) -> str:
-        made = [f"created {table}" for table in self.tables]
-        made += [f"renamed {old} of {table} to {new}" for table, old, new in self.renamed]
-        made += [f"added {column} to {table}" for table, column in self.columns]
+        return self.describe()
+
+    def describe(self, *, dry_run: bool = False) -> str:
+        """Summarize the changes in one line."""
+        create, rename, add = (
+            ("would create", "would rename", "would add") if dry_run else ("created", "renamed", "added")
+        )
+        allow = "would allow" if dry_run else "allowed"
+        made = [f"{create} {table}" for table in self.tables]
+        made += [f"{rename} {old} of {table} to {new}" for table, old, new in self.renamed]
+        made += [f"{add} {column} to {table}" for table, column in self.columns]
         made += [f"the next commit adds column {column}" for column in self.pending_columns]
-        made += [f"{column} of {table} may be null" for table, column in self.nullable]
-        made += [f"created view {self.view}"] if self.view else []
-        made += [f"added index {index} to {table}" for table, index in self.indexes]
-        made += [f"{address} gets what is committed from now on" for address in self.destinations]
-        return f"{self.pipeline}: {self.sink}: {', '.join(made) or 'fits'}"
+        made += [f"{allow} nulls in {column} of {table}" for table, column in self.nullable]
+        made += [f"{create} view {self.view}"] if self.view else []
+        made += [f"{add} index {index} to {table}" for table, index in self.indexes]
+        made += [f"{add} destination {address} for future commits" for address in self.destinations]
+        return f"{self.pipeline}: {self.sink}: {', '.join(made) or 'up to date'}"
 
 
 def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
@@ -258,22 +266,25 @@ def _check_kinds(conn: Connection, sink: Sink, kinds: dict[Table, str | None]) -
     where = f"sink {sink.name!r}: {'.'.join(sink.table)}"
     if sink.brings_table and not all(kinds.values()):
         raise NotMigrated(
-            f"{where} does not exist, and the spec says that it is one of your own (existing=True); create it, or "
-            "leave existing out"
+            f"{where} does not exist, but the spec sets existing=True. Create the table, or remove existing=True."
         )
     shown = catalog.kind_of(conn, *sink.table)
     if sink.is_view and shown not in (None, "v"):
         raise NotMigrated(
-            f"{where} is a table, and readers are given a view of that name; say existing=True to have rows copied "
-            "into your own table, or give the sink another name"
+            f"{where} is a table, but the sink needs that name for its view. Set existing=True to append to the table, "
+            "or give the sink another name."
         )
     if sink.is_view and shown == "v" and TXID.name not in catalog.columns(conn, sink.table):
-        raise NotMigrated(f"{where} is a view of your own; give the sink another name, or drop the view")
+        raise NotMigrated(
+            f"{where} is a view that ratchet did not create. Give the sink another name, or drop the view."
+        )
     if not sink.is_view and shown == "v":
-        raise NotMigrated(f"{where} is a view, and the sink needs a table of that name; give it another one")
+        raise NotMigrated(f"{where} is a view, but the sink needs a table. Give the sink another name.")
     for table, kind in kinds.items():
         if kind not in (None, "v", *catalog.TABLES):
-            raise NotMigrated(f"{where}: {table.schema}.{table.name} is there and no table; give the sink another name")
+            raise NotMigrated(
+                f"{where}: {table.schema}.{table.name} exists but is not a table. Give the sink another name."
+            )
 
 
 def _lacks(conn: Connection, sink: Sink, table: Table, found: Mapping[str, Held]) -> dict[str, Held]:
@@ -284,8 +295,8 @@ def _lacks(conn: Connection, sink: Sink, table: Table, found: Mapping[str, Held]
             continue
         if not column.nullable and catalog.has_rows(conn, catalog.place(table)):
             raise NotMigrated(
-                f"sink {sink.name!r}: {table.schema}.{table.name} has rows, which have no {column.name}; declare it "
-                "without not null"
+                f"sink {sink.name!r}: cannot add the NOT NULL column {column.name} because {table.schema}.{table.name} "
+                "has rows. Declare it without not null."
             )
         kind = catalog.type_of(conn, column.type)
         added[column.name] = Held(kind, bool(column.nullable), is_key=False, has_default=False, is_filled=False)

@@ -51,13 +51,15 @@ class Upsert(Keyed, frozen=True):
     def _names_fit(self) -> Upsert:
         keys, values = {c.name for c in self.key_columns}, {c.name for c in self.fields}
         if keys & values:
-            raise ValueError(f"columns: {', '.join(sorted(keys & values))} is in key too")
+            raise ValueError(f"columns: {', '.join(sorted(keys & values))} is also in key. Declare it only there")
         if self.order is not None and self.order not in values:
-            raise ValueError(f"order: {self.order!r} is not one of columns")
+            raise ValueError(f"order: {self.order!r} is not declared in columns")
         for part, columns in (("key", self.key_columns), ("order", [c for c in self.fields if c.name == self.order])):
             for column in columns:
                 if not is_scalar(column.type):
-                    raise ValueError(f"{part}: {column.name!r} is a {column.type}, whose values have no order")
+                    raise ValueError(
+                        f"{part}: {column.name!r} is a {column.type}, which cannot be sorted; use a scalar column"
+                    )
         return self
 
     @property
@@ -79,13 +81,13 @@ class Upsert(Keyed, frozen=True):
     def misfit(self, source: Topic) -> str | None:
         if self.order is not None and source.tombstones == "delete":
             return (
-                f"Upsert {self.name!r} has an order column, and tombstones have no order: "
-                'leave order out, or let tombstones="dead_letter"'
+                f"Upsert {self.name!r} has an order column, for which tombstones have no value: remove order, or set "
+                'tombstones="dead_letter"'
             )
         if self.order is None and not self.mirrors_keys_of(source):
             return (
                 f"Upsert {self.name!r} has no order column, so its key must be the Kafka key: "
-                "declare key in Topic with the same name, or give order"
+                "declare key in Topic with the same name, or set order"
             )
         return None
 
@@ -245,8 +247,8 @@ class Upsert(Keyed, frozen=True):
         if self.order is None and living != changed:
             self._check_earlier(conn, of)
             raise StageMismatch(
-                f"{of.pipeline}: transaction {of.txid}, {self.name}: {changed:,} of {living:,} rows were folded; "
-                "the state is not what its deltas fold to, as `ratchet verify` tells"
+                f"{of.pipeline}: transaction {of.txid}, {self.name}: {changed:,} of {living:,} rows were merged, so "
+                f"the table does not match its deltas. Run `ratchet verify {of.pipeline}` for details."
             )
 
     def _check_deletions(self, conn: Connection, of: Delta) -> None:
@@ -305,18 +307,18 @@ class Upsert(Keyed, frozen=True):
         (p, o), (p2, o2) = conn.execute(distinct_on(latest, deltas.c._partition)).all()
         shown = "a key" if of.private else f"key {', '.join(map(str, key))}"
         advice = (
-            f"where producers give keys to other partitions since a time, `ratchet repartitioned {of.pipeline} --at "
-            "TIME --reason …` lets what came since follow what came before; else give the sink an order column, or "
-            "produce every key to one partition"
+            f"If the producers changed their partitioning, run `ratchet repartitioned {of.pipeline} --at TIME --reason "
+            "…` with the time of the change. Otherwise give the sink an order column, or produce every key to one "
+            "partition."
         )
         if of.replaces:
             advice = (
-                "`ratchet repartitioned` changes nothing of what is committed; let the transform give no key from two "
-                "partitions without a deletion between, or replay into another table, by an Upsert with an order column"
+                "`ratchet repartitioned` does not apply to committed transactions. Change the transform so that a key "
+                "is deleted before it appears in another partition, or replay into a new Upsert with an order column."
             )
         raise Refused(
             f"{self.name}: {shown} is in partition {p} at offset {o} and in partition {p2} at "
-            f"offset {o2}, so no order says which is the last; {advice}"
+            f"offset {o2}, so its latest row cannot be determined. {advice}"
         )
 
 

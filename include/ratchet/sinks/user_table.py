@@ -62,7 +62,7 @@ class Copied(Kept, frozen=True):
 
     @property
     def described(self) -> str:
-        return f"every row, once, in a table of your own: `{self.columns}`"
+        return f"every row, once, in an existing table: `{self.columns}`"
 
     def fold(self, conn: Connection, of: Delta) -> Applied:
         into, staged = self.target, delta.table(of.rows.relation, self)

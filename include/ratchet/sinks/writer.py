@@ -22,7 +22,7 @@ from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFai
 from ratchet.ledger import writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
-from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag
+from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import in_one_form
@@ -232,8 +232,8 @@ class Writer:
                 copy.write(encoder.finish())
             if cursor.rowcount != rows:
                 raise WritingFailed(
-                    f"{self._where}: sink {sink.name!r}: PostgreSQL has kept {cursor.rowcount:,} of {rows:,} "
-                    "rows; a trigger on the table must leave them alone"
+                    f"{self._where}: sink {sink.name!r}: PostgreSQL stored {cursor.rowcount:,} of {rows:,} rows. "
+                    "Remove the trigger that discards rows from the table."
                 )
 
     def _connect(self) -> None:
@@ -250,7 +250,7 @@ class Writer:
     @property
     def _where(self) -> str:
         token = self._into.token
-        return f"{token.pipeline}: {token}, try {token.try_number}"
+        return f"{token.pipeline}: {token}, attempt {token.try_number}"
 
     def _with_added(self, sink: Sink, batch: pa.RecordBatch, writer: int) -> pa.RecordBatch:
         """The batch with the columns in front that the writer adds."""
@@ -270,11 +270,11 @@ class Writer:
         try:
             yield
         except LedgerUnreachable as error:
-            raise type(error)(f"{self._where}: {error}; nothing was voted, the slice is tried again") from error
+            raise type(error)(f"{self._where}: {clause(error)}. The slice can be retried.") from error
         except (psycopg.OperationalError, psycopg.InterfaceError, psycopg.InternalError) as error:
             raise LedgerUnreachable(
-                f"{self._where}: the ledger did not answer while rows were written: "
-                f"{postgres_said(error, private=self._into.private)}; nothing was voted, the slice is tried again"
+                f"{self._where}: the ledger did not respond while rows were written: "
+                f"{clause(postgres_said(error, private=self._into.private))}. The slice can be retried."
             ) from error
 
 
@@ -317,14 +317,16 @@ def refusals_told(where: str, sink: str, *, private: bool = False) -> Iterator[N
         why = postgres_said(error, private=private)
         raise TransformError(f"{where}: sink {sink!r}: PostgreSQL cannot hold a value: {why}") from error
     except psycopg.errors.UndefinedTable as error:
-        raise Fenced(f"{where}: the table is gone, so its epoch is over; nothing was written") from error
+        raise Fenced(
+            f"{where}: the table no longer exists, so this attempt is obsolete. Nothing was written."
+        ) from error
     except (psycopg.OperationalError, psycopg.InternalError) as error:
         if error.sqlstate is None or isinstance(error, _ENDED):
             raise
         # A full disk, a limit of time or memory: that may pass, and may as well be this transaction's own doing.
         raise WritingFailed(
-            f"{where}: sink {sink!r}: PostgreSQL could not take the rows: {postgres_said(error, private=private)}; "
-            "nothing was voted, the slice is tried again"
+            f"{where}: sink {sink!r}: PostgreSQL could not store the rows: "
+            f"{clause(postgres_said(error, private=private))}. The slice can be retried."
         ) from error
 
 
@@ -336,8 +338,8 @@ def check_not_null(sink: Sink, combined: pa.Table, where: str = "") -> None:
     for column in sink.written:
         if not column.nullable and combined.column(column.name).null_count:
             raise TransformError(
-                f"{where}sink {sink.name!r}: column {column.name} is declared not null and is null; give those records "
-                "up in the transform, or declare the column without not null"
+                f"{where}sink {sink.name!r}: column {column.name} is declared not null but contains a null. Reject "
+                "those records in the transform, or declare the column without not null."
             )
 
 
@@ -366,4 +368,7 @@ def check_own(sink: Sink, rows: pa.Table, ranges: Sequence[OffsetRange]) -> None
     of_partition, of_offset = partition[at].as_py(), offset[at].as_py()
     known = of_partition is not None and of_offset is not None
     place = f"partition {of_partition}, offset {of_offset}" if known else "a row without a position"
-    raise TransformError(f"{sink.name}: {place} is not of this slice; a transform keeps _partition and _offset")
+    raise TransformError(
+        f"{sink.name}: {place} does not belong to this slice. The transform must return _partition and _offset "
+        "unchanged."
+    )
