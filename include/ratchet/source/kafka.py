@@ -102,7 +102,9 @@ class Kafka(Describing):
             held = {p: found.offset for p, found in latest.items() if found.offset < written[p].offset}
             if (now := {name: self._id_of(told) for name, told in self._described(names).items()}) != topics.ids:
                 again = titled([repr(name) for name in names if now[name] != topics.ids[name]])
-                raise TopicChanged(f"{again} at {self.servers} was deleted and made again just now; try again")
+                raise TopicChanged(
+                    f"{again} at {self.servers} was deleted and recreated during the request. Try again."
+                )
             return TopicOffsets(
                 topics,
                 beginning,
@@ -138,12 +140,12 @@ class Kafka(Describing):
             absent = sorted(set(offsets) - known)
             if absent:
                 lacking = ", ".join(f"{topic}-{p}" for topic, p in absent)
-                raise UnknownTopic(f"{lacking} at {self.servers} is not there; no offset was set")
+                raise UnknownTopic(f"{lacking} not found at {self.servers}; no offset was set")
             for error in set(self._open().alter_group_offsets(group, wanted).values()):
                 if issubclass(error, _OF_MEMBERS):
                     raise GroupHasMembers(
-                        f"consumer group {group!r} at {self.servers} has live members, and its offsets are theirs; "
-                        f"no offset of {named} was set; stop its consumers, or mirror to a group that nobody uses"
+                        f"consumer group {group!r} at {self.servers} has live members, so no offset of {named} was "
+                        "set. Stop its consumers, or mirror to an unused group."
                     )
                 if error is not client_errors.NoError:
                     raise error(f"consumer group {group!r}, {named}")
@@ -247,7 +249,7 @@ class Kafka(Describing):
             if position > before:
                 deadline = monotonic() + TIMEOUT_MS / 1000
             elif monotonic() > deadline:
-                raise IncompleteRead(f"{r}: an independent reader stays at offset {position}")
+                raise IncompleteRead(f"{r}: the Kafka consumer made no progress at offset {position}")
 
     def _let_reader_go(self) -> None:
         reader, self._reader = self._reader, None
@@ -292,8 +294,8 @@ class Kafka(Describing):
         except RecordsLost as error:
             # Where it was planned or will be, the next look at the beginnings says so.
             raise IncompleteRead(
-                f"retention deletes records of {topics.title} while their times are looked at; nothing was planned, "
-                "the next try looks again"
+                f"retention deleted records of {topics.title} while their timestamps were being read. No transaction "
+                "was planned, and the task can be retried."
             ) from error
 
     def _stamps(self, found: TopicOffsets, end: IntervalEnd, ranges: list[OffsetRange]) -> Iterator[Stamps]:

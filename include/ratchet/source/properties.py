@@ -53,25 +53,27 @@ def client_settings(properties: dict[str, str]) -> dict[str, object]:
     """
     protocol, mechanism = properties.get("security.protocol", "PLAINTEXT"), properties.get("sasl.mechanism", "GSSAPI")
     if protocol not in _PROTOCOLS:
-        raise SettingsError(f"Kafka property security.protocol={protocol} is none of {', '.join(_PROTOCOLS)}")
+        raise SettingsError(
+            f"Kafka property security.protocol={protocol} is not supported; use one of {', '.join(_PROTOCOLS)}"
+        )
     if mechanism not in _MECHANISMS:
         raise SettingsError(
             f"Kafka property sasl.mechanism={mechanism} is not supported; use one of {', '.join(_MECHANISMS)}, or TLS "
-            "with a client's certificate"
+            "with a client certificate"
         )
     if not properties.get("bootstrap.servers"):
         raise SettingsError("the Kafka connection has no bootstrap.servers; set it to host:port,host:port")
     settings: dict[str, object] = {"bootstrap_servers": properties["bootstrap.servers"].split(",")}
     for name, value in properties.items():
         if name in ("ssl.truststore.type", "ssl.keystore.type") and value.upper() != "PEM":
-            raise SettingsError(f"Kafka property {name}={value} cannot be read by Python; give PEM files")
+            raise SettingsError(f"Kafka property {name}={value} is not supported; use PEM files")
         if name in _SAME:
             settings[_SAME[name]] = value
         elif name == _HANDLER:
             if value.rpartition(".")[2] != _ASKS_FOR_TOKENS:
                 raise SettingsError(
-                    f"Kafka property {name}={value} is not supported: no class of Java's is run; tokens are asked for "
-                    "by a client's id and secret"
+                    f"Kafka property {name}={value} is not supported, because ratchet cannot run Java classes; use a "
+                    "client id and secret"
                 )
         elif name in (_LOGIN, *tokens.PROPERTIES):
             pass
@@ -86,7 +88,7 @@ def client_settings(properties: dict[str, str]) -> dict[str, object]:
     settings |= _login(mechanism, properties)
     for name in ("truststore", "keystore"):
         if f"ssl.{name}.location" in properties and f"ssl.{name}.type" not in properties:
-            raise SettingsError(f"Kafka property ssl.{name}.location needs ssl.{name}.type=PEM beside it")
+            raise SettingsError(f"Kafka property ssl.{name}.location requires ssl.{name}.type=PEM")
     return settings
 
 
@@ -99,12 +101,12 @@ def unfit_for_columnar(properties: Mapping[str, str]) -> str | None:
     mechanism = properties.get("sasl.mechanism", "GSSAPI")
     if properties.get("security.protocol", "").startswith("SASL_") and mechanism not in _COLUMNAR:
         return (
-            f"sasl.mechanism={mechanism} takes its login from the machine, and the columnar source logs in by "
+            f"sasl.mechanism={mechanism} uses the host's credentials, and the columnar source supports only "
             f"{', '.join(_COLUMNAR)}"
         )
     lookup = properties.get("client.dns.lookup", _USUAL_LOOKUP)
     if lookup != _USUAL_LOOKUP:
-        return f"client.dns.lookup={lookup} looks up brokers' names, and the columnar source takes them as written"
+        return f"client.dns.lookup={lookup} resolves canonical broker names, which the columnar source does not support"
     return None
 
 
@@ -112,8 +114,8 @@ def check_for_spark(properties: Mapping[str, str]) -> None:
     """SettingsError where Spark's Kafka source, which is Java's client, is not given what it logs in by."""
     if properties.get("sasl.mechanism") == _BY_TOKENS:
         raise SettingsError(
-            f"Spark's Kafka source does not log in by {_BY_TOKENS}, for which its Java would have to be told the URLs "
-            "that it may ask; leave reader and client.dns.lookup out, so that the columnar source reads"
+            f"Spark's Kafka source cannot use {_BY_TOKENS}, which requires a list of allowed URLs in the JVM. Remove "
+            "reader and client.dns.lookup to use the columnar source."
         )
 
 
@@ -132,13 +134,13 @@ def _grant(properties: Mapping[str, str]) -> tokens.Grant:
     config = properties.get(_LOGIN, "OAuthBearerLoginModule")
     if "OAuthBearerLoginModule" not in config:
         raise SettingsError(
-            "Kafka property sasl.jaas.config is not understood beside sasl.mechanism=OAUTHBEARER; leave it out, or "
+            "Kafka property sasl.jaas.config is invalid for sasl.mechanism=OAUTHBEARER; remove it, or "
             'write …OAuthBearerLoginModule required clientId="…" clientSecret="…";'
         )
     options = _options(config)
     for name in options:
         if name not in ("clientId", "clientSecret", "scope") and not name.startswith("extension_"):
-            raise SettingsError(f"{name} in Kafka property sasl.jaas.config is not supported; take it out")
+            raise SettingsError(f"{name} in Kafka property sasl.jaas.config is not supported; remove it")
     return tokens.grant(properties, options)
 
 
@@ -153,7 +155,7 @@ def _jaas(config: str) -> dict[str, object]:
     said = _options(config)
     if not any(login in config for login in _JAAS_LOGINS) or not {"username", "password"} <= said.keys():
         raise SettingsError(
-            "Kafka property sasl.jaas.config is not understood; "
+            "Kafka property sasl.jaas.config is invalid; "
             'write …PlainLoginModule (or ScramLoginModule) required username="…" password="…";'
         )
     return {"sasl_plain_username": said["username"], "sasl_plain_password": said["password"]}
