@@ -81,7 +81,7 @@ class Ledger:
             )
         except (ArgumentError, ValueError):
             # Not shown: it may hold a password.
-            raise SettingsError("the ledger's URL cannot be read; write postgresql://USER@HOST/DATABASE") from None
+            raise SettingsError("the ledger's URL is invalid. Use the form postgresql://USER@HOST/DATABASE") from None
         if waits:
             event.listen(self.engine, "do_connect", crowded.connect)
 
@@ -143,7 +143,7 @@ class Ledger:
                 raise self._lost(" ".join(str(error.orig).split()), in_commit) from error
             if self._lock_seconds and getattr(error.orig, "sqlstate", None) == _LOCK_NOT_AVAILABLE:
                 raise Locked(
-                    f"somebody has had a lock for more than {self._lock_seconds:g} s; nothing was changed"
+                    f"another session has held a lock for more than {self._lock_seconds:g} s; nothing was changed"
                 ) from error
             raise
         except PendingRollbackError as error:
@@ -170,17 +170,17 @@ class Ledger:
         where = self.engine.url.set(drivername="postgresql", query={}).render_as_string(hide_password=True)
         if in_commit:
             return OutcomeUnknown(
-                f"the ledger at {where} was lost in a commit: {why}; whether this step took effect is unknown until "
-                "somebody looks; call again: what was done is found, and the rest is done"
+                f"the connection to the ledger at {where} was lost during a commit: {why}; the outcome is unknown. It "
+                "is safe to retry, because completed work is not repeated"
             )
         if crowded.is_crowded(why):
             return ConnectionsTaken(
-                f"the ledger at {where} gives no further connection: {why}; this step has changed nothing; raise that "
-                "limit, or let fewer Spark tasks work at once, then try again"
+                f"the ledger at {where} accepts no more connections: {why}; this step changed nothing. Raise the "
+                "connection limit or run fewer Spark tasks at once, then retry"
             )
         return LedgerUnreachable(
-            f"the ledger at {where} does not answer: {why}; this step has changed nothing; "
-            "check that PostgreSQL runs and that the ledger's connection is right, then try again"
+            f"the ledger at {where} is unreachable: {why}; this step changed nothing. Check that PostgreSQL is "
+            "running and that the ledger's connection is correct, then retry"
         )
 
     def close(self) -> None:

@@ -26,16 +26,17 @@ def hold_try(conn: Connection, token: SliceToken) -> None:
 
 def check_try(row: Transaction, current: SliceRow, token: SliceToken) -> None:
     """Fenced, with what has the slice now, where the token is not the current one of a slice that has yet to vote."""
-    where = f"{token.pipeline}: {token}, try {token.try_number}"
+    where = f"{token.pipeline}: {token}, attempt {token.try_number}"
     if row.epoch != token.epoch or row.state != State.OPEN:
         raise Fenced(f"{where} of epoch {token.epoch}: the transaction is {row.state} in epoch {row.epoch}")
     if current.voted_at is not None:
-        raise Fenced(f"{where}: the slice has voted in try {current.try_number}")
+        raise Fenced(f"{where}: attempt {current.try_number} already completed the slice")
     if current.try_number != token.try_number:
-        raise Fenced(f"{where}: try {current.try_number} has the slice now")
+        raise Fenced(f"{where}: attempt {current.try_number} has taken over the slice")
     if current.nonce != token.nonce:
         raise Fenced(
-            f"{where}: another try of this number has the slice now; the ledger was restored to an earlier state"
+            f"{where}: another attempt with the same number has taken over the slice, because the ledger was restored "
+            "to an earlier state"
         )
 
 

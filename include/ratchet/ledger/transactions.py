@@ -84,7 +84,7 @@ def read_transaction(
         known = select(pipelines.c.pruned, pipelines.c.last_txid).where(pipelines.c.pipeline == pipeline)
         pruned, last = conn.execute(known).one_or_none() or (0, 0)
         if txid <= pruned:
-            raise Fenced(f"{pipeline}: {name_of(txid, revision)} is pruned from the ledger, and done with for ever")
+            raise Fenced(f"{pipeline}: {name_of(txid, revision)} is finished and was pruned from the ledger")
         there = f"the last transaction is {last}" if last else "it has no transaction yet"
         raise Fenced(f"{pipeline}: there is no {name_of(txid, revision)}; {there}")
     return row
@@ -133,9 +133,9 @@ def instead_of(row: Transaction) -> str:
     """What a person can do about a transaction that is final; of a revision they look at the transaction first."""
     again = f"ratchet replay {row.pipeline} --from {row.txid}"
     if row.state == State.COMMITTED and not row.revision:
-        return f"; `{again} --reason …` puts what today's code makes of its records in the place of its rows"
+        return f". Run `{again} --reason …` to reprocess its records with the current code"
     if row.state == State.VOIDED and not row.revision:
-        return f"; `{again} --voided --reason …` processes its records after all"
+        return f". Run `{again} --voided --reason …` to process its records"
     return ""
 
 
@@ -171,7 +171,7 @@ def move(
     )
     moved = Transaction.one_or_none(found)
     if moved is None:
-        raise Fenced(f"{row.pipeline}: {row} has moved on since epoch {row.epoch} was {came_from}")
+        raise Fenced(f"{row.pipeline}: {row} was changed by another process; it was {came_from} in epoch {row.epoch}")
     said = {"from": came_from, "why": why, **(detail or {})}
     history.record(conn, moved, who=who, move=str(to), detail=said)
     if came_from == State.PREPARED and to != State.COMMITTED:

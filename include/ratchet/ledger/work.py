@@ -179,7 +179,7 @@ class Absent:
     nearest: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        said = f"column {self.column} is null everywhere, as no message has a field {self.field}"
+        said = f"column {self.column} is null in every row, because no message has a field {self.field}"
         return f"{said}; there is {' and '.join(self.nearest)} (camelCase?)" if self.nearest else said
 
 

@@ -88,7 +88,8 @@ def lengthen(
         return _full(spec, line)
     if spec.plan == "interval" and wants.interval_end is None:
         why = (
-            f"{spec.name}: there is no abandoned transaction to adopt, and a run without a data interval plans nothing"
+            f"{spec.name}: there is no unfinished transaction to retry, and a run without a data interval loads no "
+            "new records"
         )
         return Skipped(Skip.NO_INTERVAL, why)
     return _allocate(conn, spec, run, line, kafka, wants) if kafka else ask(conn, line)
@@ -212,4 +213,11 @@ def _why_nothing(conn: Connection, line: Line, offsets: TopicOffsets, wants: Wan
         return f"no records are waiting in {offsets.title} below its last stable offset{behind}"
     by = taken_by(conn, line, offsets.wanted)
     before = f"no records from before {utc(wants.interval_end)} are waiting in {offsets.title}"
-    return (f"{before}: transaction {by} took the last of them" if by else before) + behind
+    return (
+        (
+            f"{before}: they belong to transactions up to {by}, and this run reprocesses nothing. To reprocess them, "
+            f"start a backfill or run `ratchet replay {line.pipeline} --from TXID --to {by} --reason …`"
+        )
+        if by
+        else before
+    ) + behind

@@ -88,7 +88,7 @@ def begin(
     """
     cap = spec.max_records if max_records is None else max_records
     if not 1 <= cap <= spec.max_records:
-        raise SpecError(f"{spec.name}: max_records is {cap}; this pipeline takes 1 to {spec.max_records:,}")
+        raise SpecError(f"{spec.name}: max_records is {cap}; use a value from 1 to {spec.max_records:,}")
     wants = Wants(max_records, interval_end if spec.plan == "interval" else None, due.is_asked_for(spec) and not drains)
     wants = replace(wants, replay_first=replay_first, for_request=for_request)
     kafka: KafkaSaid | None = None
@@ -215,10 +215,10 @@ def _replay(
 
 
 def _replayed(conn: Connection, spec: Pipeline, claim: Claim, wanted: Replay, *lost: str) -> Begun:
-    what = "it" if wanted.releases is None else "a release of dead letters"
-    why = f"{wanted.who} has asked for {what}: {wanted.reason}"
+    what = "replay" if wanted.releases is None else "release of dead letters"
+    why = f"{what} requested by {wanted.who}: {wanted.reason}"
     if wanted.code_hash != spec.code_hash:
-        why += f"; it was asked for with code {wanted.code_hash} and is done with {spec.code_hash}"
+        why += f"; it was requested with code version {wanted.code_hash} but runs with {spec.code_hash}"
     return given(conn, spec, claim, "replayed", "; ".join((why, *lost)))
 
 
@@ -236,13 +236,13 @@ def _for_request(
             return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
         if not row.claim_ended and not is_waiting:
-            return given(conn, spec, row.token, "resumed", "claimed by this run")
+            return given(conn, spec, row.token, "resumed", "already started by this run")
     if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
         return adopted
     if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
         return _replayed(conn, spec, *queued)
     loaded = load_for(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants, request)
-    return loaded or Skipped(Skip.REQUEST_WAITS, f"{spec.name}: there is nothing for run {run} to claim")
+    return loaded or Skipped(Skip.REQUEST_WAITS, f"{spec.name}: no work is available for run {run} yet")
 
 
 def _resume(
@@ -268,7 +268,7 @@ def _resume(
         return Skipped(Skip.VOIDED, f"{where} is voided: {original.reason}")
     if original.state != State.COMMITTED:
         if not is_mine and not original.claim_ended:
-            return Skipped(Skip.ADOPTED, f"{where} was adopted by run {original.run_id}, which works on it")
+            return Skipped(Skip.ADOPTED, f"{where} was adopted by run {original.run_id}, which is processing it")
         return _taken(conn, spec, line, original, run, kafka, "resumed", "resumed after a clear", afresh=True)
     if not is_mine:
         return _committed_by_another(where, original)
@@ -282,7 +282,9 @@ def _resume(
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
     claim = revise(conn, spec, line, before.txid, run, asked_code=replays.taken(conn, spec.name, before.txid))
-    why = f"the result committed at {utc(original.committed_at)} is revised with code {spec.code_hash}"
+    why = (
+        f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
+    )
     return given(conn, spec, claim, "revised", why)
 
 
@@ -297,7 +299,11 @@ def _is_requested(conn: Connection, revision: Transaction) -> bool:
 def _waits(conn: Connection, line: Line, txid: int) -> Skipped:
     """The revision of a cleared run waits for the one that is going on."""
     queue = counted(replays.waiting(conn, line.pipeline), "replay is", "replays are")
-    return Skipped(Skip.REPLAY_WAITS, f"{line.pipeline}: queued a replay of transaction {txid}; {queue} waiting")
+    return Skipped(
+        Skip.REPLAY_WAITS,
+        f"{line.pipeline}: queued a replay of transaction {txid}; {queue} waiting. The previous result remains until "
+        "the replay commits",
+    )
 
 
 def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Binding) -> Begun | Skipped:
@@ -307,29 +313,31 @@ def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Bind
     made again under its id, or its begin was cleared while it ran.
     """
     if mine.txid <= line.pruned:
-        was = f"{spec.name}: transaction {mine.txid} was committed or voided, and is pruned from the ledger"
-        return Skipped(Skip.PRUNED, f"{was}: nothing is done again; trigger a run with another id for new records")
+        was = f"{spec.name}: transaction {mine.txid} was committed or voided, and has been pruned from the ledger"
+        return Skipped(
+            Skip.PRUNED, f"{was}, so it is not reprocessed. To load new records, trigger a run with another id"
+        )
     row = read_transaction(conn, mine.pipeline, mine.txid, mine.revision)
     what = f"{spec.name}: {row}"
     if row.is_unfinished:
         if row.claim != mine.claim:
-            raise Fenced(f"{what} was adopted by run {row.run_id} meanwhile")
+            raise Fenced(f"{what} was adopted by run {row.run_id}, which will finish it")
         if row.claim_ended:
-            raise Fenced(f"{what}: this run's claim has ended; clear the run")
-        return given(conn, spec, mine.token, "resumed", "begun before by this run")
+            raise Fenced(f"{what}: this run has already ended. Clear the run to retry it")
+        return given(conn, spec, mine.token, "resumed", "already started by this run")
     if row.state == State.VOIDED:
         return Skipped(Skip.VOIDED, f"{what} is voided: {row.reason}")
     if (row.dag_id, row.run_id) != (run.dag_id, run.run_id):
         return _committed_by_another(what, row)
     if replays.is_asked(conn, spec.name, row.txid):
         return _waits(conn, line, row.txid)
-    why = f"{what} is committed, by this run or one of its id that was deleted: nothing is done again"
-    advice = f"clear run {run.run_id} to revise it, or trigger a run with another id for new records"
+    why = f"{what} was already committed by this run or a deleted run with the same id, so it is not reprocessed"
+    advice = f"clear run {run.run_id} to replay it, or trigger a run with another id to load new records"
     return Skipped(Skip.COMMITTED_BEFORE, f"{clause(why)}; {advice}")
 
 
 def _committed_by_another(what: str, row: Transaction) -> Skipped:
-    why = f"{what} was adopted and committed by run {row.run_id}; clear that one to revise it"
+    why = f"{what} was adopted and committed by run {row.run_id}. Clear that run to replay it"
     return Skipped(Skip.COMMITTED_BY_ANOTHER, why)
 
 
@@ -390,22 +398,26 @@ def _taken(
             if gone or (row.state == State.PREPARED and tombstones.overdue(conn, spec, row)):
                 why = f"{clause(why)}; {decoders.accept(conn, row, run)}"
             return given(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
-        said = f"{row} was begun with code {row.code_hash}, this process has {spec.code_hash}, and Kafka does not have"
+        said = (
+            f"{row} was started with code version {row.code_hash}, but this process has {spec.code_hash}, and Kafka "
+            "no longer has"
+        )
         if gone and row.revision:
-            why = f"{said} {gone} any more to read it again"
+            why = f"{said} {gone} for reprocessing"
             now = func.clock_timestamp()
             move(conn, row, State.ABORTED, who=str(run), why=why, reason=why, halted_at=now, claim_ended=True)
-            return NotRevisable(f"{spec.name}: {clause(why)}; it is given up, the old result stays")
+            return NotRevisable(f"{spec.name}: {clause(why)}; the replay was given up and the previous result remains")
         if not gone and row.state == State.PREPARED and tombstones.overdue(conn, spec, row):
             return TombstonesLost(
-                f"{spec.name}: {row} was prepared with code {row.code_hash}, this process has {spec.code_hash}, and of "
-                "its compacted topic deletions may be gone by now; nothing was changed; go back to the code of before "
-                f"to commit it, or give it up with `ratchet void {spec.name} {row.txid} --reason …`"
+                f"{spec.name}: {row} was prepared with code version {row.code_hash}, but this process has "
+                f"{spec.code_hash}, and its compacted topic may have lost tombstones since. Nothing was changed. "
+                f"Deploy the earlier code to commit it, or skip its records with `ratchet void {spec.name} {row.txid} "
+                "--reason …`"
             )
         if gone:
             return RecordsLost(
-                f"{spec.name}: {said} {gone} any more, which it has voted for; nothing was changed; go back to the "
-                f"code of before to commit it, or give it up with `ratchet void {spec.name} {row.txid} --reason …`"
+                f"{spec.name}: {said} {gone} for reprocessing. Nothing was changed. Deploy the earlier code to commit "
+                f"it, or skip its records with `ratchet void {spec.name} {row.txid} --reason …`"
             )
     claim = claims.take(conn, spec, row, run, afresh=afresh)
     return given(conn, spec, claim, how, why)

@@ -68,14 +68,14 @@ def given(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) ->
     """What a run is given that holds this claim; `how` it came to it, and `why`."""
     line = read_line(conn, spec.name)
     assert line is not None, "a foreign key guarantees that the pipeline exists"
-    cut_ = _cut(conn, line, claim)
-    waits = None if claim.revision else waits_for(conn, line, claim.txid)
-    place = "it does not wait for other transactions" if claim.revision else "it is next to commit"
-    message = (
-        f"{claim}: {why}; {counted(len(cut_), 'slice')}, {counted(sum(map(len, cut_)), 'offset')}; "
-        f"epoch {claim.epoch}, claim {claim.number}; {waits or place}"
-    )
-    return Begun(claim, cut_, how, message)
+    parts = _cut(conn, line, claim)
+    message = f"{claim}: {why}; {counted(len(parts), 'slice')}, {counted(sum(map(len, parts)), 'offset')}"
+    if not claim.revision:
+        if claim.epoch > 1:
+            message += f"; epoch {claim.epoch}, after {counted(claim.epoch - 1, 'restart')}"
+        if blocker := waits_for(conn, line, claim.txid):
+            message += f"; not yet next to commit: {blocker}"
+    return Begun(claim, parts, how, message)
 
 
 def _cut(conn: Connection, line: Line, claim: Claim) -> tuple[Slice, ...]:

@@ -37,7 +37,7 @@ def claim_of(ledger: Ledger, run: Run) -> Claim:
     with ledger.begin() as conn:
         row = binding_of(conn, run)
     if row is None:
-        raise Fenced(f"run {run}: its begin has taken no transaction; clear the whole run")
+        raise Fenced(f"run {run}: its begin task did not start a transaction. Clear the whole run")
     return row.token
 
 
@@ -185,13 +185,13 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
     row = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
     code = spec.code_hash
     if row.state in (State.OPEN, State.PREPARED) and row.code_hash != code:
-        why = f"the code is {code}, the epoch began with {row.code_hash}"
+        why = f"the code version changed from {row.code_hash} to {code}"
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state in (State.OPEN, State.PREPARED) and decoders.is_outdated(spec, row):
         why = decoders.describe(row)
         row = move(conn, row, State.ABORTED, who=str(run), why=why, reason=why)
     if row.state == State.ABORTED:
-        why = f"tried again after: {row.reason}"
+        why = f"retried after: {row.reason}"
         epoch = {"epoch": row.epoch + 1, "code_hash": code, "deadline": deadline(spec)}
         before = dict.fromkeys(("prepared_at", "records", "verdict", "reason", "row_limits"))
         row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
@@ -277,14 +277,15 @@ class Settled:
 
     def __str__(self) -> str:
         if self.row is None:
-            return f"run {self.run} has taken no transaction"
+            return f"run {self.run} has no transaction"
         if self.had_ended:
-            return f"{self.row} is {self.row.state}; claim {self.claim} had ended before"
+            return f"{self.row} is {self.row.state.lower()}; this run had already stopped working on it"
         if self.row.halted_at is not None:
             return why_stopped(self.row)
         if self.row.state in UNFINISHED:
-            return f"{self.row} is left {self.row.state}; the next run of any kind finishes it"
-        return f"{self.row} is {self.row.state}"
+            action = "commit" if self.row.state == State.PREPARED else "retry"
+            return f"{self.row} is not committed ({self.row.state}); the next run will {action} it"
+        return f"{self.row} is {self.row.state.lower()}"
 
 
 def settle(ledger: Ledger, spec: Pipeline, run: Run, succeeded: bool, reason: str | None = None) -> Settled:

@@ -29,6 +29,7 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause, turn_of
+from ratchet.logs import get_logger
 from ratchet.protocol import decoders, direct, orphans, repair, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.committers import Committers
@@ -183,7 +184,8 @@ def _commit_in_turn(
         # Step 7 was the end of the block.
         done += advanced.committed
         if advanced.behind is not None:
-            follow(ledger, spec, opens)
+            for summary in follow(ledger, spec, opens):
+                get_logger().info(summary)
         elif advanced.leftovers is not None:
             orphans.clear(ledger, advanced.leftovers)
         else:
@@ -194,8 +196,8 @@ def _check_code(spec: Pipeline, row: Transaction) -> None:
     """OtherCode where a transaction was prepared with another spec, or other code, than this process has."""
     if row.code_hash != spec.code_hash:
         raise OtherCode(
-            f"{row.pipeline}: {row} was prepared with code {row.code_hash}, this process has {spec.code_hash}; nothing "
-            "was changed; the next run begins a new epoch with its own code"
+            f"{row.pipeline}: {row} was prepared with code version {row.code_hash}, but this process has "
+            f"{spec.code_hash}. Nothing was changed. The next run will reprocess it with the deployed code"
         )
     if decoders.is_outdated(spec, row):
         raise OtherCode(f"{row.pipeline}: {row}: {decoders.describe(row)}; the next run processes it again")
@@ -204,14 +206,17 @@ def _check_code(spec: Pipeline, row: Transaction) -> None:
 def _check_meaning(row: Transaction, other: str | None) -> None:
     """OtherCode where a table folds otherwise, since a migration, than the spec with which the row was prepared."""
     if other:
-        raise OtherCode(f"{row.pipeline}: {row}: {other}, since a migration; nothing was changed")
+        raise OtherCode(f"{row.pipeline}: {row}: after a migration, {other}; nothing was changed")
 
 
 def _check_ready(spec: Pipeline, row: Transaction, claim: Claim) -> None:
     """Raise unless a PREPARED transaction is still what step 1 and the gates have seen."""
     _check_code(spec, row)
     if not is_passed(spec, row):
-        raise Fenced(f"{spec.name}: {claim}: run {row.run_id} has it now, in epoch {row.epoch}, which no gate has seen")
+        raise Fenced(
+            f"{spec.name}: {claim}: run {row.run_id} has restarted it as epoch {row.epoch}, which has not passed the "
+            "gates yet"
+        )
     if row.halted_at is not None:
         # Its claim ended, and with it the tries, before its last slice voted; or its commits failed too often.
         raise Refused(why_stopped(row))
@@ -292,12 +297,17 @@ def is_voided(conn: Connection, line: Line) -> bool:
 def _say(advanced: Advanced, row: Transaction) -> Committed | Refused:
     if advanced.failed == row.txid:
         return Refused(
-            f"{row.pipeline}: transaction {row.txid} is aborted: {clause(advanced.why)}; correct the cause, "
-            "the next run tries it again"
+            f"{row.pipeline}: transaction {row.txid} is aborted: {clause(advanced.why)}. Correct the cause; the next "
+            "run will retry it"
         )
     others = advanced.committed[1:]
-    with_it = f" and, waiting right behind it, {', '.join(map(str, others))}" if others else ""
-    after = f"; {advanced.failed} fails and is left to its own commit: {advanced.why}" if advanced.failed else ""
+    noun = "transaction" if len(others) == 1 else "transactions"
+    with_it = f" together with {noun} {', '.join(map(str, others))}" if others else ""
+    after = (
+        f"; transaction {advanced.failed} could not be committed with it, and its own run will retry: {advanced.why}"
+        if advanced.failed
+        else ""
+    )
     return Committed(advanced.committed, f"transaction {row.txid}: committed{with_it}{after}")
 
 
@@ -307,16 +317,16 @@ def _ended(row: Transaction, claim: Claim) -> Committed | None:
     match row.state:
         case State.COMMITTED:
             assert row.committed_at is not None, "the move to COMMITTED has set it"
-            return Committed((), f"{claim}: was committed at {row.committed_at.astimezone(UTC):%H:%M:%S} UTC")
+            return Committed((), f"{claim}: already committed at {row.committed_at.astimezone(UTC):%H:%M:%S} UTC")
         case State.VOIDED:
-            return Committed((), f"{claim}: is voided, nothing to commit: {row.reason}")
+            return Committed((), f"{claim}: voided, so there is nothing to commit: {row.reason}")
         case State.ABORTED:
-            again = "the old result stays" if row.revision else "the next run tries it again in a new epoch"
+            again = "the previous result remains" if row.revision else "the next run will retry it"
             raise Refused(f"{where} is aborted: {clause(row.reason)}; {again}")
         case State.OPEN if row.epoch != claim.epoch or row.claim != claim.number:
-            raise Fenced(f"{where}: run {row.run_id} works on it now, in epoch {row.epoch}")
+            raise Fenced(f"{where}: run {row.run_id} has taken it over (epoch {row.epoch})")
         case State.OPEN:
-            raise IllegalMove(f"{where} is OPEN: a slice has not voted; clear the whole run")
+            raise IllegalMove(f"{where} is OPEN: not all slices have been processed. Clear the whole run")
         case State.PREPARED:
             return None
 
@@ -333,13 +343,13 @@ def give_up_half(conn: Connection, row: Transaction, claim: Claim) -> NotRevisab
     code = {"code": NotRevisable.code}
     move(conn, row, State.ABORTED, who=row.run_id, why=why, detail=code, reason=why, halted_at=func.clock_timestamp())
     return NotRevisable(
-        f"{row.pipeline}: {claim}: {clause(why)}; clear the whole run to revise it; the old result stays"
+        f"{row.pipeline}: {claim}: {clause(why)}; the previous result remains. Clear the whole run to replay it"
     )
 
 
 def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, by: Transaction | None) -> None:
     """Fold and decide one transaction; Failed when its data cannot be applied."""
-    together = "together with the void before it" if by is None else f"together with {by.txid}"
+    together = "after the preceding transaction was voided" if by is None else f"together with transaction {by.txid}"
     started = time.monotonic()
     applied: dict[str, Applied] = {}
     committers = Committers(conn, spec, row)
@@ -349,7 +359,14 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
             applied[sink.name] = sink.fold(conn, of)
     calls = committers.run()
     check_constraints(conn, spec)
-    decide(conn, row, applied, started, "its turn" if by is not None and row.txid == by.txid else together, calls)
+    decide(
+        conn,
+        row,
+        applied,
+        started,
+        "next in commit order" if by is not None and row.txid == by.txid else together,
+        calls,
+    )
 
 
 class _IsBehind(Exception):
@@ -374,7 +391,8 @@ def _commit_revision(
         except _IsAwaited:
             continue
         except _IsBehind:
-            follow(ledger, spec, opens)
+            for summary in follow(ledger, spec, opens):
+                get_logger().info(summary)
         except Failed as failure:
             cause = failure.__cause__
             break
@@ -393,14 +411,14 @@ def _commit_revision(
     return (
         NotRevisable(why)
         if given_up
-        else Refused(f"{spec.name}: {row} is aborted: {clause(why)}; the old result stays")
+        else Refused(f"{spec.name}: {row} is aborted: {clause(why)}; the previous result remains")
     )
 
 
 def _check_epoch(row: Transaction, claim: Claim, epoch: int) -> None:
     """Fenced where a transaction has begun another epoch since; what is known of the one before says nothing of it."""
     if row.epoch != epoch:
-        raise Fenced(f"{row.pipeline}: {claim}: run {row.run_id} works on it now, in epoch {row.epoch}")
+        raise Fenced(f"{row.pipeline}: {claim}: run {row.run_id} has taken it over (epoch {row.epoch})")
 
 
 def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checked: Epochs) -> Committed:
@@ -436,7 +454,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     now = read_transaction(conn, spec.name, claim.txid, claim.revision, lock=True)
     _check_epoch(now, claim, epoch)
     if _ended(now, claim):
-        raise Fenced(f"{spec.name}: {claim}: it is {now.state} by now; nothing was changed")
+        raise Fenced(f"{spec.name}: {claim}: it is already {now.state}; nothing was changed")
     _check_ready(spec, now, claim)
     if not direct.may_commit(spec, now, checked):
         raise Fenced(f"{spec.name}: {claim}: it changed while its files were checked; nothing was changed")
@@ -454,13 +472,13 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
             applied[sink.name] = sink.refold(conn, of, left, line.head)
     calls = {} if repaired else committers.run()
     check_constraints(conn, spec)
-    decide(conn, now, applied, started, "a revision waits for no turn", calls)
+    decide(conn, now, applied, started, "replays and releases commit as soon as they are prepared", calls)
     original = read_transaction(conn, spec.name, row.txid, lock=True)
     if original.state == State.VOIDED:
         why = f"revision {row.revision} is committed"
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
     notify(conn, spec.name)
-    how = "in place of the older result" if row.releases is None else f"with {row.records:,} released dead letters"
+    how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how
     return Committed((row.txid,), f"{row}: committed, {how}")
 
@@ -486,6 +504,6 @@ def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row:
     newer = newest_applied(conn, spec.name, row.txid)
     if newer is not None and newer > row.revision:
         raise Failed from NotRevisable(
-            f"{row.pipeline}: {row}: revision {newer} is applied already; the newer result stays"
+            f"{row.pipeline}: {row}: revision {newer} is already committed, and its result remains"
         )
     return repaired

@@ -47,7 +47,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
         misfit = validation.misfit(conn, spec)
         if misfit:
             # By a spec of before, what was migrated for a newer one would lose the columns that it does not know.
-            return f"{spec.name}: nothing is compacted: {misfit}"
+            return f"{spec.name}: compaction was skipped: {misfit}"
         until = line.compacted
         if not steps.behind(conn, line):
             # Which keys a step has touched a destination that has still to get it is told by its delta.
@@ -63,10 +63,10 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
             break
     if merged == line.merged:
         return None
-    left = f"; {merged + 1} to {until} are left to the next time" if merged < until else ""
+    left = f"; {merged + 1} to {until} remain for the next compaction" if merged < until else ""
     return (
-        f"{spec.name}: deltas of transactions {line.merged + 1} to {merged} are merged into the base, "
-        f"{counted(fewer, 'row fewer', 'rows fewer')}{left}"
+        f"{spec.name}: compacted the deltas of transactions {line.merged + 1} to {merged}, removing "
+        f"{counted(fewer, 'row')}{left}"
     )
 
 

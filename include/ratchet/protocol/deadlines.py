@@ -45,7 +45,7 @@ def abort_if_overdue(conn: Connection, row: Transaction) -> Transaction | None:
 
 
 def _abort(conn: Connection, row: Transaction) -> Transaction:
-    why = f"epoch {row.epoch} was not prepared by its deadline, {utc(row.deadline)}"
+    why = f"processing did not finish by its deadline, {utc(row.deadline)}"
     return move(conn, row, State.ABORTED, who=DEADLINE, why=why, reason=why)
 
 

@@ -58,10 +58,10 @@ def other_code(conn: Connection, row: Transaction, code: str, slice_number: int,
     In the midst of a deploy two workers have two versions: neither is to blame. `try_number` is the slice's latest try,
     which ends by it where this process `took` it. The caller holds the row's lock.
     """
-    why = f"the code is {code}, the epoch began with {row.code_hash}; nothing was changed"
+    why = f"this process has code version {code}, but processing started with {row.code_hash}; nothing was changed"
     said = {"slice": slice_number, "try": try_number, "why": why, "outage": True, "took": took}
     history.record(conn, row, who=row.run_id, move=_TRY_FAILED, detail=said)
-    return f"{why}; the next run begins a new epoch with its own code"
+    return f"{why}. The next run will reprocess it with the deployed code"
 
 
 def sqlstate_of(error: DBAPIError) -> str:
@@ -81,7 +81,7 @@ def commit_failed(ledger: Ledger, spec: Pipeline, claim: Claim, error: DBAPIErro
     A limit that this role or server has, such as `temp_file_limit`, is met by each commit of the same rows, so it
     counts as a failure of the claim; what the server lacks does not.
     """
-    why, then = first_line(error, spec), "correct the cause, the next run tries it again"
+    why, then = first_line(error, spec), "Correct the cause; the next run will retry it"
     waits = spec.foreign_keys_within is not None and refers_to_nothing(error, spec)
     outage = sqlstate_of(error).startswith(_OF_THE_SERVER)
     with suppress(RatchetError), ledger.begin() as conn:
@@ -89,11 +89,14 @@ def commit_failed(ledger: Ledger, spec: Pipeline, claim: Claim, error: DBAPIErro
         until = _waits_until(conn, spec, row) if waits else None
         if until:
             outage = True
-            then = f"what it refers to may come yet: it is tried again, and not counted, until {utc(until)}"
+            then = (
+                "The referenced row may still arrive, so the commit is retried without counting as a failure until "
+                f"{utc(until)}"
+            )
         if row.state == State.PREPARED and (row.epoch, row.claim) == (claim.epoch, claim.number):
             said = {"why": why, "code": CommitFailed.code, "outage": outage, "waits": waits}
             history.record(conn, row, who=row.run_id, move=_COMMIT_FAILED, detail=said)
-    return CommitFailed(f"{claim.pipeline}: {claim}: PostgreSQL cannot commit it: {why}; nothing was changed; {then}")
+    return CommitFailed(f"{claim.pipeline}: {claim}: PostgreSQL cannot commit it: {why}; nothing was changed. {then}")
 
 
 def record_commit_failure(ledger: Ledger, claim: Claim, error: RatchetError) -> None:

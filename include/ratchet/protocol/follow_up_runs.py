@@ -31,7 +31,10 @@ class AbandonedWork:
 
     @property
     def message(self) -> str:
-        return f"{name_of(self.txid, self.revision)} is {self.state} and abandoned"
+        work = f"the replay of {name_of(self.txid)}" if self.revision else name_of(self.txid)
+        if self.state == State.PREPARED:
+            return f"Commit of {work}, which an earlier run prepared"
+        return f"Retry of {work}, which an earlier run did not finish"
 
 
 @dataclass(frozen=True)

@@ -93,7 +93,7 @@ class MaxChange(Gate, frozen=True):
     def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
         if self.sink in {sink.name for sink in sinks}:
             return None
-        return f"MaxChange names {self.sink!r}, which is no sink of this pipeline"
+        return f"MaxChange names {self.sink!r}, which is not a sink of this pipeline"
 
     def ask(self, conn: Connection, of: Prepared) -> Answer:
         rows = of.rows(self.sink)
@@ -105,8 +105,8 @@ class MaxChange(Gate, frozen=True):
         usual = statistics.median(before)
         least, greatest = usual / self.factor, usual * self.factor
         why = (
-            f"{self.sink} has {rows:,} rows of {of.records:,} records, {now:.4g} each; the median of the last "
-            f"{len(before)} transactions is {usual:.4g}, so {least:.4g} to {greatest:.4g} may pass"
+            f"{self.sink} has {rows:,} rows from {of.records:,} records, {now:.4g} per record; the median of the last "
+            f"{len(before)} transactions is {usual:.4g}, so the allowed range is {least:.4g} to {greatest:.4g}"
         )
         return {"yes": least <= now <= greatest, "why": why, "median": usual, "transactions": len(before), **numbers}
 

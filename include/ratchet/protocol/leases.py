@@ -59,7 +59,10 @@ def renew(ledger: Ledger, claim: Claim, lease_seconds: int) -> None:
     with ledger.begin() as conn:
         row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
         if row.claim != claim.number or row.claim_ended:
-            raise Fenced(f"{claim.pipeline}: claim {claim.number} of {claim} is no longer held")
+            raise Fenced(
+                f"{claim.pipeline}: {claim} is no longer held by this run, which has ended, was cleared or was "
+                "replaced by another run"
+            )
         overdue = abort_if_overdue(conn, row)
         if overdue is None:
             conn.execute(update(transactions).where(is_row(row)).values(lease_until=lease(lease_seconds)))

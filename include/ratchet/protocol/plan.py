@@ -125,27 +125,26 @@ def check_readable(pipeline: str, course: Course, offsets: TopicOffsets) -> None
     for partition, until in sorted(course.left.items()):
         where = f"{pipeline}: {offsets.topics.said(partition)}"
         if partition not in offsets.stable:
-            raise TopicChanged(f"{where} is gone, though the ledger has planned it up to offset {until}")
+            raise TopicChanged(f"{where} no longer exists, but was planned up to offset {until}")
         if offsets.beginning[partition] > until:
             missing = offsets.range(partition, until, offsets.beginning[partition])
             raise RecordsLost(
-                f"{where}: retention has deleted {missing}, {len(missing):,} offsets that no transaction has taken; "
-                "nothing was planned; lengthen the topic's retention.ms, and go on without the missing records by "
+                f"{where}: retention has deleted {missing}, {len(missing):,} offsets that were never loaded; nothing "
+                "was planned. Increase the topic's retention.ms, and continue without the missing records with "
                 f"`ratchet accept-loss {pipeline} --reason …`"
             )
     fixed, planned = course.fixed, course.taken
     for partition, at in sorted(cut_logs(fixed, offsets).items()):
         end, until = offsets.end.get(partition, offsets.stable[partition]), planned.get(partition, 0)
-        grown = f" and has other records up to {end} now" if end > at else ""
-        though = f"the ledger has planned it up to {until}"
+        grown = f" and now has different records up to {end}" if end > at else ""
+        though = f"it was planned up to {until}"
         if until <= at:
-            though = f"keys are said to be in other partitions from offset {fixed[partition]} on"
+            though = f"a repartitioning is recorded at offset {fixed[partition]}"
         log = offsets.topics.said(partition)
         raise RecordsLost(
-            f"{pipeline}: the log of {log} was cut at offset {at}{grown}, though {though}, as "
-            f"by an unclean change of leader or a restored disk; nothing was planned; `ratchet accept-loss {pipeline} "
-            f"--reason …` goes on from {min(at, until)} with every new record, and keeps what was committed of the old "
-            "ones"
+            f"{pipeline}: the log of {log} was truncated at offset {at}{grown}, but {though}; nothing was planned. An "
+            f"unclean leader election or a restored disk can cause this. Run `ratchet accept-loss {pipeline} --reason "
+            f"…` to keep the committed rows and continue from offset {min(at, until)}"
         )
 
 

@@ -24,7 +24,7 @@ class Prepared:
     absent: tuple[Absent, ...]
 
     def __str__(self) -> str:
-        said = f"{self.row}: every slice has voted, {counted(self.records, 'record is', 'records are')} prepared"
+        said = f"all slices are done, {counted(self.records, 'record is', 'records are')} ready to commit"
         return "; ".join([said, *map(str, self.absent)])
 
 
@@ -55,7 +55,7 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
         row,
         State.PREPARED,
         who=row.run_id,
-        why="every slice has voted",
+        why="all slices are done",
         detail={"records": records},
         prepared_at=func.clock_timestamp(),
         records=records,

@@ -10,7 +10,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 
 @dataclass(frozen=True)
@@ -21,9 +21,15 @@ class Processed:
     cast: Cast
 
     def __str__(self) -> str:
-        counts = ", ".join(f"{name} {sink.rows:,}" for name, sink in self.vote.sinks.items())
+        counts = ", ".join(f"{name} {sink.rows:,}" for name, sink in self.vote.sinks.items() if name != DEAD_LETTERS)
         seconds = sum(self.vote.seconds.values())
-        return f"{self.cast}; {counted(self.vote.records, 'record')} read in {seconds:.2f} s; rows: {counts}"
+        summary = (
+            f"{self.cast.token}: read {counted(self.vote.records, 'record')} in {seconds:.2f} s; "
+            f"rows written: {counts}; {counted(self.vote.dead_letters, 'dead letter')}"
+        )
+        if self.cast.is_repeated:
+            return f"{summary}; this result was already recorded"
+        return f"{summary}; {self.cast.prepared}" if self.cast.prepared else summary
 
 
 def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable[[], Vote]) -> Processed:
@@ -51,5 +57,5 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
                 "transform and replay the transaction."
             )
     if vote.cut:
-        get_logger().info(f"{work.token}: {vote.cut:,} moments had digits beyond microseconds, which were cut off")
+        get_logger().info(f"{work.token}: truncated {counted(vote.cut, 'timestamp')} to microseconds")
     return Processed(vote, cast_vote(ledger, spec, work.token, vote))

@@ -173,7 +173,8 @@ def begin_next(
             mine = (replays.c.pipeline == spec.name, replays.c.txid == wanted.txid)
             conn.execute(update(replays).where(*mine).values(given_up=str(error)))
             _record(conn, spec.name, wanted.txid, str(run), f"given up: {error}")
-            lost.append(f"the revision of transaction {wanted.txid} requested by {wanted.who} was given up: {error}")
+            kind = "replay" if wanted.releases is None else "release"
+            lost.append(f"the {kind} of transaction {wanted.txid} requested by {wanted.who} was given up: {error}")
             continue
         taken(conn, spec.name, wanted.txid)
         return (claim, wanted), lost

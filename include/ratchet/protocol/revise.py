@@ -44,8 +44,8 @@ def revise(
     check_cut(conn, whole)
     late = tombstones.overdue(conn, spec, original) if original.state == State.VOIDED else None
     if late:
-        raise NotRevisable(f"{late}; it stays voided")
-    why = f"revises {original.state} transaction {txid}"
+        raise NotRevisable(f"{late}. The transaction remains voided")
+    why = f"replays {original.state} transaction {txid}"
     row = _open(conn, spec, run, original, why, asked_code)
     copy_cut(conn, row, whole.epoch)
     return row.token
@@ -120,14 +120,14 @@ def check_release(conn: Connection, spec: Pipeline, line: Line, txid: int, error
     where = f"{line.pipeline}: transaction {txid}"
     applied = newest_whole(conn, spec.name, txid, State.COMMITTED)
     if applied is None:
-        raise NotRevisable(f"{where} is voided, so nothing of it was given up; `ratchet replay --voided` processes it")
+        raise NotRevisable(f"{where} is voided, so it has no dead letters. Run `ratchet replay --voided` to process it")
     number = letters.count(conn, spec.name, txid, errors)
     if not number:
         of_which = f" whose errors contain {errors!r}" if errors else ""
         raise NotRevisable(f"{where} has no dead letters{of_which}; there is nothing to release")
     planned = [r for part in cut_of(conn, applied, applied.epoch) for r in read_ranges(line.topics, part)]
     if letters.count(conn, spec.name, txid, errors, planned) != number:
-        raise NotRevisable(f"{where} has dead letters that are none of its records, as `ratchet verify` tells")
+        raise NotRevisable(f"{where} has dead letters outside its offset ranges. Run `ratchet verify` for details")
     check_adding(conn, spec, applied)
     return applied, number
 
@@ -148,9 +148,12 @@ def check_adding(conn: Connection, spec: Pipeline, applied: Transaction) -> None
         before = voted_of(conn, spec.name, sink, applied.txid)
         why = sink.cannot_add_to(before) if before else None
         if sink.name not in (applied.applied or {}) and any(sink.name in of for of in older):
-            why = f"{sink.name} has rows that {applied}, of a spec without it, has left; replay the transaction instead"
+            why = (
+                f"{sink.name} still has rows from before {applied}, whose spec did not include this sink; replay the "
+                "transaction instead"
+            )
         if why:
-            raise NotRevisable(f"{spec.name}: transaction {applied.txid}: {clause(why)}; the dead letters stay")
+            raise NotRevisable(f"{spec.name}: transaction {applied.txid}: {clause(why)}; no dead letters were released")
 
 
 def _check_no_surplus(conn: Connection, spec: Pipeline, applied: Transaction) -> None:
@@ -159,8 +162,8 @@ def _check_no_surplus(conn: Connection, spec: Pipeline, applied: Transaction) ->
     declared = c.detail["sink"].astext.in_([sink.name for sink in spec.sinks])
     if problem := conn.execute(select(c.detail["why"].astext).where(*same, declared)).scalar():
         raise NotRevisable(
-            f"{spec.name}: transaction {txid}: {problem}, which a release could duplicate; the dead letters stay. Run "
-            f"`ratchet replay {spec.name} --from {txid} --to {txid} --reason …` instead."
+            f"{spec.name}: transaction {txid}: {problem}, which a release could duplicate; no dead letters were "
+            f"released. Run `ratchet replay {spec.name} --from {txid} --to {txid} --reason …` instead."
         )
 
 
@@ -168,15 +171,18 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
     """NotRevisable if the transaction is not committed yet, or too old; then so are all later, or all older ones."""
     where = f"{line.pipeline}: transaction {txid}"
     if txid > line.head:
-        raise NotRevisable(f"{where} is not committed yet: the head is {line.head}; there is nothing to revise")
+        raise NotRevisable(
+            f"{where} is not committed yet, so there is nothing to replay; the pipeline has committed up to "
+            f"transaction {line.head}"
+        )
     if spec.committers and not repair.detached_sinks(conn, spec):
         _check_committers(spec, txid, repair.advice(spec))
     if txid <= line.pruned:
-        raise NotRevisable(f"{where} is pruned from the ledger, so it cannot be revised; the old result stays")
+        raise NotRevisable(f"{where} was pruned from the ledger, so it cannot be replayed; the previous result remains")
     if txid <= line.compacted:
         raise NotRevisable(
-            f"{where} is older than the spec's keep_deltas: the deltas up to {line.compacted} are merged into a base, "
-            "in which no single one can be replaced; the old result stays"
+            f"{where} is older than the spec's keep_deltas: the deltas up to {line.compacted} were compacted, so it "
+            "cannot be replayed; the previous result remains"
         )
     expired = retention.in_any_sink(conn, spec.name)
     if expired >= txid and _is_in_every_sink(conn, spec, txid):
@@ -184,8 +190,8 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
         expired = retention.until(conn, spec.name, [sink.table for sink in sinks_of(spec)])
     if txid <= expired:
         raise NotRevisable(
-            f"{where} is older than an Append keeps its rows: those up to transaction {expired} are deleted, and would "
-            "come back; the old result stays"
+            f"{where} is older than the retention of an Append: rows up to transaction {expired} have expired, and a "
+            "replay would restore them; the previous result remains"
         )
 
 
@@ -197,7 +203,9 @@ def _is_in_every_sink(conn: Connection, spec: Pipeline, txid: int) -> bool:
 def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[int, str]:
     """{txid: why it is not revised any more} of those of these transactions of which a person has erased rows."""
     found = erasures.among(conn, spec.name, first, last)
-    return dict.fromkeys(sorted(found), "rows of it were erased by a person, and would come back; the old result stays")
+    return dict.fromkeys(
+        sorted(found), "some of its rows were erased, and a replay would restore them; the previous result remains"
+    )
 
 
 def check_sent(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
@@ -220,8 +228,8 @@ def _check_committers(spec: Pipeline, txid: int, advice: str = "") -> None:
     for committer in spec.committers:
         if not committer.revisable:
             raise NotRevisable(
-                f"{where} cannot be replayed or released, because committer {committer.function} is not revisable; the "
-                f"old result stays{advice}"
+                f"{where} cannot be replayed or released, because committer {committer.function} is not revisable; "
+                f"the previous result remains{advice}"
             )
 
 
@@ -238,13 +246,13 @@ def _check_destinations(conn: Connection, spec: Pipeline, txid: int) -> None:
         ):
             raise NotRevisable(
                 f"{spec.name}: transaction {txid}: {of.destination} is not revisable, so its rows cannot be replaced; "
-                "the old result stays"
+                "the previous result remains"
             )
     fixed = [of for of in irrevocable if of.is_attached]
     if fixed and newest_applied(conn, spec.name, txid) is not None:
         raise NotRevisable(
-            f"{spec.name}: transaction {txid}: {fixed[0].destination} cannot take back what it was sent; detach it to "
-            "revise the transaction without it; the old result stays"
+            f"{spec.name}: transaction {txid}: {fixed[0].destination} cannot replace rows that were already "
+            "delivered; the previous result remains. Detach it to replay the transaction without it"
         )
 
 
@@ -253,6 +261,6 @@ def check_cut(conn: Connection, newest: Transaction) -> None:
     mine = (slices.c.pipeline == newest.pipeline, slices.c.txid == newest.txid, slices.c.epoch == newest.epoch)
     if not conn.execute(select(exists(select(slices.c.slice).where(*mine)))).scalar_one():
         raise NotRevisable(
-            f"{newest.pipeline}: transaction {newest.txid} stands for records that were accepted as lost: there is "
-            "nothing to read"
+            f"{newest.pipeline}: transaction {newest.txid} covers only records that were accepted as lost, so there "
+            "is nothing to read"
         )

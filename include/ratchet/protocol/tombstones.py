@@ -213,7 +213,8 @@ def overdue(conn: Connection, spec: Pipeline, row: Transaction, kept: timedelta 
         return None
     return TombstonesLost(
         f"{row.pipeline}: {row}: its topic is compacted and its records had to be read before {utc(mine.until)}, so "
-        f"deletions may have been missed and their rows would never be removed; nothing was voted. {_on(row.pipeline)}"
+        "deletions may have been missed and their rows would never be removed; nothing was committed. "
+        f"{_on(row.pipeline)}"
     )
 
 
@@ -223,7 +224,7 @@ def unknown(spec: Pipeline, row: Transaction) -> TombstonesLost | None:
         return None
     return TombstonesLost(
         f"{row.pipeline}: {row}: its topic became compacted after it was planned, so deletions may have been missed "
-        f"and their rows would never be removed; nothing was voted. {_on(row.pipeline)}"
+        f"and their rows would never be removed; nothing was committed. {_on(row.pipeline)}"
     )
 
 

@@ -35,11 +35,11 @@ def waits_for(conn: Connection, line: Line, txid: int) -> str | None:
 def behind(first: First) -> str:
     """What those wait for that are prepared behind the transaction whose turn it is."""
     if first.halted_at is not None:
-        return f"waits for {first.txid}: {why_halted(first)}"
+        return f"waiting for transaction {first.txid}: {why_halted(first)}"
     doing = {
         State.OPEN: f"which run {first.run_id} is processing",
         State.PREPARED: f"which run {first.run_id} is about to commit",
         State.ABORTED: f"which was aborted ({first.reason}) and will be retried",
     }
     gone = "; its run has ended, and the next run will adopt it" if first.claim_ended else ""
-    return f"waits for {first.txid}, {doing.get(first.state, f'which is {first.state}')}{gone}"
+    return f"waiting for transaction {first.txid}, {doing.get(first.state, f'which is {first.state}')}{gone}"

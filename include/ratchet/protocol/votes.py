@@ -33,7 +33,7 @@ from ratchet.sinks.port import Rows, Sink
 from ratchet.sinks.spans import are_apart
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
-_GONE = "its rows are gone"
+_GONE = "its written rows are missing"
 
 
 class NoTry(StrEnum):
@@ -63,14 +63,16 @@ def take_try(ledger: Ledger, spec: Pipeline, claim: Claim, slice_number: int) ->
         row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
         where = f"{claim}, slice {slice_number}"
         if row.epoch != claim.epoch or row.claim != claim.number:
-            raise Fenced(f"{claim.pipeline}: {where}: run {row.run_id} holds the transaction now")
+            raise Fenced(f"{claim.pipeline}: {where}: run {row.run_id} has taken over the transaction")
         if row.claim_ended and row.state == State.OPEN:
-            raise Fenced(f"{claim.pipeline}: {where}: this run's claim has ended; clear the run")
+            raise Fenced(f"{claim.pipeline}: {where}: this run has already ended. Clear the run to retry it")
         if row.state != State.OPEN:
             return NothingToDo(NoTry.NOT_OPEN, f"{where}: nothing to do, the transaction is {row.state}")
         current = read_slice(conn, claim.pipeline, claim.txid, claim.epoch, slice_number)
         if current.voted_at is not None:
-            return NothingToDo(NoTry.VOTED, f"{where}: nothing to do, it has voted in try {current.try_number}")
+            return NothingToDo(
+                NoTry.VOTED, f"{where}: nothing to do, attempt {current.try_number} already completed it"
+            )
         late = tombstones.overdue(conn, spec, row)
         if late:
             raise late
@@ -114,8 +116,8 @@ class Cast:
 
     def __str__(self) -> str:
         if self.is_repeated:
-            return f"{self.token}: this vote was cast already"
-        return str(self.prepared) if self.prepared else f"{self.token}: voted"
+            return f"{self.token}: its result was already recorded"
+        return f"{self.prepared.row}: {self.prepared}" if self.prepared else f"{self.token}: done"
 
 
 def cast_vote(ledger: Ledger, spec: Pipeline, token: SliceToken, vote: Vote) -> Cast:
@@ -159,7 +161,9 @@ def cast_vote(ledger: Ledger, spec: Pipeline, token: SliceToken, vote: Vote) -> 
     if late:
         raise late
     if given_up:
-        raise NotRevisable(f"{token.pipeline}: {token}: {given_up}; it is given up, the old result stays")
+        raise NotRevisable(
+            f"{token.pipeline}: {token}: {given_up}; the replay was given up and the previous result remains"
+        )
     if other:
         raise OtherCode(f"{token.pipeline}: {token}: {other}")
     raise Refused(f"{token.pipeline}: {token}: aborted, {fault}")
@@ -259,8 +263,8 @@ def _check_ranges(current: SliceRow, token: SliceToken, vote: Vote) -> None:
     given = sorted([r.partition, r.from_offset, r.until_offset] for r in vote.ranges)
     if given != sorted(map(list, current.ranges)):
         raise Fenced(
-            f"{token.pipeline}: {token}, try {token.try_number}: the job has read {', '.join(map(str, vote.ranges))}, "
-            f"and the slice is {current.ranges}"
+            f"{token.pipeline}: {token}, attempt {token.try_number}: the job read {', '.join(map(str, vote.ranges))}, "
+            f"but the slice's ranges are {current.ranges}"
         )
 
 
@@ -268,7 +272,7 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
     """What is wrong with what a try has written, in a line; None where it is as the vote says."""
     sinks = sinks_of(spec)
     if set(vote.sinks) != {sink.name for sink in sinks}:
-        return f"the vote names the sinks {', '.join(sorted(vote.sinks))}"
+        return f"the job reported different sinks than the spec declares: {', '.join(sorted(vote.sinks))}"
     row = read_transaction(conn, token.pipeline, token.txid, token.revision)
     relations = stage.relations(conn, sinks, row)
     if not set(vote.sinks) <= relations.keys():
@@ -280,7 +284,7 @@ def _fault(conn: Connection, spec: Pipeline, token: SliceToken, vote: Vote) -> s
         rows[sink.name] = Rows(relations[sink.name], token.txid, said.writers, said.rows)
         fault = _writers_fault(said, sink.name, token, found) or _rows_fault(conn, sink, rows[sink.name], vote, found)
         if sink.is_direct and len(set(said.manifests)) != len(said.writers):
-            fault = fault or "the vote does not name one manifest for each writer"
+            fault = fault or "the job did not report one manifest for each writer"
         if fault:
             return f"{sink.name}: {fault}"
     if row.releases is not None:
@@ -296,7 +300,7 @@ def _release_fault(
     """Whether a job has read the dead letters of its slice that a release takes, and its rows are all of these."""
     held = letters.count(conn, row.pipeline, row.txid, errors, vote.ranges)
     if vote.records != held:
-        return f"{counted(vote.records, 'dead letter was', 'dead letters were')} read, and {held:,} are there"
+        return f"{counted(vote.records, 'dead letter was', 'dead letters were')} read, but the ledger has {held:,}"
     for sink in sinks:
         if sink.has_positions:
             stored = positions if sink.is_direct else delta
@@ -312,16 +316,16 @@ def _writers_fault(said: SinkVote, sink: str, token: SliceToken, found: Mapping[
     if len(mine) < len(said.writers):
         return _GONE
     if len(set(said.writers)) < len(said.writers):
-        return "the vote names a writer twice"
+        return "the job reported a writer twice"
     for writer in mine:
         of = (writer.txid, writer.revision, writer.epoch, writer.slice, writer.try_number, writer.nonce)
         if of != token.numbers or writer.sink != sink:
-            return f"writer {writer.writer} is not of this try"
+            return f"writer {writer.writer} does not belong to this attempt"
     written = sum(writer.rows for writer in mine)
     return (
         None
         if written == said.rows
-        else f"{counted(written, 'row is', 'rows are')} written, the vote says {said.rows:,}"
+        else f"{counted(written, 'row was', 'rows were')} written, but the job reported {said.rows:,}"
     )
 
 
@@ -366,7 +370,7 @@ def _write_vote(conn: Connection, row: Transaction, token: SliceToken, vote: Vot
         .values(voted_at=func.clock_timestamp(), **_vote_columns(vote))
     )
     if written.rowcount != 1:
-        raise Fenced(f"{token.pipeline}: {token}: a newer try has the slice")
+        raise Fenced(f"{token.pipeline}: {token}: a newer attempt has taken over the slice")
     sinks = {name: {"rows": s.rows, "checksum": str(s.checksum)} for name, s in vote.sinks.items()}
     said = {"slice": token.slice, "try": token.try_number, "records": vote.records, "sinks": sinks}
     history.record(conn, row, who=vote.application_id, move="vote", detail=said)

@@ -34,6 +34,7 @@ from ratchet.logs import get_logger
 from ratchet.protocol import ownership
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.refused_row import identify
+from ratchet.protocol.delivery.report import DeliveryReport
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
@@ -84,6 +85,8 @@ def follow(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
             except RatchetError as error:
                 failed = failed or error
     if failed:
+        for summary in said:
+            get_logger().info(summary)
         raise failed
     return said
 
@@ -190,13 +193,14 @@ def _record_refusal(
 
 def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> list[str]:
     at, deadline = Mark(of.step, of.token), monotonic() + SEARCH_SECONDS
+    report = DeliveryReport(of.destination)
     try:
         with opened(spec, opens, of) as (sink, destination, outside):
             at = current_mark(ledger, outside, of)
             while True:
                 with ledger.begin() as conn:
                     steps.reached(conn, of, at.step, at.token)
-                taken = _take(ledger, of, sink, destination, outside, at)
+                taken = _take(ledger, of, sink, destination, outside, at, report)
                 if taken is None:
                     break
                 # Where it was not taken somebody else was quicker, or has written there.
@@ -207,11 +211,7 @@ def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> l
         with suppress(RatchetError):
             _record_refusal(ledger, spec, opens, attempted, error, deadline - monotonic())
         raise
-    return (
-        [f"{of.destination} advanced by {at.step - of.step} to commit sequence number {at.step}"]
-        if at.step > of.step
-        else []
-    )
+    return [report.summary(at.step - of.step)] if at.step > of.step else []
 
 
 @contextmanager
@@ -273,7 +273,13 @@ def _is_known(ledger: Ledger, of: DestinationRow, mark: Mark) -> bool:
 
 
 def _take(
-    ledger: Ledger, of: DestinationRow, sink: Sink, destination: Destination, outside: Outside, at: Mark
+    ledger: Ledger,
+    of: DestinationRow,
+    sink: Sink,
+    destination: Destination,
+    outside: Outside,
+    at: Mark,
+    report: DeliveryReport,
 ) -> Mark | Literal[False] | None:
     """Have the destination take what comes after `at`: its mark then; False where its mark is not `at` any more.
 
@@ -288,9 +294,12 @@ def _take(
         if following is None:
             return None
         to, change = following
-        if not isinstance(change, Staged):
-            return outside.apply(at, to, change) and to
-    return _publish(ledger, cast(Publisher, outside), of, at, to, change) and to
+        if not isinstance(change, Staged) and not outside.apply(at, to, report.track(change)):
+            return False
+    if isinstance(change, Staged) and not _publish(ledger, cast(Publisher, outside), of, at, to, change):
+        return False
+    report.add(change, to.step - at.step, outside.written_version)
+    return to
 
 
 def _check_before_first_attempt(
