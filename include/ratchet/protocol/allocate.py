@@ -1,4 +1,4 @@
-"""Allocation: the next transaction of a line and its plan, by what Kafka has said."""
+"""Allocates a pipeline's next transaction and plans its offset ranges."""
 
 from __future__ import annotations
 
@@ -30,9 +30,9 @@ from ratchet.spec.pipeline import Pipeline
 
 @dataclass(frozen=True)
 class Wants:
-    """What a run may take: so many offsets at most, and only what is older than its data interval's end.
+    """The limits on what a run may load: a number of offsets, and the end of its data interval.
 
-    A run that `asks` makes due all that there is; another one takes only what is due.
+    If `asks` is true, the run marks all current records as due. Otherwise it loads only those that already are.
     """
 
     max_records: int | None
@@ -47,25 +47,25 @@ class Wants:
 
 @dataclass(frozen=True)
 class AskKafka:
-    """Kafka has to be asked, of a line of which so much is known."""
+    """A request to fetch offsets from Kafka, with the ledger state to compare them with."""
 
     known: Known
     is_for_plan: bool = True
-    """Else it is asked for work that is begun already, which waits for the answer."""
+    """False if the offsets are needed to take over work that has already started."""
     is_for_decoder: bool = False
     """Whether the only question is if Kafka still has the records of votes from an older decoder."""
 
 
 @dataclass(frozen=True)
 class KafkaSaid:
-    """What Kafka said when so much was known; the plans of later transactions may reach beyond it."""
+    """Kafka's offsets and the ledger state when they were requested. Later plans may reach beyond them."""
 
     offsets: TopicOffsets
     known: Known
     asked_at: datetime | None = None
-    """By the ledger's clock, of a compacted topic."""
+    """The time of the request by the ledger's clock. Set only for a compacted topic."""
     of_all: TopicOffsets | None = None
-    """Of topics that are left too, of which begun work may have records; None where it was asked for a plan alone."""
+    """The offsets including removed topics, which started work may need. None if they were fetched only for a plan."""
     can_plan: bool = True
     """False if the topics were not checked against the ledger."""
     capacity: Capacity | None = None
@@ -75,7 +75,7 @@ class KafkaSaid:
 def lengthen(
     conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: KafkaSaid | None, wants: Wants
 ) -> Begun | Skipped | Halted | TombstonesLost | AskKafka:
-    """The next transaction of the line, if it may be lengthened now."""
+    """Allocate the next transaction, unless the pipeline is halted, paused or at max_in_flight."""
     halt = halts.halt(conn, spec.name)
     if halt:
         # Not raised here: the failure that was counted must be stored.
@@ -85,7 +85,7 @@ def lengthen(
             if kafka is None or not generations.known(conn, line).has_logs_of(kafka.known):
                 return ask(conn, line)
             due.ask(conn, line, kafka.offsets)
-        return _full(spec, line)
+        return _no_room(spec, line)
     if spec.plan == "interval" and wants.interval_end is None:
         why = (
             f"{spec.name}: there is no unfinished transaction to retry, and a run without a data interval loads no "
@@ -116,15 +116,15 @@ def note_planned(conn: Connection, line: Line, request: Request) -> Request:
         return request
     ends = {int(partition): offset for partition, offset in request.unplanned.items()}
     course = course_of(conn, line)
-    # While another source waits, Kafka's offsets may be those of a different log.
+    # While a source generation is pending, Kafka's offsets may be those of a different log.
     if course.until is not None or any(course.previous.get(partition, 0) < end for partition, end in ends.items()):
         return request
     last = taken_by(conn, line, ends) or (0 if line.source == generations.FIRST else line.last_txid)
     return requests.change(conn, request, unplanned=None, until_txid=max(last, request.until_txid))
 
 
-def _full(spec: Pipeline, line: Line) -> Skipped:
-    """Why the line may not be lengthened now."""
+def _no_room(spec: Pipeline, line: Line) -> Skipped:
+    """Explain why the pipeline has no room for another transaction."""
     if line.pause and line.is_paused_before(line.last_txid + 1):
         return Skipped(Skip.PAUSED, why_paused(spec.name, line.pause))
     return Skipped(
@@ -135,22 +135,22 @@ def _full(spec: Pipeline, line: Line) -> Skipped:
 
 
 def ask(conn: Connection, line: Line) -> AskKafka:
-    """Kafka has to be asked about what is known of the line now."""
+    """Build a request for Kafka's offsets from the current ledger state."""
     return AskKafka(generations.known(conn, line))
 
 
 def _allocate(
     conn: Connection, spec: Pipeline, run: Run, line: Line, kafka: KafkaSaid, wants: Wants
 ) -> Begun | Skipped | TombstonesLost | AskKafka:
-    """The next txid and its plan, in this one database transaction; the caller holds the pipeline's lock."""
+    """Store the next txid and its plan in one database transaction. The caller holds the pipeline's lock."""
     offsets = kafka.offsets
-    now = generations.known(conn, line)
-    if not now.has_logs_of(kafka.known) or (offsets.wanted is not None and now != kafka.known):
-        # Another run has found new leaders, or a person has accepted another log: the answer is not to what is known.
-        # Or another run has planned, and where the interval ends was looked for from where plans ended before.
+    current = generations.known(conn, line)
+    if not current.has_logs_of(kafka.known) or (offsets.wanted is not None and current != kafka.known):
+        # The offsets are stale: another run has found new leader epochs, or an operator has accepted another log.
+        # Or another run has planned, and the search for the interval's end started from outdated offsets.
         return ask(conn, line)
     if generations.waiting(conn, line) is not None:
-        # Those that have come join the source that waits, once it begins.
+        # New topics join the pending source generation once it begins.
         offsets = offsets.of(range(len(line.topics)))
     line = topics.join(conn, spec, line, offsets)
     anchor(conn, line, offsets)
@@ -161,17 +161,17 @@ def _allocate(
     try:
         check_readable(spec.name, course, offsets)
     except (RecordsLost, TopicChanged):
-        if now != kafka.known:
-            # Another run has planned since, by a newer answer: what this one does not know of is not lost.
+        if current != kafka.known:
+            # Another run has planned from newer offsets, so the apparent loss may not be real.
             return ask(conn, line)
         raise
-    looks: list[Look] = []
+    observations: list[Look] = []
     if spec.source.compacted:
-        heard = tombstones.hear(conn, line, tombstones.look(kafka.asked_at, offsets), course)
-        if isinstance(heard, TombstonesLost):
-            # Not raised here: what Kafka has said must be stored.
-            return heard
-        looks = heard
+        observed = tombstones.hear(conn, line, tombstones.look(kafka.asked_at, offsets), course)
+        if isinstance(observed, TombstonesLost):
+            # Not raised here: the observation must be stored.
+            return observed
+        observations = observed
     generations.remember(conn, line, kafka.known, offsets.lineages)
     if wants.asks:
         due.ask(conn, line, offsets)
@@ -179,45 +179,45 @@ def _allocate(
     cap = wants.max_records or (kafka.capacity.max_records(spec) if kafka.capacity else spec.max_records)
     planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
-        begun = start_offsets.of_first(conn, line)
-        why = "; ".join((_why_nothing(conn, line, offsets, wants), *([str(begun)] if begun else [])))
+        start = start_offsets.of_first(conn, line)
+        why = "; ".join((_explain_empty_plan(conn, line, offsets, wants), *([str(start)] if start else [])))
         if due.is_asked_for(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
             why = (
                 "all records requested by a scheduled or manual run are already planned; newer records wait for the "
                 "next such run"
             )
         return Skipped(Skip.NO_RECORDS, f"{spec.name}: {why}")
-    term = tombstones.term(looks, {r.partition: r.from_offset for r in planned}) if looks else None
-    row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=term)
+    window = tombstones.term(observations, {r.partition: r.from_offset for r in planned}) if observations else None
+    row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=window)
     store(conn, spec.name, row.txid, line.source, planned)
     slice_records = kafka.capacity.slice_records(sum(map(len, planned))) if kafka.capacity else spec.slice_records
     store_cut(conn, spec.name, row.txid, cut(planned, slice_records))
-    begun = start_offsets.of_first(conn, line)
+    start = start_offsets.of_first(conn, line)
     joined = topics.joined(conn, line, row.txid)
-    news = [str(each) for each in (begun, start_offsets.tell_change(conn, spec, line)) if each]
-    news += [topics.told(each) for each in joined]
-    said = {"from": None, "ranges": [str(r) for r in planned], "why": "; ".join(("allocated", *news))}
-    detail = {**said, "begins": begun.stored} if begun else said
+    notes = [str(each) for each in (start, start_offsets.tell_change(conn, spec, line)) if each]
+    notes += [topics.told(each) for each in joined]
+    summary = {"from": None, "ranges": [str(r) for r in planned], "why": "; ".join(("allocated", *notes))}
+    detail = {**summary, "begins": start.stored} if start else summary
     detail |= {"joins": [each.stored for each in joined]} if joined else {}
-    detail |= {"to be read before": term.until.isoformat()} if term else {}
+    detail |= {"to be read before": window.until.isoformat()} if window else {}
     history.record(conn, row, who=str(run), move=str(State.OPEN), detail=detail)
-    odd = filter(None, (offsets.held_back(only_hanging=True), offsets.stamped_ahead()))
-    return given(conn, spec, row.token, "allocated", "; ".join(("allocated", *odd, *news)))
+    warnings = filter(None, (offsets.held_back(only_hanging=True), offsets.stamped_ahead()))
+    return given(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
 
 
-def _why_nothing(conn: Connection, line: Line, offsets: TopicOffsets, wants: Wants) -> str:
-    """Why there is nothing to plan."""
+def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wants: Wants) -> str:
+    """Explain why there are no records to plan."""
     held = offsets.held_back()
-    behind = f"; {held}" if held else ""
+    suffix = f"; {held}" if held else ""
     if wants.interval_end is None or offsets.wanted is None:
-        return f"no records are waiting in {offsets.title} below its last stable offset{behind}"
-    by = taken_by(conn, line, offsets.wanted)
-    before = f"no records from before {utc(wants.interval_end)} are waiting in {offsets.title}"
+        return f"no records are waiting in {offsets.title} below its last stable offset{suffix}"
+    txid = taken_by(conn, line, offsets.wanted)
+    message = f"no records from before {utc(wants.interval_end)} are waiting in {offsets.title}"
     return (
         (
-            f"{before}: they belong to transactions up to {by}, and this run reprocesses nothing. To reprocess them, "
-            f"start a backfill or run `ratchet replay {line.pipeline} --from TXID --to {by} --reason …`"
+            f"{message}: they belong to transactions up to {txid}, and this run reprocesses nothing. To reprocess "
+            f"them, start a backfill or run `ratchet replay {line.pipeline} --from TXID --to {txid} --reason …`"
         )
-        if by
-        else before
-    ) + behind
+        if txid
+        else message
+    ) + suffix

@@ -1,4 +1,4 @@
-"""Arrivals: whether the records that wait for a run are enough for one, or have waited for long enough."""
+"""Decides when waiting records start a run: once there are enough of them, or they have waited long enough."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from ratchet.ledger.work import counted
 from ratchet.spec.subscription import Subscription
 
 Ends = Mapping[tuple[str, int], int]
-"""{(topic, partition): an offset}."""
+"""Offsets by (topic, partition)."""
 
 LOOK_ANYHOW_SECONDS = 15.0
-"""A line whose topic has not grown is looked at again after so long: a person may have moved it."""
+"""How often the ledger is checked while the topic does not grow, because an operator may have changed the pipeline."""
 FIRST_SECONDS, MOST_SECONDS = 10.0, 60.0
-"""A run that was started and changed nothing is started again after so long at first, and after so long at most."""
+"""The initial and maximum backoff after a run that made no progress."""
 REST_SECONDS = 3.0
-"""A line whose records nobody can take now, as where it is halted, is looked at again after so long."""
+"""How often the ledger is checked while no run can load the records, as when the pipeline is halted."""
 HELD_SECONDS = 60.0
-"""So long a run that is there and does not begin is waited for: it may be for tomorrow."""
+"""How long to wait for an existing run to begin. It may be scheduled for much later."""
 _SAMPLES = 100
-"""How finely the ages of waiting records are known: to that part of the longest wait."""
+"""The ages of waiting records are tracked to a precision of `max_wait` divided by this."""
 
 
 @dataclass(frozen=True)
 class Arriving:
-    """A pipeline whose runs records start; `max_wait` is in seconds. `source` are its topics.
+    """The settings of a pipeline whose runs are started by arriving records. `max_wait` is in seconds.
 
-    If its line `begins_late`, it begins where the logs end when its first run does, so no record has to wait for that.
+    With `begins_late`, the first run fixes the starting offsets at the end of the logs, so it starts without records.
     """
 
     pipeline: str
@@ -40,50 +40,50 @@ class Arriving:
 
 
 class Arrived:
-    """What has been seen of a pipeline's records, by a clock of the caller's, in seconds.
+    """Tracks the arrival of a pipeline's records. Times are seconds on the caller's clock.
 
-    Nobody knows how long what is there at the first look has waited; it counts as waiting for long enough.
+    Records that exist at the first poll have an unknown age, and count as having waited long enough.
     """
 
     def __init__(self, of: Arriving):
         self.of = of
         self._ends: Ends | None = None
-        self._grown: deque[tuple[float, Ends]] = deque()
-        """When the topic was first seen to reach so far, in order."""
-        self._look_at, self._ask_at, self._pause = 0.0, 0.0, FIRST_SECONDS
-        self._asked: object = ()
+        self._samples: deque[tuple[float, Ends]] = deque()
+        """The end offsets with the time at which they were first seen, oldest first."""
+        self._check_at, self._request_at, self._backoff = 0.0, 0.0, FIRST_SECONDS
+        self._requested_position: object = ()
         self._held_since: float | None = None
 
     def sees(self, now: float, ends: Ends) -> bool:
-        """Note how far the topics reach; whether the line has to be looked at."""
+        """Record the end offsets, and return whether the ledger should be checked."""
         if ends != self._ends:
             first = self._ends is None
-            if not first and self._grown and now - self._grown[-1][0] < self.of.max_wait / _SAMPLES:
-                # These count as older than they are, by no more than that.
-                self._grown[-1] = self._grown[-1][0], ends
+            if not first and self._samples and now - self._samples[-1][0] < self.of.max_wait / _SAMPLES:
+                # This overestimates the records' age by at most one sampling interval.
+                self._samples[-1] = self._samples[-1][0], ends
             else:
-                self._grown.append((float("-inf") if first else now, ends))
-            if len(self._grown) > 2 * _SAMPLES:
+                self._samples.append((float("-inf") if first else now, ends))
+            if len(self._samples) > 2 * _SAMPLES:
                 # All of these have waited for long enough.
-                since, _ = self._grown.popleft()
-                self._grown[0] = since, self._grown[0][1]
-            self._ends, self._look_at = ends, now
-        return now >= self._look_at
+                since, _ = self._samples.popleft()
+                self._samples[0] = since, self._samples[0][1]
+            self._ends, self._check_at = ends, now
+        return now >= self._check_at
 
     def waiting(self, now: float, planned: Ends) -> int:
-        """How many offsets wait beyond the plans; without any, the line is looked at again when the topic grows."""
+        """Count the unplanned offsets. If there are none, postpone the next check until the topic grows."""
         assert self._ends is not None, "the end offsets must have been read first"
-        while self._grown and all(planned.get(p, 0) >= at for p, at in self._grown[0][1].items()):
-            self._grown.popleft()
-        found = sum(max(0, at - planned.get(p, 0)) for p, at in self._ends.items())
-        self._look_at = now if found else now + LOOK_ANYHOW_SECONDS
-        return found
+        while self._samples and all(planned.get(p, 0) >= offset for p, offset in self._samples[0][1].items()):
+            self._samples.popleft()
+        backlog = sum(max(0, offset - planned.get(p, 0)) for p, offset in self._ends.items())
+        self._check_at = now if backlog else now + LOOK_ANYHOW_SECONDS
+        return backlog
 
     def why(self, now: float, records: int) -> str | None:
-        """Why so many records are a reason for a run, in a line; None if they are none yet."""
+        """Return the reason to start a run for this many records, or None if there is none yet."""
         if records >= self.of.min_records:
             return counted(records, "record is waiting", "records are waiting")
-        since = self._grown[0][0] if self._grown else now
+        since = self._samples[0][0] if self._samples else now
         if records and now - since >= self.of.max_wait:
             waited = (
                 f"waiting for {now - since:.0f} s"
@@ -93,21 +93,21 @@ class Arrived:
             return f"{counted(records, 'record')} {waited}"
         return None
 
-    def may_ask(self, now: float, at: object) -> bool:
-        """Whether a run may be asked for while the line stands there; not again at once, if nothing has come of it."""
-        return at != self._asked or now >= self._ask_at
+    def may_ask(self, now: float, position: object) -> bool:
+        """Return whether a run may be requested: the pipeline has made progress, or the backoff has passed."""
+        return position != self._requested_position or now >= self._request_at
 
-    def asked(self, now: float, at: object) -> None:
-        """Note that a run was asked for."""
-        self._pause = min(2 * self._pause, MOST_SECONDS) if at == self._asked else FIRST_SECONDS
-        self._asked, self._ask_at = at, now + self._pause
+    def asked(self, now: float, position: object) -> None:
+        """Record that a run was requested, and double the backoff if the last one made no progress."""
+        self._backoff = min(2 * self._backoff, MOST_SECONDS) if position == self._requested_position else FIRST_SECONDS
+        self._requested_position, self._request_at = position, now + self._backoff
 
     def forgets_asking(self) -> None:
-        """Nothing can be begun now; once it can, as after a pause, a run that came to nothing before says nothing."""
-        self._asked = ()
+        """Reset the backoff while no work can start, so that earlier runs do not delay the first one after a pause."""
+        self._requested_position = ()
 
     def holds(self, now: float, is_coming: bool) -> bool:
-        """Whether to wait for a run that is there and is still to begin, if one is."""
+        """Return whether to keep waiting for an existing run that has not begun."""
         if not is_coming:
             self._held_since = None
             return False
@@ -115,5 +115,5 @@ class Arrived:
         return now - self._held_since < HELD_SECONDS
 
     def rests(self, now: float) -> None:
-        """Look again a little later, unless the topic grows: nothing can be begun now, whatever waits."""
-        self._look_at = now + REST_SECONDS
+        """Postpone the next check unless the topic grows, because no work can start now."""
+        self._check_at = now + REST_SECONDS

@@ -1,4 +1,4 @@
-"""What a begin gives its run: a transaction with all its slices, or why there is nothing for it to do."""
+"""The result of begin: a transaction with its slices, or the reason to skip the run."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ How = Literal["resumed", "revised", "adopted", "replayed", "allocated"]
 
 @dataclass(frozen=True)
 class Begun:
-    """A transaction for this run: its claim, all its slices in order, and the line for the task's log."""
+    """The run's transaction: its claim, all its slices in order, and a message for the task log."""
 
     claim: Claim
     slices: tuple[Slice, ...]
@@ -35,25 +35,25 @@ class Skip(StrEnum):
     MAX_IN_FLIGHT = "max_in_flight"
     """As many transactions as the spec allows are unfinished, and none of them is abandoned."""
     PAUSED = "paused"
-    """A person has paused the line behind its last transaction."""
+    """An operator has paused the pipeline after its last transaction."""
     NO_RECORDS = "no_records"
-    """No records wait, or none of the run's data interval."""
+    """No records are waiting, or none from the run's data interval."""
     NO_INTERVAL = "no_interval"
     """The pipeline plans by data intervals, and this run has none."""
     VOIDED = "voided"
     """The run's own transaction is voided."""
     ADOPTED = "adopted"
-    """Another run has adopted its transaction, and works on it."""
+    """Another run has adopted its transaction and is processing it."""
     COMMITTED_BY_ANOTHER = "committed_by_another"
     """Another run has adopted its transaction and committed it."""
     REPLAY_WAITS = "replay_waits"
-    """The revision that its clear asks for waits until the one that is going on has ended."""
+    """The run was cleared, and its replay is queued until the running one ends."""
     COMMITTED_BEFORE = "committed_before"
-    """The run's own is committed already, as where a run is deleted and made again under its id."""
+    """The run's transaction is already committed, as when a run is deleted and recreated with the same id."""
     REQUEST_WAITS = "request_waits"
     """Nothing that the run's request needs can be claimed now."""
     PRUNED = "pruned"
-    """The run's own is so old that the ledger has nothing of it any more but that this run had it."""
+    """The run's transaction was pruned, and the ledger keeps only its txid."""
 
 
 @dataclass(frozen=True)
@@ -65,10 +65,10 @@ class Skipped:
 
 
 def given(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) -> Begun:
-    """What a run is given that holds this claim; `how` it came to it, and `why`."""
+    """Build the result for a run that holds the claim. `why` explains in the log how it got the transaction."""
     line = read_line(conn, spec.name)
     assert line is not None, "a foreign key guarantees that the pipeline exists"
-    parts = _cut(conn, line, claim)
+    parts = _read_slices(conn, line, claim)
     message = f"{claim}: {why}; {counted(len(parts), 'slice')}, {counted(sum(map(len, parts)), 'offset')}"
     if not claim.revision:
         if claim.epoch > 1:
@@ -78,8 +78,8 @@ def given(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) ->
     return Begun(claim, parts, how, message)
 
 
-def _cut(conn: Connection, line: Line, claim: Claim) -> tuple[Slice, ...]:
-    """All slices of a claim's epoch, in order."""
+def _read_slices(conn: Connection, line: Line, claim: Claim) -> tuple[Slice, ...]:
+    """Read the slices of a claim's epoch, in order."""
     rows = conn.execute(
         select(slices.c.slice, slices.c.ranges)
         .where(slices.c.pipeline == line.pipeline, slices.c.txid == claim.txid, slices.c.epoch == claim.epoch)

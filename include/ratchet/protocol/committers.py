@@ -45,15 +45,15 @@ class Committers:
         self._conn, self._spec, self._row = conn, spec, row
         self._changes: dict[str, Changes] = {}
 
-    def watch(self, sink: Sink, of: Delta) -> None:
+    def watch(self, sink: Sink, delta: Delta) -> None:
         """Call this before a sink's `fold` or `replace`."""
         if self._spec.committers and not sink.is_direct and sink.name != DEAD_LETTERS:
-            self._changes[sink.name] = Changes(self._conn, sink, of, len(self._changes))
+            self._changes[sink.name] = Changes(self._conn, sink, delta, len(self._changes))
 
-    def before_refold(self, sink: Sink, left: Touched | Taken | None) -> None:
+    def before_refold(self, sink: Sink, replaced: Touched | Taken | None) -> None:
         """Call this before a sink's `refold`."""
         if sink.name in self._changes:
-            self._changes[sink.name].before_refold(left)
+            self._changes[sink.name].before_refold(replaced)
 
     def run(self) -> dict[str, object]:
         """Call each committer, and return the details for the history.

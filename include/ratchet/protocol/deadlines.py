@@ -1,4 +1,4 @@
-"""Deadlines: an epoch that is not prepared in time is aborted, by whoever looks first."""
+"""Aborts epochs that are not prepared by their deadline. The first process to notice does so."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def deadline(spec: Pipeline) -> ColumnElement[datetime] | None:
-    """When an epoch that begins now is aborted if it is still OPEN; None where the spec has no timeout."""
+    """Return the deadline of an epoch that starts now, or None if the spec has no timeout."""
     if spec.timeout_seconds is None:
         return None
     return func.clock_timestamp() + timedelta(seconds=spec.timeout_seconds)
 
 
 def abort_overdue(conn: Connection, pipeline: str) -> list[Transaction]:
-    """Abort every epoch that is still OPEN after its deadline; of a race with its last vote, the row's lock decides."""
-    found = conn.execute(
+    """Abort every epoch that is still OPEN after its deadline. The row lock decides a race with its last vote."""
+    overdue = conn.execute(
         select(transactions)
         .where(
             transactions.c.pipeline == pipeline,
@@ -34,11 +34,11 @@ def abort_overdue(conn: Connection, pipeline: str) -> list[Transaction]:
         .order_by(transactions.c.txid)
         .with_for_update()
     )
-    return [_abort(conn, row) for row in Transaction.all(found)]
+    return [_abort(conn, row) for row in Transaction.all(overdue)]
 
 
 def abort_if_overdue(conn: Connection, row: Transaction) -> Transaction | None:
-    """The row as it is once aborted, if it is OPEN after its deadline; the caller holds its lock."""
+    """Abort and return the row if it is OPEN after its deadline. The caller holds its lock."""
     if row.state == State.OPEN and row.deadline and conn.execute(select(_passed(row.deadline))).scalar_one():
         return _abort(conn, row)
     return None
@@ -49,5 +49,5 @@ def _abort(conn: Connection, row: Transaction) -> Transaction:
     return move(conn, row, State.ABORTED, who=DEADLINE, why=why, reason=why)
 
 
-def _passed(moment: datetime) -> ColumnElement[bool]:
-    return func.clock_timestamp() > moment
+def _passed(timestamp: datetime) -> ColumnElement[bool]:
+    return func.clock_timestamp() > timestamp

@@ -1,4 +1,4 @@
-"""The protocol steps of direct sinks: staging for a try, the check before a commit, and the sweep after it."""
+"""The protocol steps of direct sinks: staging for an attempt, the check before a commit, and the sweep after it."""
 
 from __future__ import annotations
 
@@ -122,9 +122,9 @@ def _sweep_failure_stored(ledger: Ledger, destination: DestinationRow) -> Genera
     def store(message: str | None) -> None:
         if message != destination.cleanup_error:
             c = destinations.c
-            mine = c.pipeline == destination.pipeline, c.destination == destination.destination
+            conditions = c.pipeline == destination.pipeline, c.destination == destination.destination
             with ledger.begin() as conn:
-                conn.execute(update(destinations).where(*mine).values(cleanup_error=message))
+                conn.execute(update(destinations).where(*conditions).values(cleanup_error=message))
 
     try:
         yield
@@ -173,9 +173,9 @@ def _candidates(conn: Connection, spec: Pipeline, claim: Claim) -> Iterator[Tran
 
 
 def _problem(ledger: Ledger, targets: list[_Target], row: Transaction) -> StagedFilesUnusable | None:
-    mine = slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch
+    conditions = slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch
     with ledger.snapshot() as conn:
-        age = conn.execute(select(func.clock_timestamp() - func.min(slices.c.tried_at)).where(*mine)).scalar_one()
+        age = conn.execute(select(func.clock_timestamp() - func.min(slices.c.tried_at)).where(*conditions)).scalar_one()
         staged = [delivery_rows.staged_by(conn, row, target.sink) for target in targets]
     problem = None
     for target, files in zip(targets, staged, strict=True):
@@ -194,12 +194,12 @@ def _is_tolerated(ledger: Ledger, row: Transaction, problem: StagedFilesUnusable
     gone = _gone_from_kafka(ledger, row, logs)
     why = clause(problem).removeprefix(f"{row.pipeline}: ")
     with ledger.begin() as conn:
-        now = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
-        if (now.state, now.epoch) != (State.PREPARED, row.epoch):
+        current = read_transaction(conn, row.pipeline, row.txid, row.revision, lock=True)
+        if (current.state, current.epoch) != (State.PREPARED, row.epoch):
             # Another commit may have published the files and removed their manifests.
             return False
         if not gone:
-            move(conn, now, State.ABORTED, who=now.run_id, why=why, detail={"code": problem.code}, reason=why)
+            move(conn, current, State.ABORTED, who=current.run_id, why=why, detail={"code": problem.code}, reason=why)
             return False
     if isinstance(problem, _TooOld):
         return True

@@ -1,7 +1,7 @@
-"""What is due: up to where a schedule or a person has asked for a line's records.
+"""Tracks which records are due: the offsets up to which a scheduled or manual run has requested loading.
 
-A run that either of them has started asks for all that there is. The runs that follow it by themselves take that and no
-more, so that what comes later waits for the next one that is asked for. Where records start runs, all is due at once.
+Such a run marks all current records as due. Its follow-up runs load only those, so later records wait for the next
+scheduled or manual run. If arriving records start the runs, every record is due at once.
 """
 
 from __future__ import annotations
@@ -24,23 +24,23 @@ KafkaOffsets = Callable[[None, KnownLogs | None], TopicOffsets]
 
 
 def is_asked_for(spec: Pipeline) -> bool:
-    """Whether it matters who has asked for what; by interval each run knows for itself what is its own."""
+    """Return whether the pipeline tracks due offsets. With plan="interval", each run's interval is its limit."""
     return spec.runs is None and spec.plan == "stable"
 
 
 def ask(conn: Connection, line: Line, offsets: TopicOffsets) -> None:
-    """Make due what Kafka has now, beside what was; the caller holds the pipeline's lock."""
+    """Mark all of Kafka's current records as due. The caller holds the pipeline's lock."""
     before = line.due or {}
-    # What an undecided Kafka transaction holds back has arrived as well, and is taken once that is decided.
-    after = {str(p): max(offsets.end.get(p, 0), at, before.get(str(p), 0)) for p, at in offsets.stable.items()}
+    # Records held back by an open Kafka transaction have arrived too, and are loaded once it ends.
+    after = {str(p): max(offsets.end.get(p, 0), offset, before.get(str(p), 0)) for p, offset in offsets.stable.items()}
     if after != before:
         conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(due=after))
 
 
 def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> str | None:
-    """Make due what there is, though this run has other work first, or none; why that was not possible, in a line.
+    """Mark the current records as due for a run that plans none itself.
 
-    What is adopted is finished without Kafka.
+    If Kafka fails, this returns a message instead of raising, because adopted work can finish without Kafka.
     """
     try:
         with ledger.begin() as conn:
@@ -56,7 +56,7 @@ def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> 
 
 
 def limit(spec: Pipeline, line: Line | None, offsets: TopicOffsets) -> dict[int, int] | None:
-    """{partition: up to where its records are due}; None where all of them are."""
+    """Return the offset up to which each partition's records are due, or None if all are."""
     if not is_asked_for(spec):
         return None
     due = (line.due if line else None) or {}

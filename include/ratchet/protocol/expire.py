@@ -1,4 +1,4 @@
-"""Expiry: an Append's rows are deleted when their transaction was committed longer ago than the sink keeps them."""
+"""Deletes an Append's rows once their transaction's commit is older than the sink's retention."""
 
 from __future__ import annotations
 
@@ -20,37 +20,36 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def expire(ledger: Ledger, spec: Pipeline) -> Iterator[str]:
-    """Delete what is older than its sink keeps it; a line for each sink of which something went.
+    """Delete expired rows, and yield a message for each affected sink.
 
-    Some transactions at a time, and each of them whole in one database transaction, in which the ledger notes up to
-    which it has come: no reader sees half of one, and from then on none of them can be revised. Broken off, the next
-    expiry goes on.
+    Each database transaction deletes whole transactions and records its progress in the ledger. Readers therefore never
+    see part of one, and expired transactions cannot be replayed. The next call resumes after an interruption.
     """
     started = time.monotonic()
     for sink in sinks_of(spec):
-        gone, until = 0, None
+        deleted, until = 0, None
         while sink.expires_after is not None and time.monotonic() - started <= STEPS_SECONDS:
             with ledger.begin() as conn:
-                done = _expire_some(conn, spec, sink)
-            if done is None:
+                batch = _expire_batch(conn, spec, sink)
+            if batch is None:
                 break
-            until, gone = done[0], gone + done[1]
+            until, deleted = batch[0], deleted + batch[1]
         if until is not None:
             yield (
-                f"{spec.name}: {sink.name}: deleted {counted(gone, 'row')} older than {sink.expires_after}, from "
+                f"{spec.name}: {sink.name}: deleted {counted(deleted, 'row')} older than {sink.expires_after}, from "
                 f"transactions up to {until}"
             )
 
 
-def _expire_some(conn: Connection, spec: Pipeline, sink: Sink) -> tuple[int, int] | None:
-    """(up to which txid, how many rows) of one step; None where nothing is old enough, or the tables are another's."""
-    # A revision that exchanges rows comes first, or finds that there is nothing to exchange any more.
+def _expire_batch(conn: Connection, spec: Pipeline, sink: Sink) -> tuple[int, int] | None:
+    """Expire one batch and return (last txid, rows), or None if nothing is due or the tables do not match the spec."""
+    # A concurrent replay either replaces its rows first, or finds that they have expired.
     lock_rows(conn, spec.name)
     line = read_line(conn, spec.name)
     if line is None or sink.expires_after is None or validation.misfit(conn, spec):
         return None
     if sink.destinations and steps.is_behind(conn, spec.name):
-        # It has still to get some of them. What is decided after this moment is too young to expire.
+        # A destination may still need these rows. Commits after this check are too recent to expire.
         return None
     after = retention.until(conn, spec.name, [sink.table])
     until = old_until(conn, line, after, sink.expires_after)

@@ -1,4 +1,4 @@
-"""What a commit folds: each sink's delta by the votes, and the decision that follows; a revision's as well."""
+"""Steps shared by commits of transactions and revisions: building each sink's delta, and recording the decision."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from ratchet.sinks.schema import merge_rules, renames
 from ratchet.spec.pipeline import Pipeline
 
 _PROGRAM_LIMIT = "54"
-"""The class of SQLSTATEs for a key too long for its index and the like, which psycopg counts among what passes."""
+"""The SQLSTATE class of permanent errors such as an oversized index key, which psycopg classifies as operational."""
 
 
 class Failed(Exception):
@@ -33,20 +33,21 @@ class Failed(Exception):
 
 
 def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> Iterator[tuple[Sink, Delta]]:
-    """What a transaction contributes to each sink; Failed where that is not what the spec's sinks can fold."""
+    """Yield a transaction's delta for each sink. Raises Failed if its votes or staged rows do not match the sinks."""
     votes = read_votes(conn, spec.name, row.txid, row.epoch)
     sinks = sinks_of(spec)
     relations = stage.relations(conn, sinks, row)
     names = {sink.name for sink in sinks}
     since, until = window(conn, spec.name, row.txid)
-    own, awaited = merge_rules.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
+    rules, awaited = merge_rules.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
     if any(set(voted) != names for _, _, voted in votes):
         raise Failed from StageMismatch(
             f"{spec.name}: transaction {row.txid} was prepared for different sinks than the spec now declares"
         )
-    if gone := sorted(names - relations.keys()):
+    if missing := sorted(names - relations.keys()):
         raise Failed from StageMismatch(
-            f"{spec.name}: transaction {row.txid}, epoch {row.epoch}: the staged rows for {', '.join(gone)} are missing"
+            f"{spec.name}: transaction {row.txid}, epoch {row.epoch}: the staged rows for {', '.join(missing)} are "
+            "missing"
         )
     for sink in sinks:
         rows = rows_of(votes, sink.name, relations[sink.name], row.txid)
@@ -54,15 +55,15 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         if row.releases is not None:
             release = Release(row.releases, row.records or 0, voted_of(conn, spec.name, sink, row.txid))
         replaces, private = row.revision > 0, spec.private
-        renamed = len(renames.among(own.get(sink.table)))
+        renamed = len(renames.among(rules.get(sink.table)))
         awaited_as = row.revision if sink.name in awaited else None
-        told = private, renamed, release, awaited_as
-        yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *told)
+        options = private, renamed, release, awaited_as
+        yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
 
 
 @contextmanager
 def failing(spec: Pipeline, where: str) -> Generator[None]:
-    """Failed where the data does not fit a sink, and will not at a second try; `where` names it."""
+    """Convert errors that a retry cannot fix into Failed. `where` names the sink or constraint in the message."""
     try:
         yield
     except (Refused, StageMismatch) as error:
@@ -71,18 +72,21 @@ def failing(spec: Pipeline, where: str) -> Generator[None]:
         sqlstate = sqlstate_of(error)
         if isinstance(error, OperationalError) and not sqlstate.startswith(_PROGRAM_LIMIT):
             raise
-        said = f"{where}: {first_line(error, spec)}"
+        message = f"{where}: {first_line(error, spec)}"
         if refers_to_nothing(error, spec):
             if spec.foreign_keys_within is not None:
                 raise
-            said += "; if another pipeline loads the referenced row, set foreign_keys_within in the spec to wait for it"
-        # A constraint of the target, a sum out of range.
-        raise Failed from StageMismatch(said)
+            message += (
+                "; if another pipeline loads the referenced row, set foreign_keys_within in the spec to wait for it"
+            )
+        # For example, a constraint violation or a sum out of range.
+        raise Failed from StageMismatch(message)
 
 
 def check_constraints(conn: Connection, spec: Pipeline) -> None:
-    """Failed where a deferred constraint of a table refuses what was folded: at the COMMIT it would undo what others in
-    the group have folded, and nobody would know whose rows it refuses.
+    """Check deferred constraints now, and raise Failed on a violation.
+
+    At COMMIT, a violation would roll back the whole group of transactions without showing which one caused it.
     """
     with failing(spec, "a deferred constraint"):
         conn.exec_driver_sql("set constraints all immediate; set constraints all deferred")
@@ -96,9 +100,11 @@ def decide(
     why: str,
     details: Mapping[str, object],
 ) -> None:
-    """Move the row to COMMITTED, a step for destinations; its writers, whose rows count now, need not be known more."""
+    """Mark the row COMMITTED, record the commit for delivery, and drop the writer registrations that it no longer
+    needs.
+    """
     writers.forget_all(conn, row)
     steps.record(conn, row)
-    said = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
+    detail = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
     now = func.clock_timestamp()
-    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=said, committed_at=now, applied=applied)
+    move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=now, applied=applied)

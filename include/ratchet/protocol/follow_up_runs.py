@@ -1,4 +1,4 @@
-"""Whether one more run is wanted now: for what lies abandoned, for records that are due, or for a revision."""
+"""Decides whether another run is needed: for abandoned work, for due records, or for a queued replay."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from ratchet.spec.pipeline import Pipeline
 
 @dataclass(frozen=True)
 class AbandonedWork:
-    """A transaction or revision that a run could adopt: the first of them."""
+    """The first transaction or revision that a run could adopt."""
 
     txid: int
     revision: int
@@ -39,7 +39,7 @@ class AbandonedWork:
 
 @dataclass(frozen=True)
 class WaitingRecords:
-    """So many records wait that are due, and no plan has taken."""
+    """The number of due records that are not planned yet."""
 
     records: int
 
@@ -50,7 +50,7 @@ class WaitingRecords:
 
 @dataclass(frozen=True)
 class AskedRevision:
-    """A revision is asked for, and none is going on."""
+    """A queued replay or release that can start because no other is running."""
 
     txid: int
     who: str
@@ -69,23 +69,27 @@ Wanted = AbandonedWork | WaitingRecords | AskedRevision
 def wants_another_run(
     ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets | None, is_active: IsActive
 ) -> Wanted | None:
-    """Why one more run should be started now; None if it should not. Records are looked for by `kafka_offsets`."""
-    found = abandoned_work(ledger, spec, is_active)
-    if found is None and kafka_offsets is not None:
-        found = waiting_records(ledger, spec, kafka_offsets)
-    return found or asked_revision(ledger, spec)
+    """Return the reason to start another run now, or None. Without `kafka_offsets`, waiting records are ignored."""
+    reason = abandoned_work(ledger, spec, is_active)
+    if reason is None and kafka_offsets is not None:
+        reason = waiting_records(ledger, spec, kafka_offsets)
+    return reason or asked_revision(ledger, spec)
 
 
 def abandoned_work(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> AbandonedWork | None:
-    """What lies abandoned and may be adopted."""
+    """Return the first abandoned transaction or revision that may be adopted."""
     with ledger.begin() as conn:
         candidates, halt, line = unclaimed(conn, spec), halts.halt(conn, spec.name), read_line(conn, spec.name)
-    lost = abandoned(candidates, is_active, line, halt) if line else []
-    return AbandonedWork(lost[0].txid, lost[0].revision, lost[0].state, lost[0].claim) if lost else None
+    adoptable = abandoned(candidates, is_active, line, halt) if line else []
+    return (
+        AbandonedWork(adoptable[0].txid, adoptable[0].revision, adoptable[0].state, adoptable[0].claim)
+        if adoptable
+        else None
+    )
 
 
 def waiting_records(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> WaitingRecords | None:
-    """How many records wait that are due, where a run could take them now: by interval, only a run with one can."""
+    """Count the due records that a follow-up run could load now. With plan="interval", it can load none."""
     if spec.plan == "interval":
         return None
     return arrived_records(ledger, spec.name, spec.max_in_flight, kafka_offsets, partial(due.limit, spec))
@@ -98,7 +102,7 @@ def arrived_records(
     kafka_offsets: KafkaOffsets,
     due_until: Callable[[Line | None, TopicOffsets], dict[int, int] | None] | None = None,
 ) -> WaitingRecords | None:
-    """The same of a pipeline of which no spec is at hand; without `due_until` all is due."""
+    """Like `waiting_records`, but without a spec. All records are due unless `due_until` is given."""
     with ledger.begin() as conn:
         line = read_line(conn, pipeline)
         halt = halts.halt(conn, pipeline)
@@ -108,13 +112,13 @@ def arrived_records(
     offsets = kafka_offsets(None, KnownLogs(line.topics) if line else None)
     joined = topics.as_joined(line, offsets) if line else None
     if joined and joined != line:
-        # A topic that was left and is back goes on where its plans had ended.
+        # A topic that was removed and added again resumes from its last planned offsets.
         with ledger.begin() as conn:
             course = course_of(conn, joined)
-    # A line that has not begun may begin later than the logs do: the run that is started decides that.
+    # A new pipeline may start after the earliest offsets, which its first run decides.
     course = course or Course(offsets.beginning)
     course = course.next if course.is_at_end else course
-    # What has come in a topic that has not joined yet may be part of the line: the run that is started decides.
+    # Records of a topic that has not joined yet count too, and the run decides whether to load them.
     new = topics.added(line.topics, offsets.topics) if line else ()
     course = replace(course, previous=offsets.of(new).beginning | course.previous)
     wanted = due_until(line, offsets) if due_until else None
@@ -123,7 +127,7 @@ def arrived_records(
 
 
 def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:
-    """The revision that is asked for and could be begun now."""
+    """Return the queued replay or release that could start now."""
     with ledger.begin() as conn:
-        wanted = replays.is_due(conn, spec.name)
-    return AskedRevision(wanted.txid, wanted.who, wanted.reason, str(wanted.at.timestamp())) if wanted else None
+        replay = replays.is_due(conn, spec.name)
+    return AskedRevision(replay.txid, replay.who, replay.reason, str(replay.at.timestamp())) if replay else None

@@ -1,4 +1,4 @@
-"""A halt as a value: where and why a line stands still, and the ways out; `halts` finds and counts."""
+"""Describes a halt and its recovery options. `halts` finds halts and counts failures."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from ratchet.ledger.work import utc
 
 
 class Stopped(Protocol):
-    """What is told of a transaction that is halted."""
+    """The fields needed to describe a halted transaction."""
 
     @property
     def pipeline(self) -> str: ...
@@ -40,10 +40,10 @@ class WayOut:
 
 @dataclass(frozen=True)
 class Halt:
-    """Where and why a line stands still, as what a spec's `on_halt` names is given it; as text it is one line.
+    """Where and why a pipeline is halted, as passed to `on_halt` callbacks. `str()` gives a one-line description.
 
-    `code` is that of the error that the last try met, RAT-405 where none has said anything. `dag_id` and `run_id` are
-    of the run that had the transaction last. Of a private pipeline the reason has no values of records.
+    `code` is the error code of the last attempt, or RAT-405 if none was reported. `dag_id` and `run_id` identify the
+    last run that held the transaction. For a private pipeline, `reason` contains no record values.
 
     If a destination refuses a committed transaction, `destination` is its address and `row` the refused row, if known.
     """
@@ -61,7 +61,7 @@ class Halt:
 
     @property
     def ways_out(self) -> tuple[WayOut, ...]:
-        """What a person can do, the usual first."""
+        """The operator's recovery options, with the most common first."""
         if self.destination is not None:
             return refusal_ways_out(self.pipeline, self.destination, self.code, self.row)
         return ways_out(self.pipeline, self.txid, self.run_id)
@@ -108,7 +108,7 @@ def why_refused(pipeline: str, destination: str, refusal: Refusal) -> str:
 
 
 def ways_out(pipeline: str, txid: int, run_id: str) -> tuple[WayOut, ...]:
-    """What a person can do about a halt at a transaction, which a run had last."""
+    """List the operator's options for a halted transaction that `run_id` held last."""
     return (
         WayOut(f"correct the cause and clear run {run_id}", "the transaction is reprocessed"),
         WayOut("correct the cause and retry", "the next run reprocesses it", f"ratchet retry {pipeline} {txid}"),
@@ -117,7 +117,7 @@ def ways_out(pipeline: str, txid: int, run_id: str) -> tuple[WayOut, ...]:
 
 
 def why_halted(row: Stopped) -> str:
-    """Which transaction, since when, why, and the ways out, in a line."""
+    """Describe a halt in one line: the transaction, the time, the cause and the recovery options."""
     clear, retry, void = ways_out(row.pipeline, row.txid, row.run_id)
     failures = "1 failure" if row.failures == 1 else f"{row.failures} failures"
     return (

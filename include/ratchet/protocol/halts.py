@@ -1,4 +1,4 @@
-"""Halts: where a line stands still until a person decides, and what there is to decide."""
+"""Counts failures and finds the transaction at which a pipeline is halted until an operator acts."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from ratchet.protocol.halt_report import Halt, why_halted
 from ratchet.spec.pipeline import Pipeline
 
 LIFTED = {"failures": 0, "halted_at": None}
-"""The columns of a transaction that a person wants tried again: earlier failures are forgotten."""
+"""The column values that lift a halt and reset the failure count for an operator's retry."""
 _GONE = frozenset(error.code for error in GONE)
 
 
 def halt(conn: Connection, pipeline: str) -> Transaction | None:
-    """The lowest transaction at which the line is halted; None if it is not."""
-    found = conn.execute(
+    """Return the first transaction at which the pipeline is halted, or None."""
+    result = conn.execute(
         select(transactions)
         .where(
             transactions.c.pipeline == pipeline,
@@ -32,15 +32,15 @@ def halt(conn: Connection, pipeline: str) -> Transaction | None:
         .order_by(transactions.c.txid)
         .limit(1)
     )
-    return Transaction.one_or_none(found)
+    return Transaction.one_or_none(result)
 
 
 def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[int, bool]:
-    """(the failures of a transaction whose claim ends now, whether this one halts it).
+    """Return the failure count of a transaction whose claim ends now, and whether this failure halts it.
 
-    A claim has failed if its transaction is neither PREPARED nor final, unless only servers that did not answer are to
-    blame; or if it is PREPARED, and PostgreSQL refuses to commit it. A revision whose records are gone from Kafka is
-    tried no second time: nothing but its own result waits for it.
+    A claim has failed if its transaction is neither PREPARED nor final, unless outages were the only cause, or if it is
+    PREPARED and its commit was refused. A revision whose records are gone from Kafka is given up at once, because no
+    other work depends on it.
     """
     unfinished = row.state in (State.OPEN, State.ABORTED)
     failed = unfinished and not met_outages_alone(conn, row)
@@ -51,14 +51,14 @@ def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[i
 
 
 def halt_at(conn: Connection, row: Transaction) -> Halt:
-    """The halt of a line at this transaction, as a value."""
+    """Build the Halt for a halted transaction."""
     assert row.halted_at is not None, "the transaction must be halted"
     code = last_code(conn, row) or Halted.code
     return Halt(row.pipeline, row.txid, row.halted_at, row.failures, row.reason or "", code, row.dag_id, row.run_id)
 
 
 def why_stopped(row: Transaction) -> str:
-    """Why a transaction is halted, or a revision given up, in a line."""
+    """Explain in one line why a transaction is halted or a revision was given up."""
     if row.revision:
         return f"{row} was given up: {clause(row.reason)}; the previous result remains"
     return why_halted(row)

@@ -1,4 +1,4 @@
-"""Leases: how long a claim holds without a word, by the database's clock; given, renewed and measured here alone."""
+"""Grants, renews and checks leases: how long a claim lasts without a heartbeat, by the database's clock."""
 
 from __future__ import annotations
 
@@ -29,32 +29,33 @@ RENEW = """
     from mine
     where t.pipeline = mine.pipeline and t.txid = mine.txid and t.revision = mine.revision
 """
-"""What `renew` does for PREPARED transactions, which have no deadline, in one statement for an asynchronous driver.
+"""The equivalent of `renew` for PREPARED transactions, which have no deadline, as one statement for an async driver.
 
-It waits for nobody: a row that another has locked, such as a commit for as long as it folds, is left to the next time.
-Else it would hold the rows of all pipelines while it waits for one of them.
+Locked rows, such as that of a commit in progress, are skipped until the next renewal. Waiting for one would keep the
+rows of all other pipelines locked.
 """
 
 
 def lease(seconds: int) -> ColumnElement[datetime]:
-    """When a lease that is given now runs out."""
+    """Return the expiry time of a lease that is granted now."""
     return func.clock_timestamp() + timedelta(seconds=seconds)
 
 
 def holds(seconds: int) -> ColumnElement[bool]:
-    """The condition that a transaction's lease has not run out.
+    """Return the condition that a transaction's lease has not expired.
 
-    A lease that reaches further than one given now was given while the database's clock was ahead, and counts as run
-    out: it would hold for as long as the clock was wrong.
+    A lease that outlasts a new one was granted while the database's clock was ahead. It counts as expired, because it
+    would otherwise be extended by the clock's error.
     """
     return transactions.c.lease_until.between(func.clock_timestamp(), lease(seconds))
 
 
 def renew(ledger: Ledger, claim: Claim, lease_seconds: int) -> None:
-    """Lengthen the lease from now.
+    """Extend the lease from now.
 
-    Raises Fenced when another run holds the claim or settle has ended it, Refused when the epoch's deadline has
-    passed, with the transaction aborted.
+    Raises:
+        Fenced: Another run holds the claim, or settle has ended it.
+        Refused: The epoch's deadline has passed, and the transaction was aborted.
     """
     with ledger.begin() as conn:
         row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)

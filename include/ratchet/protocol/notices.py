@@ -1,4 +1,4 @@
-"""Notices: that those whom a spec names are told of a halt, once, and again where that did not go well."""
+"""Calls a spec's `on_halt` callbacks once per halt, and retries those that fail."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from ratchet.spec.pipeline import Pipeline
 
 TOLD = "told"
 MOST_TRIES = 5
-"""So often somebody is told who raises each time; after that somebody has to read the log."""
+"""The number of calls after which a failing callback is no longer retried."""
 
 Call = Callable[[str, Halt], str | None]
-"""Calls what is named so with a halt; what went wrong, in a line, or None."""
+"""Calls the named callback with a halt, and returns a one-line error or None."""
 
 
 @dataclass(frozen=True)
 class Notice:
-    """That somebody, by the name in the spec, was told of a halt; `error` is what went wrong."""
+    """The result of calling one callback, named as in the spec. `error` is None on success."""
 
     name: str
     halt: Halt
@@ -41,25 +41,24 @@ class Notice:
 
 
 def tell(ledger: Ledger, spec: Pipeline, who: str, call: Call) -> list[Notice]:
-    """Tell those of the spec's `on_halt` of the halt of its line who have not been; repeated, it calls nobody again.
+    """Call the `on_halt` callbacks that have not been notified of the current halt. This is idempotent.
 
-    Whoever meets a halt calls it: settle, which may have made it, begin, and maintenance. The history says who was
-    told. That is written after the call, since a halt of which nobody hears is worse than one of which somebody hears
-    twice: whoever is killed between the two leaves it to the next one. Who raises is told again, MOST_TRIES at most.
-    The refusal of an attached destination counts as a halt.
+    Settle, begin and maintenance all call this. The history records a notification after the call, because a missed one
+    is worse than a duplicate: if the process dies in between, the next one calls again. A callback that raises is
+    retried a limited number of times. The refusal of an attached destination counts as a halt.
     """
-    made = [_tell(ledger, spec, name, who, call) for name in spec.on_halt]
+    notices = [_notify_halt(ledger, spec, name, who, call) for name in spec.on_halt]
     if spec.on_halt and any(sink.destinations for sink in spec.sinks):
         with ledger.begin() as conn:
             refusing = [each.destination for each in steps.destinations_of(conn, spec.name) if each.refusal]
-        made += [_notify_refusal(ledger, spec, address, name, call) for address in refusing for name in spec.on_halt]
-    return [notice for notice in made if notice is not None]
+        notices += [_notify_refusal(ledger, spec, address, name, call) for address in refusing for name in spec.on_halt]
+    return [notice for notice in notices if notice is not None]
 
 
 def _notify_refusal(ledger: Ledger, spec: Pipeline, address: str, name: str, call: Call) -> Notice | None:
     """Call one callback about a destination's refusal, which stores the result."""
     with ledger.begin() as conn:
-        destination = steps.destination(conn, spec.name, address) if _alone(conn, spec.name) else None
+        destination = steps.destination(conn, spec.name, address) if _try_lock(conn, spec.name) else None
         if destination is None or destination.refusal is None or not destination.is_attached:
             return None
         refusal = destination.refusal
@@ -82,12 +81,12 @@ def _notify_refusal(ledger: Ledger, spec: Pipeline, address: str, name: str, cal
     return Notice(name, halt, error)
 
 
-def _tell(ledger: Ledger, spec: Pipeline, name: str, who: str, call: Call) -> Notice | None:
-    """None if nobody has to be told, or another process is at it."""
+def _notify_halt(ledger: Ledger, spec: Pipeline, name: str, who: str, call: Call) -> Notice | None:
+    """Call one callback about a halt. Returns None if no call is due or another process is notifying."""
     with ledger.begin() as conn:
-        if halts.halt(conn, spec.name) is None or not _alone(conn, spec.name):
+        if halts.halt(conn, spec.name) is None or not _try_lock(conn, spec.name):
             return None
-        # Looked at anew: another process may have told somebody, and a person may have lifted it, before the lock.
+        # Check again: before the lock, another process may have notified or an operator may have lifted the halt.
         row = halts.halt(conn, spec.name)
         if row is None or not _is_due(conn, row, name):
             return None
@@ -100,17 +99,19 @@ def _tell(ledger: Ledger, spec: Pipeline, name: str, who: str, call: Call) -> No
     return Notice(name, halt, error)
 
 
-def _alone(conn: Connection, pipeline: str) -> bool:
-    """Whether no other process tells anybody of this line until this transaction ends; no row is locked meanwhile."""
-    asked = text("select pg_try_advisory_xact_lock(hashtext('ratchet halts'), hashtext(:name))")
-    return conn.execute(asked, {"name": pipeline}).scalar_one()
+def _try_lock(conn: Connection, pipeline: str) -> bool:
+    """Try to take the pipeline's notification lock until the database transaction ends. No row is locked."""
+    query = text("select pg_try_advisory_xact_lock(hashtext('ratchet halts'), hashtext(:name))")
+    return conn.execute(query, {"name": pipeline}).scalar_one()
 
 
 def _is_due(conn: Connection, row: Transaction, name: str) -> bool:
-    """Whether somebody has not been told of this halt, which is the transaction's latest, and may be tried again."""
+    """Return whether the callback has not been notified of the transaction's latest halt, and has attempts left."""
     c = events.c
-    mine = (c.pipeline == row.pipeline, c.txid == row.txid, c.revision == row.revision)
-    began = select(func.coalesce(func.max(c.seq), 0)).where(*mine, c.move == "halt").scalar_subquery()
-    since = select(c.detail["error"].astext).where(*mine, c.move == TOLD, c.detail["to"].astext == name, c.seq > began)
+    same_revision = (c.pipeline == row.pipeline, c.txid == row.txid, c.revision == row.revision)
+    began = select(func.coalesce(func.max(c.seq), 0)).where(*same_revision, c.move == "halt").scalar_subquery()
+    since = select(c.detail["error"].astext).where(
+        *same_revision, c.move == TOLD, c.detail["to"].astext == name, c.seq > began
+    )
     errors = conn.execute(since).scalars().all()
     return None not in errors and len(errors) < MOST_TRIES

@@ -1,7 +1,7 @@
-"""Leftovers: rows that no vote names, found by their writers' registrations and removed writer by writer.
+"""Finds and removes orphaned rows: those of registered writers that no vote names.
 
-Rows above the head are seen by nobody, so leftovers of an epoch that is over may wait; but none may stand under a txid
-that the head passes. The ledger knows without a look at rows whether there are any, and normally there are none.
+Rows above the head are invisible, so the orphans of a finished epoch can wait, but they must be gone before the head
+passes their txid. The writer registrations show whether there are any without a scan, and normally there are none.
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import delta, stage
 
 Found = tuple[WriterRow, ...]
-"""Writers whose rows count for nothing, whatever becomes of their transaction."""
+"""Writers whose rows are orphaned regardless of their transaction's outcome."""
 
-# In one question, as every commit asks it twice. A stage is seen by nobody, and goes as a whole.
-_UNDER = text("""
+# A single query, because every commit runs it twice. Staging tables are invisible and are dropped whole.
+_ORPHANED_WRITERS = text("""
     select w.* from ratchet.writers w
     where w.pipeline = :pipeline and w.txid = :txid and w.revision = :revision and w.schema <> 'ratchet_stage'
     and w.writer not in (
@@ -40,20 +40,20 @@ _UNDER = text("""
 
 
 def under(conn: Connection, row: Transaction) -> Found:
-    """The leftovers that would be seen if the head moved over a PREPARED or VOIDED transaction.
+    """Return the writers whose orphaned rows would appear if the head passed a PREPARED or VOIDED transaction.
 
-    Who decides by it holds the row's lock and asks in a statement of its own: a statement sees what was committed
-    before it began, and not what it has waited for.
+    To rely on the result, lock the row in an earlier statement. A statement sees only commits from before it began, and
+    not those that it waited for.
     """
-    kept = row.epoch if row.state == State.PREPARED else None
-    of = {"pipeline": row.pipeline, "txid": row.txid, "revision": row.revision, "epoch": kept}
-    left = WriterRow.all(conn.execute(_UNDER, of))
-    return tuple(left)
+    kept_epoch = row.epoch if row.state == State.PREPARED else None
+    parameters = {"pipeline": row.pipeline, "txid": row.txid, "revision": row.revision, "epoch": kept_epoch}
+    orphans = WriterRow.all(conn.execute(_ORPHANED_WRITERS, parameters))
+    return tuple(orphans)
 
 
 def over(conn: Connection, pipeline: str) -> Found:
-    """The writers of epochs that are over: aborted, superseded, voided, committed without them."""
-    found = conn.execute(
+    """Return the writers of epochs that were aborted, superseded, voided or committed without them."""
+    result = conn.execute(
         select(table)
         .join(
             transactions,
@@ -68,58 +68,57 @@ def over(conn: Connection, pipeline: str) -> Found:
         )
         .order_by(table.c.txid, table.c.writer)
     )
-    return tuple(WriterRow.all(found))
+    return tuple(WriterRow.all(result))
 
 
 def clear(ledger: Ledger, row: Transaction) -> None:
-    """Remove what stands under a transaction that is PREPARED or VOIDED and no vote names; locks nothing but rows.
+    """Remove the orphaned rows of a PREPARED or VOIDED transaction, locking only the rows to delete.
 
-    State, votes and writers are read in one snapshot: of an epoch that began meanwhile the writers would be taken for
-    those of the one before.
+    State, votes and writers are read in one snapshot, or the writers of a new epoch could be mistaken for orphans.
     """
     with ledger.snapshot() as conn:
         now = Transaction.one(conn.execute(select(transactions).where(is_row(row))))
-        left = under(conn, now) if now.state in (State.PREPARED, State.VOIDED) else ()
-    remove(ledger, left)
+        orphans = under(conn, now) if now.state in (State.PREPARED, State.VOIDED) else ()
+    remove(ledger, orphans)
 
 
-def remove(ledger: Ledger, found: Found) -> int:
-    """Remove these very writers and their rows, a transaction at a time; returns how many.
+def remove(ledger: Ledger, orphans: Found) -> int:
+    """Remove exactly these writers and their rows, one transaction at a time, and return the number of writers.
 
-    Rows and registrations go together, since rows without a registration would be known to nobody. Since they were
-    found, their transaction may have begun another epoch, whose writers are others.
+    Rows and registrations are deleted together, because unregistered rows could never be found. The transaction may
+    have started a new epoch since, whose writers must remain.
     """
-    for _, of_one in groupby(found, key=lambda w: w.txid):
+    for _, group in groupby(orphans, key=lambda w: w.txid):
         with ledger.begin() as conn:
-            remove_within(conn, tuple(of_one))
-    return len(found)
+            remove_within(conn, tuple(group))
+    return len(orphans)
 
 
-def remove_within(conn: Connection, found: Found) -> None:
-    """Remove these very writers and their rows, which are of one transaction, unless somebody else has done so.
+def remove_within(conn: Connection, orphans: Found) -> None:
+    """Remove these writers of one transaction and their rows, unless another process already has.
 
-    Who else is at it waits at the writers, and not in the midst of rows that each of them has locked some of.
+    The registrations are locked first, so that concurrent callers wait there instead of deadlocking on the rows.
     """
-    there = writers.held(conn, [w.writer for w in found])
-    left = [w for w in found if w.writer in there]
-    for relation, of_table in groupby(sorted(left, key=_relation), key=_relation):
-        numbers = [w.writer for w in of_table]
-        # A stage goes as a whole.
+    registered = writers.held(conn, [w.writer for w in orphans])
+    remaining = [w for w in orphans if w.writer in registered]
+    for relation, group in groupby(sorted(remaining, key=_relation), key=_relation):
+        numbers = [w.writer for w in group]
+        # A staging table is dropped whole.
         if relation[0] != STAGE_SCHEMA:
             try:
                 with conn.begin_nested():
-                    delta.discard(conn, relation, found[0].txid, numbers)
+                    delta.discard(conn, relation, orphans[0].txid, numbers)
             except ProgrammingError as error:
-                # Of a sink that the spec has no more, a person may have dropped the table.
+                # An operator may have dropped the table of a removed sink.
                 if not isinstance(error.orig, UndefinedTable):
                     raise
         writers.forget(conn, numbers)
 
 
 def discard_finished(ledger: Ledger, pipeline: str) -> int:
-    """Discard what is left of epochs that are over: stages, and writers with their rows; returns how many.
+    """Discard the staging tables, writers and rows of finished epochs, and return the number of tables and writers.
 
-    Chosen by state alone. Outside the commit lock; a stage that somebody still holds is left for the next time.
+    The selection depends only on state and needs no commit lock. A locked staging table is left for the next call.
     """
     is_needed = exists().where(
         transactions.c.pipeline == stages.c.pipeline,
@@ -137,10 +136,10 @@ def discard_finished(ledger: Ledger, pipeline: str) -> int:
                     stage.drop(conn, relation)
                 dropped += 1
             except (OperationalError, ProgrammingError):
-                # Held by somebody, or another role's, which the maintenance drops.
+                # The table is locked or belongs to another role. Maintenance drops it later.
                 continue
-        left = over(conn, pipeline)
-    return dropped + remove(ledger, left)
+        orphans = over(conn, pipeline)
+    return dropped + remove(ledger, orphans)
 
 
 def _relation(writer: WriterRow) -> Relation:

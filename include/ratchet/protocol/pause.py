@@ -1,4 +1,4 @@
-"""A pause as a line of text: behind which transaction a person has stopped a line, and how it goes on."""
+"""Messages about a paused pipeline."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ DETACHED = "a destination that Spark writes directly is detached"
 
 
 def behind_of(pause: Pause) -> str:
-    """Where it stops: "after transaction 5"."""
+    """Describe where the pipeline stops, as in "after transaction 5"."""
     return f"after {name_of(pause.txid)}" if pause.txid else "before its first transaction"
 
 
 def why_paused(pipeline: str, pause: Pause) -> str:
-    """Where, by whom, since when, why, and the way out, in a line."""
+    """Describe a pause in one line, with the command that ends it."""
     command = f"attach {pipeline} DESTINATION" if pause.reason == DETACHED else f"resume {pipeline}"
     retired = f", or `ratchet resume {pipeline} --reason …` if its sink was removed" if pause.reason == DETACHED else ""
     return (

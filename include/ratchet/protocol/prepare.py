@@ -1,4 +1,4 @@
-"""PREPARED: the state of a transaction whose slices have all voted, and what its votes say together."""
+"""Marks a transaction PREPARED once all its slices have voted."""
 
 from __future__ import annotations
 
@@ -17,31 +17,31 @@ from ratchet.spec.pipeline import Pipeline
 
 @dataclass(frozen=True)
 class Prepared:
-    """What the votes of an epoch say together: the records, and the declared fields that no message has."""
+    """The totals of an epoch's votes: the record count, and the declared fields that no message has."""
 
     row: Transaction
     records: int
     absent: tuple[Absent, ...]
 
     def __str__(self) -> str:
-        said = f"all slices are done, {counted(self.records, 'record is', 'records are')} ready to commit"
-        return "; ".join([said, *map(str, self.absent)])
+        summary = f"all slices are done, {counted(self.records, 'record is', 'records are')} ready to commit"
+        return "; ".join([summary, *map(str, self.absent)])
 
 
 def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> Prepared | None:
-    """OPEN → PREPARED if every slice of the epoch has voted; None if one has not.
+    """Move the transaction from OPEN to PREPARED, or return None if a slice has not voted.
 
-    A revision of a compacted topic that lacks records is given up instead: PREPARED it is not then. The caller holds
-    the transaction's lock.
+    A replay that lacks records of a compacted topic is given up instead, and the returned row is ABORTED. The caller
+    holds the transaction's lock.
     """
-    mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
+    conditions = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
     missing, voted = conn.execute(
-        select(func.count().filter(slices.c.voted_at.is_(None)), func.sum(slices.c.records)).where(*mine)
+        select(func.count().filter(slices.c.voted_at.is_(None)), func.sum(slices.c.records)).where(*conditions)
     ).one()
     if missing:
         return None
     records = int(voted)
-    before = _read_before(conn, row) if spec.source.compacted else None
+    before = _previous_record_count(conn, row) if spec.source.compacted else None
     if before is not None and records != before:
         why = (
             f"compaction has removed some of its records: {records:,} were read, but the previous result was computed "
@@ -62,25 +62,25 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
     )
     if row.releases is None:
         time_ranges.store_from_votes(conn, row)
-    return Prepared(row, records, tuple(_absent(conn, row)))
+    return Prepared(row, records, tuple(_absent_fields(conn, row)))
 
 
-def _read_before(conn: Connection, row: Transaction) -> int | None:
-    """How many records the result has that a revision is to replace; None where it replaces none.
+def _previous_record_count(conn: Connection, row: Transaction) -> int | None:
+    """Return the record count of the result that a replay replaces, or None if it replaces none.
 
-    Compaction only takes records away, so as many are the same ones.
+    Compaction only removes records, so an equal count means the same records.
     """
     c = transactions.c
     if not row.revision or row.releases is not None:
         return None
-    mine = (c.pipeline == row.pipeline, c.txid == row.txid)
-    whole = select(c.records).where(*mine, c.state == State.COMMITTED, c.releases.is_(None))
-    return conn.execute(whole.order_by(c.revision.desc()).limit(1)).scalar_one_or_none()
+    conditions = (c.pipeline == row.pipeline, c.txid == row.txid)
+    query = select(c.records).where(*conditions, c.state == State.COMMITTED, c.releases.is_(None))
+    return conn.execute(query.order_by(c.revision.desc()).limit(1)).scalar_one_or_none()
 
 
-def _absent(conn: Connection, row: Transaction) -> list[Absent]:
-    """The declared fields that no message of an epoch has, of those slices that had a good one."""
-    told = conn.execute(
+def _absent_fields(conn: Connection, row: Transaction) -> list[Absent]:
+    """Return the declared fields that no message of the epoch has, ignoring slices without a valid message."""
+    reported = conn.execute(
         select(slices.c.absent)
         .where(slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
         .where(slices.c.voted_at.is_not(None), slices.c.absent.is_not(None))
@@ -88,7 +88,7 @@ def _absent(conn: Connection, row: Transaction) -> list[Absent]:
     ).scalars()
     lists = [
         [Absent(column, field, tuple(names)) for column, field, names in absent]
-        for absent in told
+        for absent in reported
         if absent is not None
     ]
     if not lists:

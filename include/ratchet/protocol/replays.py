@@ -19,98 +19,102 @@ from ratchet.protocol.revise import release, revise
 from ratchet.spec.pipeline import Pipeline
 
 ASKED = "replay"
-"""The name in the history of what asks for a revision."""
+"""The history event for a requested replay."""
 RELEASE = "release"
-"""The name in the history of what asks for a release."""
+"""The history event for a requested release."""
 
 
 def ask(
     conn: Connection, spec: Pipeline, txids: Iterable[int], who: str, why: str, releases: str | None = None
 ) -> list[int]:
-    """Ask for a revision of each transaction; those that did not wait already, in order.
+    """Queue a replay of each transaction, and return the txids whose entries are new or changed, in order.
 
-    With `releases` a release of its dead letters whose errors contain that text. Of one transaction one of both waits:
-    a revision takes the place of a release, whose records it processes as well, and one of all dead letters that of
-    some; else what waits stays.
+    With `releases`, queue a release of the dead letters whose errors contain that text. A transaction has at most one
+    entry. A replay replaces a release, whose records it also processes, and a release of all dead letters replaces a
+    filtered one. Otherwise the existing entry remains.
 
-    The code with which it is asked for is kept: which of two versions is the newer one no process knows, so whatever
-    code a run has does what it begins, and where that is another one people are told. The caller holds the pipeline's
-    lock, and has checked that they can be revised.
+    The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
+    code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
     """
-    asked: list[int] = []
+    added: list[int] = []
     code = spec.code_hash
-    asks_all = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
-    is_other = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
+    covers_existing = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
+    differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
     for txid in sorted(txids):
-        said = {"who": who, "reason": why, "code_hash": code, "releases": releases, "given_up": None}
-        adding = insert(replays).values(pipeline=spec.name, txid=txid, **said)
-        anew = adding.on_conflict_do_update(
+        values = {"who": who, "reason": why, "code_hash": code, "releases": releases, "given_up": None}
+        statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
+        upsert = statement.on_conflict_do_update(
             index_elements=["pipeline", "txid"],
-            set_={**said, "at": func.clock_timestamp()},
-            where=or_(replays.c.given_up.is_not(None), asks_all & is_other),
+            set_={**values, "at": func.clock_timestamp()},
+            where=or_(replays.c.given_up.is_not(None), covers_existing & differs),
         )
-        if conn.execute(anew.returning(replays.c.txid)).scalar_one_or_none() is None:
+        if conn.execute(upsert.returning(replays.c.txid)).scalar_one_or_none() is None:
             continue
-        asked.append(txid)
+        added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
-    return asked
+    return added
 
 
 def forget(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
-    """Take back what is asked for of transactions `first` to `last` and not begun; their txids, in order."""
-    mine = (replays.c.pipeline == pipeline, replays.c.txid.between(first, last))
-    gone = sorted(conn.execute(delete(replays).where(*mine).returning(replays.c.txid)).scalars())
-    for txid in gone:
+    """Cancel the queued entries of transactions `first` to `last`, and return their txids in order."""
+    conditions = (replays.c.pipeline == pipeline, replays.c.txid.between(first, last))
+    cancelled = sorted(conn.execute(delete(replays).where(*conditions).returning(replays.c.txid)).scalars())
+    for txid in cancelled:
         _record(conn, pipeline, txid, who, f"cancelled: {why}")
-    return gone
+    return cancelled
 
 
 def first(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
-    """The one that has waited longest."""
-    mine = (*_waits(pipeline), *([replays.c.releases.is_not(None)] if only_releases else []))
-    return Replay.one_or_none(conn.execute(select(replays).where(*mine).order_by(replays.c.id).limit(1)))
+    """Return the oldest queued entry."""
+    conditions = (*_is_waiting(pipeline), *([replays.c.releases.is_not(None)] if only_releases else []))
+    return Replay.one_or_none(conn.execute(select(replays).where(*conditions).order_by(replays.c.id).limit(1)))
 
 
 def is_asked(conn: Connection, pipeline: str, txid: int) -> bool:
-    """Whether a revision of this transaction waits that is no release."""
-    one = select(replays.c.txid).where(*_waits(pipeline), replays.c.txid == txid, replays.c.releases.is_(None))
-    return conn.execute(select(exists(one))).scalar_one()
+    """Return whether a replay, rather than a release, of this transaction is queued."""
+    query = select(replays.c.txid).where(*_is_waiting(pipeline), replays.c.txid == txid, replays.c.releases.is_(None))
+    return conn.execute(select(exists(query))).scalar_one()
 
 
 def waiting(conn: Connection, pipeline: str) -> int:
-    """How many wait."""
+    """Count the queued replays and releases."""
     return sum(waiting_of(conn, [pipeline]).get(pipeline, (0, 0)))
 
 
 def waiting_of(conn: Connection, names: Collection[str]) -> dict[str, tuple[int, int]]:
-    """{pipeline: (how many replays wait, how many releases)}, of those in which any does."""
+    """Return the numbers of queued (replays, releases) for each pipeline that has any."""
     c = replays.c
     query = select(c.pipeline, func.count(), func.count(c.releases)).where(c.pipeline.in_(names), c.given_up.is_(None))
     return {name: (count - releases, releases) for name, count, releases in conn.execute(query.group_by(c.pipeline))}
 
 
 def given_up(conn: Connection, names: Collection[str]) -> list[Replay]:
-    """Those that cannot be begun any more, and of which nobody has asked for another one since."""
+    """Return the entries that could not be started and have not been requested again."""
     query = select(replays).where(replays.c.pipeline.in_(names), replays.c.given_up.is_not(None))
     return Replay.all(conn.execute(query.order_by(replays.c.pipeline, replays.c.txid)))
 
 
 def done_otherwise(conn: Connection, names: Collection[str]) -> list[Transaction]:
-    """The committed revisions that none of the whole has replaced, and that were asked for with other code."""
+    """Return the committed revisions that ran with other code than requested, unless a replay has replaced them."""
     c, newer = transactions.c, transactions.alias("newer")
     same = (newer.c.pipeline == c.pipeline, newer.c.txid == c.txid, newer.c.revision > c.revision)
     replaced = select(newer.c.txid).where(*same, newer.c.state == State.COMMITTED, newer.c.releases.is_(None))
     # PostgreSQL expects almost every row to differ, but knows how few were asked for.
-    mine = (c.pipeline.in_(names), c.asked_code.is_not(None), c.asked_code != c.code_hash, c.state == State.COMMITTED)
+    conditions = (
+        c.pipeline.in_(names),
+        c.asked_code.is_not(None),
+        c.asked_code != c.code_hash,
+        c.state == State.COMMITTED,
+    )
     return Transaction.all(
-        conn.execute(select(transactions).where(*mine, ~exists(replaced)).order_by(c.pipeline, c.txid))
+        conn.execute(select(transactions).where(*conditions, ~exists(replaced)).order_by(c.pipeline, c.txid))
     )
 
 
 def is_going_on(conn: Connection, pipeline: str, *, besides: int | None = None) -> bool:
-    """Whether a revision is worked on or lies abandoned; one of transaction `besides` does not count."""
-    one = select(transactions.c.txid).where(*_is_running(pipeline), transactions.c.txid != (besides or 0))
-    return conn.execute(select(exists(one))).scalar_one()
+    """Return whether a revision is running or abandoned, ignoring those of transaction `besides`."""
+    query = select(transactions.c.txid).where(*_is_running(pipeline), transactions.c.txid != (besides or 0))
+    return conn.execute(select(exists(query))).scalar_one()
 
 
 def running(conn: Connection, pipeline: str, txids: Sequence[int]) -> list[Transaction]:
@@ -132,7 +136,7 @@ def _first_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> Replay |
 
 
 def _is_queued(pipeline: str, txids: Sequence[int]) -> tuple[ColumnElement[bool], ...]:
-    return *_waits(pipeline), replays.c.releases.is_(None), among(replays.c.txid, txids)
+    return *_is_waiting(pipeline), replays.c.releases.is_(None), among(replays.c.txid, txids)
 
 
 def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
@@ -141,7 +145,7 @@ def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
 
 
 def is_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
-    """The one that a run could begin now; None where none waits, or a revision is going on."""
+    """Return the entry that a run could start now, or None if the queue is empty or a revision is in progress."""
     return None if is_going_on(conn, pipeline) else first(conn, pipeline, only_releases=only_releases)
 
 
@@ -154,55 +158,58 @@ def begin_next(
     only_releases: bool = False,
     txids: Sequence[int] | None = None,
 ) -> tuple[tuple[Claim, Replay] | None, list[str]]:
-    """Begin the revision that is due, for `run`; None where none is. The caller holds the pipeline's lock.
+    """Start the next queued revision for `run`. The caller holds the pipeline's lock.
 
-    A run with a request takes one of its `txids`, even while other transactions are being revised.
-    Where Kafka does not have the line's topic any more, `only_releases` are begun, which read nothing of it.
-    What cannot be revised any more is given up: it waits no more, its history and the status of the line say why, and
-    so does the second that is returned, a line for each.
+    A run with a request takes one of its `txids`, even while other transactions are being replayed. Use `only_releases`
+    if the topic is gone, because releases do not read Kafka. An entry that can no longer be replayed is given up, and
+    the history and the pipeline's status show why.
+
+    Returns the claim and its entry, or None if nothing is due, and a message for each entry that was given up.
     """
-    lost: list[str] = []
+    messages: list[str] = []
     while (
-        wanted := is_due(conn, spec.name, only_releases=only_releases)
+        entry := is_due(conn, spec.name, only_releases=only_releases)
         if txids is None
         else _first_of(conn, spec.name, txids)
     ):
         try:
-            claim = _begin(conn, spec, line, wanted, run)
+            claim = _begin(conn, spec, line, entry, run)
         except NotRevisable as error:
-            mine = (replays.c.pipeline == spec.name, replays.c.txid == wanted.txid)
-            conn.execute(update(replays).where(*mine).values(given_up=str(error)))
-            _record(conn, spec.name, wanted.txid, str(run), f"given up: {error}")
-            kind = "replay" if wanted.releases is None else "release"
-            lost.append(f"the {kind} of transaction {wanted.txid} requested by {wanted.who} was given up: {error}")
+            conditions = (replays.c.pipeline == spec.name, replays.c.txid == entry.txid)
+            conn.execute(update(replays).where(*conditions).values(given_up=str(error)))
+            _record(conn, spec.name, entry.txid, str(run), f"given up: {error}")
+            kind = "replay" if entry.releases is None else "release"
+            messages.append(f"the {kind} of transaction {entry.txid} requested by {entry.who} was given up: {error}")
             continue
-        taken(conn, spec.name, wanted.txid)
-        return (claim, wanted), lost
-    return None, lost
+        taken(conn, spec.name, entry.txid)
+        return (claim, entry), messages
+    return None, messages
 
 
-def _begin(conn: Connection, spec: Pipeline, line: Line, wanted: Replay, run: Run) -> Claim:
-    code = wanted.code_hash
-    if wanted.releases is None:
-        return revise(conn, spec, line, wanted.txid, run, asked_code=code)
-    return release(conn, spec, line, wanted.txid, run, wanted.releases, asked_code=code)
+def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run) -> Claim:
+    code = entry.code_hash
+    if entry.releases is None:
+        return revise(conn, spec, line, entry.txid, run, asked_code=code)
+    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code)
 
 
 def taken(conn: Connection, pipeline: str, txid: int) -> str | None:
-    """A revision of this transaction is begun: what was asked for is not to be done once more.
+    """Remove a transaction's entry because a revision has started. A replay also covers a queued release.
 
-    The code with which it was asked for, if it was. What was asked for may be a release, and is done with the rest.
+    Returns the requester's code version if the entry was a replay.
     """
-    mine = (replays.c.pipeline == pipeline, replays.c.txid == txid)
-    asked = conn.execute(delete(replays).where(*mine).returning(replays.c.code_hash, replays.c.releases)).one_or_none()
-    return None if asked is None or asked.releases is not None else asked.code_hash
+    conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
+    entry = conn.execute(
+        delete(replays).where(*conditions).returning(replays.c.code_hash, replays.c.releases)
+    ).one_or_none()
+    return None if entry is None or entry.releases is not None else entry.code_hash
 
 
-def _waits(pipeline: str) -> tuple[ColumnElement[bool], ...]:
+def _is_waiting(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return replays.c.pipeline == pipeline, replays.c.given_up.is_(None)
 
 
-def _record(conn: Connection, pipeline: str, txid: int, who: str, why: str, move: str = ASKED, **said: str) -> None:
+def _record(conn: Connection, pipeline: str, txid: int, who: str, why: str, move: str = ASKED, **detail: str) -> None:
     newest = newest_revision(conn, pipeline, txid)
     row = read_transaction(conn, pipeline, txid, newest.revision, lock=True)
-    history.record(conn, row, who=who, move=move, detail={"why": why, **said})
+    history.record(conn, row, who=who, move=move, detail={"why": why, **detail})

@@ -73,8 +73,8 @@ def refresh(ledger: Ledger, spec: Pipeline, connection_of: ConnectionOf) -> None
     for address, report in ask(spec, connection_of, known).items():
         if address in known and known[address].limits != report:
             with ledger.begin() as conn:
-                mine = (destinations.c.pipeline == spec.name, destinations.c.destination == address)
-                conn.execute(update(destinations).where(*mine).values(limits=report))
+                conditions = (destinations.c.pipeline == spec.name, destinations.c.destination == address)
+                conn.execute(update(destinations).where(*conditions).values(limits=report))
 
 
 def pin(conn: Connection, spec: Pipeline, row: Transaction) -> Transaction:
@@ -130,7 +130,7 @@ def _committed_parts(conn: Connection, pipeline: str, txid: int) -> list[Transac
     c = transactions.c
     query = select(transactions).where(c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
     committed = Transaction.all(conn.execute(query.order_by(c.revision)))
-    return committed[max((at for at, part in enumerate(committed) if part.releases is None), default=0) :]
+    return committed[max((index for index, part in enumerate(committed) if part.releases is None), default=0) :]
 
 
 def _combined(parts: Sequence[Transaction]) -> RowLimits:

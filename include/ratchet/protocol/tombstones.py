@@ -1,9 +1,9 @@
-"""Until when the deletions of a compacted topic are there to be read; what was read only later may lack some.
+"""The deadline for reading a compacted topic, after which Kafka may have removed unread tombstones.
 
-Kafka's cleaner does not touch what is beyond the last stable offset, and from when it has first cleaned a tombstone it
-leaves that for `delete.retention.ms`. So a tombstone that lay beyond the last stable offset at a look is there for so
-long from that look on, on every replica. Who starts at the beginning of a log, and has no such look yet, has Kafka's
-promise to readers: it sees every tombstone whose key it has read a value of, if it gets to the end in that time.
+Kafka's cleaner does not touch records beyond the last stable offset, and keeps a tombstone for `delete.retention.ms`
+after first cleaning it. A tombstone that was beyond the last stable offset at some observation therefore survives that
+long from then, on every replica. A reader that starts at the beginning of a log has no such observation, but Kafka
+guarantees that it sees the tombstone of every key that it has read, if it reaches the end within that time.
 """
 
 from __future__ import annotations
@@ -29,22 +29,22 @@ from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
 SURE = 0.99
-"""So much of the time counts: the ledger's clock and a broker's, each slewed by 0.05 % at most, differ by less."""
+"""The usable fraction of the retention. The ledger's and a broker's clocks are each slewed by at most 0.05%."""
 FRESH = 0.1
-"""A look is fresh for so much of the time that tombstones are kept."""
-_MOST_LOOKS = 32
-"""So many looks are kept; with fewer, one that is older than needed may count, which is the safe side."""
+"""The fraction of the retention for which an observation is fresh."""
+_MAX_OBSERVATIONS = 32
+"""The number of observations to keep. Dropping one can only make a deadline earlier, which is safe."""
 
 
 Asked = Callable[[None, KnownLogs], TopicOffsets]
-"""Asks Kafka for the offsets of the line's topics, of whose logs so much is known."""
+"""Fetches the offsets of the pipeline's topics, given their known logs."""
 
 
 @dataclass(frozen=True)
 class Look:
-    """What Kafka said at a begin: the last stable offset of each partition, and how long it keeps a tombstone.
+    """An observation of a topic: each partition's last stable offset, and the tombstone retention.
 
-    `at` is a time of the ledger's clock from before Kafka was asked.
+    `at` is read from the ledger's clock before the request to Kafka.
     """
 
     at: datetime
@@ -52,39 +52,43 @@ class Look:
     stable: Mapping[int, int]
 
     @classmethod
-    def read(cls, said: Mapping[str, Any]) -> Look:
-        """From the form in which the ledger has it."""
-        stable = {int(partition): at for partition, at in said["stable"].items()}
-        return cls(datetime.fromisoformat(said["at"]), timedelta(milliseconds=said["kept"]), stable)
+    def read(cls, stored: Mapping[str, Any]) -> Look:
+        """Parse the form that the ledger stores."""
+        stable = {int(partition): offset for partition, offset in stored["stable"].items()}
+        return cls(datetime.fromisoformat(stored["at"]), timedelta(milliseconds=stored["kept"]), stable)
 
     @property
     def stored(self) -> dict[str, Any]:
-        """As the ledger has it."""
+        """The form that the ledger stores."""
         kept = self.kept // timedelta(milliseconds=1)
-        return {"at": self.at.isoformat(), "kept": kept, "stable": {str(p): at for p, at in self.stable.items()}}
+        return {
+            "at": self.at.isoformat(),
+            "kept": kept,
+            "stable": {str(p): offset for p, offset in self.stable.items()},
+        }
 
 
 @dataclass(frozen=True)
 class Term:
-    """Since when unread tombstones may have been cleaned, and how long they are there from then on."""
+    """The earliest time at which unread tombstones may have been cleaned, and their retention from then."""
 
     since: datetime
     kept: timedelta
 
     @property
     def until(self) -> datetime:
-        """Until then all of them are there."""
+        """The time until which all of them are certain to exist."""
         return self.since + self.kept * SURE
 
 
 def look(at: datetime | None, offsets: TopicOffsets) -> Look:
-    """The look at a compacted topic for which that time was taken."""
+    """Build the observation for offsets that were requested at this time."""
     assert at is not None and offsets.kept_tombstones is not None, "the topic must be compacted"
     return Look(at, offsets.kept_tombstones, dict(offsets.stable))
 
 
 def now(ledger: Ledger, spec: Pipeline) -> datetime | None:
-    """The ledger's time, for a look at a topic that is compacted; None for another one."""
+    """Return the ledger's time for an observation, or None if the topic is not compacted."""
     if not spec.source.compacted:
         return None
     with ledger.begin() as conn:
@@ -92,70 +96,70 @@ def now(ledger: Ledger, spec: Pipeline) -> datetime | None:
 
 
 def noted(conn: Connection, line: Line) -> list[Look]:
-    """The looks that still count, the oldest first; none where the source was not read as a compacted topic."""
-    said = conn.execute(select(source_rows.c.looks).where(*_source(line))).scalar_one()
-    return [Look.read(each) for each in said or ()]
+    """Read the stored observations, oldest first. There are none if the topic was not read as a compacted one."""
+    stored = conn.execute(select(source_rows.c.looks).where(*_source(line))).scalar_one()
+    return [Look.read(each) for each in stored or ()]
 
 
-def note(conn: Connection, line: Line, looks: Sequence[Look]) -> None:
-    """Keep these looks and no others."""
-    conn.execute(update(source_rows).where(*_source(line)).values(looks=[each.stored for each in looks]))
+def note(conn: Connection, line: Line, observations: Sequence[Look]) -> None:
+    """Replace the stored observations."""
+    conn.execute(update(source_rows).where(*_source(line)).values(looks=[each.stored for each in observations]))
 
 
-def with_look(looks: Sequence[Look], new: Look, previous: Mapping[int, int]) -> list[Look]:
-    """The looks that count where plans have ended at `previous`: those since all partitions were planned to their ends.
+def with_look(observations: Sequence[Look], new: Look, previous: Mapping[int, int]) -> list[Look]:
+    """Add an observation, and drop those before the newest one that the planned offsets `previous` fully cover.
 
-    Where these are too many, a look goes, and the one behind it answers for how long tombstones were kept then.
+    If too many remain, pairs are merged into the later observation with the shorter retention.
     """
-    kept = sorted((*looks, new), key=lambda each: each.at)
-    kept = kept[min((_since(kept, p, at) for p, at in previous.items()), default=0) :]
-    if len(kept) > _MOST_LOOKS:
-        first, *middle = kept
+    relevant = sorted((*observations, new), key=lambda each: each.at)
+    relevant = relevant[min((_last_caught_up(relevant, p, offset) for p, offset in previous.items()), default=0) :]
+    if len(relevant) > _MAX_OBSERVATIONS:
+        first, *middle = relevant
         pairs = zip(middle[::2], middle[1::2], strict=False)
         thinned = [replace(after, kept=min(before.kept, after.kept)) for before, after in pairs]
-        kept = [first, *thinned, *(middle[-1:] if len(middle) % 2 else ())]
-    return kept
+        relevant = [first, *thinned, *(middle[-1:] if len(middle) % 2 else ())]
+    return relevant
 
 
-def term(looks: Sequence[Look], starts: Mapping[int, int]) -> Term:
-    """Until when all that is unread from these offsets on can be read: the partition whose time is over first says."""
-    firsts = {_since(looks, partition, at) for partition, at in starts.items()}
-    terms = [Term(looks[first].at, min(each.kept for each in looks[first:])) for first in firsts]
-    return min(terms, key=lambda each: each.until)
+def term(observations: Sequence[Look], starts: Mapping[int, int]) -> Term:
+    """Return the window for reading from these offsets, which is that of the partition with the earliest deadline."""
+    firsts = {_last_caught_up(observations, partition, offset) for partition, offset in starts.items()}
+    windows = [Term(observations[first].at, min(each.kept for each in observations[first:])) for first in firsts]
+    return min(windows, key=lambda each: each.until)
 
 
 def hear(conn: Connection, line: Line, new: Look, course: Course) -> list[Look] | TombstonesLost:
-    """Keep a look, and give all that count; the caller holds the pipeline's lock.
+    """Store an observation and return all that still matter. The caller holds the pipeline's lock.
 
-    TombstonesLost, not raised, where deletions may be missing of what is unread: that Kafka was heard to keep them for
-    a shorter time must stay known when it keeps them for longer again.
+    If unread tombstones may be gone, TombstonesLost is returned instead of raised. A shortened retention must stay on
+    record even if it is raised again later.
     """
     before, why = noted(conn, line), missing(conn, line, new, course)
-    looks = with_look(before, new, course.previous)
+    observations = with_look(before, new, course.previous)
     if before or why is None:
-        note(conn, line, looks)
+        note(conn, line, observations)
     if any(new.kept < each.kept for each in before):
-        # What is planned is being read, and has no more time than that.
+        # The shorter retention also applies to transactions that are being read.
         c = transactions.c
         longer = (c.pipeline == line.pipeline, is_unfinished(), c.tombstones_kept > new.kept)
         conn.execute(update(transactions).where(*longer).values(tombstones_kept=new.kept))
     return (
-        looks
+        observations
         if why is None
-        else TombstonesLost(f"{line.pipeline}: {clause(why)}; nothing was planned. {_on(line.pipeline)}")
+        else TombstonesLost(f"{line.pipeline}: {clause(why)}; nothing was planned. {_remedy(line.pipeline)}")
     )
 
 
 def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
-    """Look at a compacted topic of which the last look is no longer fresh, for a line that no run begins for long.
+    """Observe an idle pipeline's compacted topic if the last observation is no longer fresh.
 
-    Else the first record that comes after a quiet day would be one that may be read too late. Of a topic that is
-    another one, or has lost records, a begin says so.
+    Otherwise the first record after a quiet day would appear to be overdue. A recreated topic or lost records are left
+    for the begin task to report.
     """
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
-        looks = noted(conn, line) if line else []
-        if line is None or not looks or _now(conn) < looks[-1].at + looks[-1].kept * FRESH:
+        observations = noted(conn, line) if line else []
+        if line is None or not observations or _now(conn) < observations[-1].at + observations[-1].kept * FRESH:
             return
         known = generations.known(conn, line)
     asked_at = now(ledger, spec)
@@ -171,74 +175,76 @@ def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
 
 
 def missing(conn: Connection, line: Line, new: Look, course: Course) -> str | None:
-    """Why deletions may be missing of what is unread, in a line; None where they are all there.
+    """Explain why unread tombstones may be gone, or return None if all still exist.
 
-    They may be, too, where the line has read records of the source and no look at it is known.
+    They may also be gone if the pipeline has read records but has no observation.
     """
-    starts = {p: at for p, at in course.left.items() if new.stable.get(p, 0) > at}
+    starts = {p: offset for p, offset in course.left.items() if new.stable.get(p, 0) > offset}
     if not starts:
         return None
     before = noted(conn, line)
-    found = term(with_look(before, new, course.previous), starts)
+    window = term(with_look(before, new, course.previous), starts)
     is_unknown = not before and line.last_txid > 0
-    if not is_unknown and _now(conn) <= found.until:
+    if not is_unknown and _now(conn) <= window.until:
         return None
-    since = "while it was compacted" if is_unknown else f"since {utc(found.since)}"
+    since = "while it was compacted" if is_unknown else f"since {utc(window.since)}"
     return (
-        f"{line.topics.title} was not read to its end {since}, and Kafka keeps tombstones for only {found.kept}, so "
+        f"{line.topics.title} was not read to its end {since}, and Kafka keeps tombstones for only {window.kept}, so "
         "deletions may have been missed and their rows would never be removed"
     )
 
 
 def of(row: Transaction) -> Term | None:
-    """Until when a transaction's records have to be read; None where its topic is not compacted, or of a revision."""
+    """Return the window for reading a transaction, or None for an uncompacted topic or a replay of committed rows."""
     if row.tombstones_since is None or row.tombstones_kept is None:
         return None
     return Term(row.tombstones_since, row.tombstones_kept)
 
 
 def overdue(conn: Connection, spec: Pipeline, row: Transaction, kept: timedelta | None = None) -> TombstonesLost | None:
-    """The error that a transaction's records are read too late, if so; `kept` is what Kafka says of tombstones now.
+    """Return an error if a transaction is read too late, or was planned before the spec declared compaction.
 
-    Where that is less than before, the ledger keeps it. So is one that was planned before the spec said that the topic
-    is compacted. The caller holds the transaction's lock.
+    `kept` is Kafka's current tombstone retention, which is stored if it has decreased. The caller holds the
+    transaction's lock.
     """
-    mine = of(row)
-    if mine is None:
+    window = of(row)
+    if window is None:
         return unknown(spec, row) if row.revision == 0 else None
-    if kept is not None and kept < mine.kept:
-        mine = replace(mine, kept=kept)
+    if kept is not None and kept < window.kept:
+        window = replace(window, kept=kept)
         conn.execute(update(transactions).where(is_row(row)).values(tombstones_kept=kept))
-    if _now(conn) <= mine.until:
+    if _now(conn) <= window.until:
         return None
     return TombstonesLost(
-        f"{row.pipeline}: {row}: its topic is compacted and its records had to be read before {utc(mine.until)}, so "
+        f"{row.pipeline}: {row}: its topic is compacted and its records had to be read before {utc(window.until)}, so "
         "deletions may have been missed and their rows would never be removed; nothing was committed. "
-        f"{_on(row.pipeline)}"
+        f"{_remedy(row.pipeline)}"
     )
 
 
 def unknown(spec: Pipeline, row: Transaction) -> TombstonesLost | None:
-    """The error that nothing says until when a transaction of a compacted topic has to be read."""
+    """Return an error if a transaction of a compacted topic has no read deadline."""
     if not spec.source.compacted or of(row) is not None:
         return None
     return TombstonesLost(
         f"{row.pipeline}: {row}: its topic became compacted after it was planned, so deletions may have been missed "
-        f"and their rows would never be removed; nothing was committed. {_on(row.pipeline)}"
+        f"and their rows would never be removed; nothing was committed. {_remedy(row.pipeline)}"
     )
 
 
-def _on(pipeline: str) -> str:
+def _remedy(pipeline: str) -> str:
     return (
         f"Run `ratchet accept-loss {pipeline} --reason …` to accept this and continue, or read from the beginning with "
         "a new pipeline and new tables. To prevent this, run more often or raise the topic's delete.retention.ms"
     )
 
 
-def _since(looks: Sequence[Look], partition: int, at: int) -> int:
-    """The place of the newest look that found nothing from that offset on, else that of the first."""
-    found = (n for n, each in enumerate(looks) if partition in each.stable and each.stable[partition] <= at)
-    return max(found, default=0)
+def _last_caught_up(observations: Sequence[Look], partition: int, offset: int) -> int:
+    """Return the index of the newest observation that saw no records from this offset on, or 0."""
+    indexes = (
+        n for n, each in enumerate(observations) if partition in each.stable and each.stable[partition] <= offset
+    )
+    return max(indexes, default=0)
 
 
 def _now(conn: Connection) -> datetime:

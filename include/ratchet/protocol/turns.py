@@ -1,4 +1,4 @@
-"""Turns: transactions commit in txid order, and the others wait for the one whose turn it is."""
+"""Explains what a transaction is waiting for. Transactions commit in txid order."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from ratchet.protocol.pause import why_paused
 
 
 class First(Stopped, Protocol):
-    """What is told of the transaction whose turn it is."""
+    """The fields needed to describe the transaction that is next to commit."""
 
     @property
     def state(self) -> State: ...
@@ -23,7 +23,7 @@ class First(Stopped, Protocol):
 
 
 def waits_for(conn: Connection, line: Line, txid: int) -> str | None:
-    """What stands before a transaction: "waits for 11, which run X is processing", or a pause; None in its turn."""
+    """Describe the pause or earlier transaction that blocks this one, or return None if it is next to commit."""
     if line.pause and line.is_paused_before(txid):
         return why_paused(line.pipeline, line.pause)
     turn = line.turn
@@ -33,13 +33,13 @@ def waits_for(conn: Connection, line: Line, txid: int) -> str | None:
 
 
 def behind(first: First) -> str:
-    """What those wait for that are prepared behind the transaction whose turn it is."""
+    """Describe the wait for `first`, the transaction that is next to commit."""
     if first.halted_at is not None:
         return f"waiting for transaction {first.txid}: {why_halted(first)}"
-    doing = {
+    activity = {
         State.OPEN: f"which run {first.run_id} is processing",
         State.PREPARED: f"which run {first.run_id} is about to commit",
         State.ABORTED: f"which was aborted ({first.reason}) and will be retried",
     }
-    gone = "; its run has ended, and the next run will adopt it" if first.claim_ended else ""
-    return f"waiting for transaction {first.txid}, {doing.get(first.state, f'which is {first.state}')}{gone}"
+    suffix = "; its run has ended, and the next run will adopt it" if first.claim_ended else ""
+    return f"waiting for transaction {first.txid}, {activity.get(first.state, f'which is {first.state}')}{suffix}"

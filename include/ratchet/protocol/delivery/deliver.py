@@ -1,4 +1,4 @@
-"""follow: destinations get what is committed, a step at a time, each exactly once; whoever comes goes on."""
+"""Delivers each commit to each destination exactly once. Any process can resume an interrupted delivery."""
 
 from __future__ import annotations
 
@@ -45,11 +45,11 @@ SEARCH_SECONDS = 30
 _VARYING = re.compile(r"\b\w*\d\w*")
 
 Open = Callable[[Destination, Owner], Reach]
-"""Opens a destination by its connection."""
+"""Opens a destination's client through its connection."""
 
 
 def nowhere(destination: Destination, owner: Owner) -> Reach:
-    """Where no connection is known: SettingsError."""
+    """The opener for callers that have no connections. Always raises SettingsError."""
     raise SettingsError(
         f"{owner}: {destination.address} has not received earlier commits, and no connection to it is available here. "
         "Retry after a run or the maintenance DAG has delivered them."
@@ -57,94 +57,91 @@ def nowhere(destination: Destination, owner: Owner) -> Reach:
 
 
 def follow(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
-    """Bring every attached destination of a pipeline to the last step that is decided; a line for each that has moved.
+    """Deliver all pending commits to the attached destinations, and return a summary for each one that advanced.
 
-    1. Give the destination its first mark, where it has none yet.
-    2. Read its mark: it must be a step of this ledger, or its start.
-    3. Take the rows of the next step from the ledger, or of keys what all steps have made of them that it lacks, and
-       have the destination apply them, which compares its mark in the same change and moves it: of several that do this
-       at once one succeeds, and the others look again.
-    4. Note in the ledger how far it has come. Until that is so nothing more is decided, so that the rows that are read
-       for a step are still those of the step.
+    1. Store the destination's first commit marker, if it has none.
+    2. Read its marker, which must be its starting point or a commit of this ledger.
+    3. Read the rows of the next commit or, for a keyed sink, the current state of the keys that all pending commits
+       touched. The destination applies them, and compares and moves its marker, atomically. Of several concurrent
+       processes one succeeds, and the others read the marker again.
+    4. Record the new position in the ledger. Nothing else commits until then, so the rows cannot change meanwhile.
 
-    One that fails holds up no other; then the first error is raised: MarkMoved, DestinationUnreachable,
-    DestinationRefused, or SettingsError where the spec has no such destination. What was applied stays, and the next
-    call goes on from there. The ledger keeps a refusal until the delivery succeeds.
+    A failing destination does not hold up the others. The first error is raised afterwards: MarkMoved,
+    DestinationUnreachable, DestinationRefused, or SettingsError if the spec lacks the destination. The next call
+    resumes after the commits that were applied. The ledger keeps a refusal until the delivery succeeds.
     """
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
-        known = [of for of in steps.destinations_of(conn, spec.name) if of.is_attached]
+        attached = [target for target in steps.destinations_of(conn, spec.name) if target.is_attached]
     if line is None:
         return []
-    said: list[str] = []
-    failed: RatchetError | None = None
-    for of in known:
-        if of.step < line.step:
+    summaries: list[str] = []
+    first_error: RatchetError | None = None
+    for target in attached:
+        if target.step < line.step:
             try:
-                said += _bring(ledger, spec, opens, of)
+                summaries += _catch_up(ledger, spec, opens, target)
             except RatchetError as error:
-                failed = failed or error
-    if failed:
-        for summary in said:
+                first_error = first_error or error
+    if first_error:
+        for summary in summaries:
             get_logger().info(summary)
-        raise failed
-    return said
+        raise first_error
+    return summaries
 
 
-def look(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> Mark | None:
-    """Where a destination is by its own mark, which is held against the ledger as in `follow`, and nothing is changed.
+def look(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> Mark | None:
+    """Read a destination's commit marker and validate it against the ledger, without changing anything.
 
-    None where it has none yet, as before its first step. Raises MarkMoved, Undecided, and what destinations raise.
+    Returns None if it has no marker yet. Raises MarkMoved, Undecided, and the destination's own errors.
     """
-    with opened(spec, opens, of) as (_, _, outside):
-        mark = outside.look()
-        if mark is None and not of.started:
-            ownership.check_rows(of, outside, mark)
+    with opened(spec, opens, target) as (_, _, client):
+        mark = client.look()
+        if mark is None and not target.started:
+            ownership.check_rows(target, client, mark)
             return None
-        if mark is not None and ownership.check_rows(of, outside, mark) is Presence.MISSING:
-            raise missing_table(ownership.label_of(of))
-    return _checked(ledger, of, outside, mark)
+        if mark is not None and ownership.check_rows(target, client, mark) is Presence.MISSING:
+            raise missing_table(ownership.label_of(target))
+    return _validate_marker(ledger, target, client, mark)
 
 
 @contextmanager
-def opened(spec: Pipeline, opens: Open, of: DestinationRow) -> Generator[tuple[Sink, Destination, Outside]]:
-    """A destination that the ledger knows, open, and the sink whose rows it gets; SettingsError where the spec has no
-    such.
-    """
-    sink, destination = declared(spec, of)
-    with opens(destination, Owner.of(spec, sink)) as outside:
-        yield sink, destination, outside
+def opened(spec: Pipeline, opens: Open, target: DestinationRow) -> Generator[tuple[Sink, Destination, Outside]]:
+    """Yield a destination's sink, declaration and open client. Raises SettingsError if the spec lacks it."""
+    sink, destination = declared(spec, target)
+    with opens(destination, Owner.of(spec, sink)) as client:
+        yield sink, destination, client
 
 
-def declared(spec: Pipeline, of: DestinationRow) -> tuple[Sink, Destination]:
+def declared(spec: Pipeline, target: DestinationRow) -> tuple[Sink, Destination]:
     """Look up a destination and its sink in the spec. Raises SettingsError if it is not there."""
     by_address = {each.address: (sink.name, each) for sink in spec.sinks for each in sink.destinations}
-    sink_name, destination = by_address.get(of.destination, ("", None))
-    if destination is None or sink_name != of.sink:
+    sink_name, destination = by_address.get(target.destination, ("", None))
+    if destination is None or sink_name != target.sink:
         raise SettingsError(
-            f"{spec.name}: the ledger lists {of.destination} as a destination of {of.sink}, but the spec does not. "
-            f"Deploy the spec that declares it, or run `{command_for('detach', spec.name, of.destination)}`."
+            f"{spec.name}: the ledger lists {target.destination} as a destination of {target.sink}, but the spec does "
+            f"not. Deploy the spec that declares it, or run `{command_for('detach', spec.name, target.destination)}`."
         )
-    return sink_of(spec, of.sink), cast(Destination, destination)
+    return sink_of(spec, target.sink), cast(Destination, destination)
 
 
 def find_refused(
     ledger: Ledger,
     spec: Pipeline,
     opens: Open,
-    of: DestinationRow,
+    target: DestinationRow,
     seconds: float = inf,
     original: DestinationRefused | None = None,
 ) -> RowReference | None:
     """Identify a row of the next delivery that the destination refuses, without delivering anything."""
-    at = Mark(of.step, of.token)
-    with opened(spec, opens, of) as (sink, destination, outside):
+    at = Mark(target.step, target.token)
+    with opened(spec, opens, target) as (sink, destination, client):
         with ledger.snapshot() as conn:
-            pending = delivery_rows.next_of(conn, of, sink, destination, at)
-        if pending is None or isinstance(pending[1], Staged) or not outside.SUPPORTS_TRIALS:
+            pending = delivery_rows.next_of(conn, target, sink, destination, at)
+        if pending is None or isinstance(pending[1], Staged) or not client.SUPPORTS_TRIALS:
             return None
-        known = of.refusal.row if of.refusal and original else None
-        return identify(ledger, spec, outside, at, pending[1], seconds, original=original, known=known)
+        known = target.refusal.row if target.refusal and original else None
+        return identify(ledger, spec, client, at, pending[1], seconds, original=original, known=known)
 
 
 def printable(error: RatchetError) -> str:
@@ -153,28 +150,28 @@ def printable(error: RatchetError) -> str:
 
 
 def _record_refusal(
-    ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow, error: RatchetError, seconds: float
+    ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow, error: RatchetError, seconds: float
 ) -> None:
-    """Store the error and the row that causes it. `of` is the destination as the failed delivery saw it."""
+    """Store the error and the row that causes it. `target` is the destination as the failed delivery saw it."""
     message = printable(error)
-    if of.refusal is not None and of.refusal.error == message:
+    if target.refusal is not None and target.refusal.error == message:
         return
-    known = of.refusal.row if of.refusal and of.refusal.code == error.code else None
+    known = target.refusal.row if target.refusal and target.refusal.code == error.code else None
     # A new timestamp or request id is no reason to repeat a search that found nothing.
-    searched = of.refusal and not known and _VARYING.sub("", of.refusal.error) == _VARYING.sub("", message)
+    searched = target.refusal and not known and _VARYING.sub("", target.refusal.error) == _VARYING.sub("", message)
     row = known
-    if isinstance(error, DestinationRefused) and seconds > 0 and not searched and not of.direct:
+    if isinstance(error, DestinationRefused) and seconds > 0 and not searched and not target.direct:
         try:
-            row = find_refused(ledger, spec, opens, of, seconds, error)
+            row = find_refused(ledger, spec, opens, target, seconds, error)
         except Exception as failure:
             # The message may quote values or credentials.
             get_logger().warning(
-                f"The search for the row that {of.destination} refuses failed: {type(failure).__name__}"
+                f"The search for the row that {target.destination} refuses failed: {type(failure).__name__}"
             )
     with ledger.begin() as conn:
-        current = steps.destination(conn, of.pipeline, of.destination, lock=True)
-        line, step = read_line(conn, of.pipeline), steps.step_of(conn, of.pipeline, of.step + 1)
-        if current is None or line is None or (current.step, current.skips) != (of.step, of.skips):
+        current = steps.destination(conn, target.pipeline, target.destination, lock=True)
+        line, step = read_line(conn, target.pipeline), steps.step_of(conn, target.pipeline, target.step + 1)
+        if current is None or line is None or (current.step, current.skips) != (target.step, target.skips):
             # A delivery or a skip has made the error obsolete.
             return
         if not current.is_attached:
@@ -191,123 +188,123 @@ def _record_refusal(
         steps.set_refusal(conn, current, refusal)
 
 
-def _bring(ledger: Ledger, spec: Pipeline, opens: Open, of: DestinationRow) -> list[str]:
-    at, deadline = Mark(of.step, of.token), monotonic() + SEARCH_SECONDS
-    report = DeliveryReport(of.destination)
+def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> list[str]:
+    at, deadline = Mark(target.step, target.token), monotonic() + SEARCH_SECONDS
+    report = DeliveryReport(target.destination)
     try:
-        with opened(spec, opens, of) as (sink, destination, outside):
-            at = current_mark(ledger, outside, of)
+        with opened(spec, opens, target) as (sink, destination, client):
+            at = current_mark(ledger, client, target)
             while True:
                 with ledger.begin() as conn:
-                    steps.reached(conn, of, at.step, at.token)
-                taken = _take(ledger, of, sink, destination, outside, at, report)
-                if taken is None:
+                    steps.reached(conn, target, at.step, at.token)
+                delivered = _deliver_next(ledger, target, sink, destination, client, at, report)
+                if delivered is None:
                     break
-                # Where it was not taken somebody else was quicker, or has written there.
-                at = taken or current_mark(ledger, outside, of)
+                # False means that another process has delivered first or has written to the destination.
+                at = delivered or current_mark(ledger, client, target)
     except (DestinationRefused, MarkMoved, StageMismatch) as error:
-        attempted = of if at.step == of.step else replace(of, step=at.step, token=at.token, refusal=None)
+        attempted = target if at.step == target.step else replace(target, step=at.step, token=at.token, refusal=None)
         # If the ledger fails now, the next attempt records the refusal.
         with suppress(RatchetError):
             _record_refusal(ledger, spec, opens, attempted, error, deadline - monotonic())
         raise
-    return [report.summary(at.step - of.step)] if at.step > of.step else []
+    return [report.summary(at.step - target.step)] if at.step > target.step else []
 
 
 @contextmanager
-def undisturbed(ledger: Ledger, outside: Outside, of: DestinationRow) -> Generator[None]:
+def undisturbed(ledger: Ledger, client: Outside, target: DestinationRow) -> Generator[None]:
     """Wait for a delivery in progress if reading the marker would disturb it, and keep others from starting."""
     with ExitStack() as stack:
-        if outside.EXCLUSIVE:
-            send_lock.acquire(driver_of(stack.enter_context(ledger.snapshot())), of.pipeline, of.destination)
+        if client.EXCLUSIVE:
+            send_lock.acquire(driver_of(stack.enter_context(ledger.snapshot())), target.pipeline, target.destination)
         yield
 
 
-def current_mark(ledger: Ledger, outside: Outside, of: DestinationRow) -> Mark:
-    """Where the destination is, which is given its first mark where it has none yet."""
-    with undisturbed(ledger, outside, of):
-        if not of.started:
+def current_mark(ledger: Ledger, client: Outside, target: DestinationRow) -> Mark:
+    """Return the destination's validated commit marker, after storing the first one if it has none."""
+    with undisturbed(ledger, client, target):
+        if not target.started:
             with suppress(Undecided):
                 # A write in progress implies a marker, which is checked below.
-                ownership.check_rows(of, outside, outside.look())
-            outside.start(Mark(of.step, of.token))
-        stored = outside.mark()
-    mark = _checked(ledger, of, outside, stored)
-    if not of.started:
+                ownership.check_rows(target, client, client.look())
+            client.start(Mark(target.step, target.token))
+        stored = client.mark()
+    mark = _validate_marker(ledger, target, client, stored)
+    if not target.started:
         with ledger.begin() as conn:
-            steps.started(conn, of)
+            steps.started(conn, target)
     return mark
 
 
-def _checked(ledger: Ledger, of: DestinationRow, outside: Outside, mark: Mark | None) -> Mark:
-    """A mark; MarkMoved unless it is a step of this ledger that the destination may be at."""
-    start = Mark(of.step, of.token)
-    if not of.started and mark != start:
+def _validate_marker(ledger: Ledger, target: DestinationRow, client: Outside, mark: Mark | None) -> Mark:
+    """Return the marker. Raises MarkMoved unless it is the recorded position or a later commit of this ledger."""
+    start = Mark(target.step, target.token)
+    if not target.started and mark != start:
         with ledger.begin() as conn:
-            ownership.check_marker(conn, of, outside, mark)
-    if mark is not None and (mark == start or (mark.step > of.step and _is_known(ledger, of, mark))):
+            ownership.check_marker(conn, target, client, mark)
+    if mark is not None and (mark == start or (mark.step > target.step and _is_known(ledger, target, mark))):
         return mark
-    where = f"{of.pipeline}: {of.destination}"
+    where = f"{target.pipeline}: {target.destination}"
     if mark is None:
-        found = outside.GONE
-    elif _is_known(ledger, of, mark):
-        found = f"its commit marker went back from {start} to {mark}, so it was replaced by an older copy"
+        problem = client.GONE
+    elif _is_known(ledger, target, mark):
+        problem = f"its commit marker went back from {start} to {mark}, so it was replaced by an older copy"
     else:
-        found = f"its commit marker is at {mark}, which is unknown to this ledger; the ledger expects {start}"
+        problem = f"its commit marker is at {mark}, which is unknown to this ledger; the ledger expects {start}"
     remedy = (
-        f"Run `{command_for('detach', of.pipeline, of.destination)}` to continue without it, or "
-        f"`{command_for('attach', of.pipeline, of.destination, '--anew')}` to rebuild it."
+        f"Run `{command_for('detach', target.pipeline, target.destination)}` to continue without it, or "
+        f"`{command_for('attach', target.pipeline, target.destination, '--anew')}` to rebuild it."
     )
-    if of.direct:
-        from_here = command_for("attach", of.pipeline, of.destination, "--from-here")
+    if target.direct:
+        from_here = command_for("attach", target.pipeline, target.destination, "--from-here")
         remedy = f"Restore it, or run `{from_here}` and replay the transactions that `ratchet verify` then reports."
     raise MarkMoved(
-        f"{where}: {found}. Another writer has changed the destination, or it or the ledger was restored; nothing was "
-        f"sent. {remedy}"
+        f"{where}: {problem}. Another writer has changed the destination, or it or the ledger was restored; nothing "
+        f"was sent. {remedy}"
     )
 
 
-def _is_known(ledger: Ledger, of: DestinationRow, mark: Mark) -> bool:
+def _is_known(ledger: Ledger, target: DestinationRow, mark: Mark) -> bool:
     with ledger.begin() as conn:
-        return ownership.is_known(conn, of, mark)
+        return ownership.is_known(conn, target, mark)
 
 
-def _take(
+def _deliver_next(
     ledger: Ledger,
-    of: DestinationRow,
+    target: DestinationRow,
     sink: Sink,
     destination: Destination,
-    outside: Outside,
+    client: Outside,
     at: Mark,
     report: DeliveryReport,
 ) -> Mark | Literal[False] | None:
-    """Have the destination take what comes after `at`: its mark then; False where its mark is not `at` any more.
+    """Deliver the change after `at`, and return the new marker, or False if the marker is no longer `at`.
 
-    None where nothing comes, or the destination is detached. Whether it is, the steps, and the rows are read in one
-    snapshot: else rows of a revision that was decided after a detachment could pass for those of the step.
+    Returns None if nothing is pending or the destination is detached. Its state, the commits and the rows are read in
+    one snapshot, or rows of a replay that committed after a detach could be mistaken for those of an earlier commit.
     """
     with ledger.snapshot() as conn:
-        now = steps.destination(conn, of.pipeline, of.destination)
-        if now is None or not now.is_attached:
+        current = steps.destination(conn, target.pipeline, target.destination)
+        if current is None or not current.is_attached:
             return None
-        following = delivery_rows.next_of(conn, now, sink, destination, at)
-        if following is None:
+        pending = delivery_rows.next_of(conn, current, sink, destination, at)
+        if pending is None:
             return None
-        to, change = following
-        if not isinstance(change, Staged) and not outside.apply(at, to, report.track(change)):
+        to, change = pending
+        if not isinstance(change, Staged) and not client.apply(at, to, report.track(change)):
             return False
-    if isinstance(change, Staged) and not _publish(ledger, cast(Publisher, outside), of, at, to, change):
+    if isinstance(change, Staged) and not _publish(ledger, cast(Publisher, client), target, at, to, change):
         return False
-    report.add(change, to.step - at.step, outside.written_version)
+    report.add(change, to.step - at.step, client.written_version)
     return to
 
 
 def _check_before_first_attempt(
-    ledger: Ledger, publisher: Publisher, of: DestinationRow, to: Mark, staged: Staged
+    ledger: Ledger, publisher: Publisher, target: DestinationRow, to: Mark, staged: Staged
 ) -> None:
     """Check the staged data, unless an earlier attempt may have published part of it."""
     c = destinations.c
-    waiting = c.pipeline == of.pipeline, c.destination == of.destination, c.step < to.step
+    waiting = c.pipeline == target.pipeline, c.destination == target.destination, c.step < to.step
     try:
         publisher.check(staged)
     except StagedFilesUnusable:
@@ -318,27 +315,27 @@ def _check_before_first_attempt(
         conn.execute(update(destinations).where(*waiting).values(publishing=to.step))
 
 
-def _publish(ledger: Ledger, publisher: Publisher, of: DestinationRow, at: Mark, to: Mark, staged: Staged) -> bool:
+def _publish(ledger: Ledger, publisher: Publisher, target: DestinationRow, at: Mark, to: Mark, staged: Staged) -> bool:
     try:
         if staged.manifests and not publisher.CHECKS_ON_PUBLISH:
-            _check_before_first_attempt(ledger, publisher, of, to, staged)
+            _check_before_first_attempt(ledger, publisher, target, to, staged)
         return publisher.publish(at, to, staged)
     except DestinationRefused as error:
         if publisher.mark() != at:
             # Another process has published the files and removed their manifests.
             return False
-        accept = command_for("attach", of.pipeline, of.destination, "--from-here")
-        if not of.can_revise:
+        accept = command_for("attach", target.pipeline, target.destination, "--from-here")
+        if not target.can_revise:
             if not isinstance(error, StagedFilesUnusable):
                 raise
             raise StagedFilesUnusable(
                 f"{clause(error)}. Transaction {staged.txid} is committed but not published. Restore the prepared "
                 f"work, make the sink revisable so that a replay can rewrite it, or accept the loss with `{accept}`."
             ) from error
-        detach, attach = (command_for(action, of.pipeline, of.destination) for action in ("detach", "attach"))
+        detach, attach = (command_for(action, target.pipeline, target.destination) for action in ("detach", "attach"))
         raise StagedFilesUnusable(
             f"{clause(error)}. Transaction {staged.txid} is committed but not published. If the cause cannot be "
-            f"corrected, write its files again with `{detach}`, `ratchet replay {of.pipeline} --from {staged.txid} "
+            f"corrected, write its files again with `{detach}`, `ratchet replay {target.pipeline} --from {staged.txid} "
             f"--to {staged.txid} --reason …` and, once that has committed, `{attach}`. If the transaction can no "
             f"longer be replayed, accept the loss with `{accept}`."
         ) from error

@@ -37,7 +37,7 @@ class _Abandoned(Exception):
 def identify(
     ledger: Ledger,
     spec: Pipeline,
-    outside: Outside,
+    client: Outside,
     at: Mark,
     change: Change | Puts,
     seconds: float = inf,
@@ -61,7 +61,7 @@ def identify(
             raise _Abandoned
         try:
             with ledger.snapshot() as conn:
-                outside.apply(at, unknown, replace(change, conn=driver_of(conn), trial=rows))
+                client.apply(at, unknown, replace(change, conn=driver_of(conn), trial=rows))
         except TrialEnded:
             return None
         except DestinationRefused as error:
@@ -76,7 +76,7 @@ def identify(
     def refuses(rows: range) -> bool:
         error = trial(rows)
         expected = error and (original or trial(range(total)))
-        return error is not None and expected is not None and outside.cause_of(error) == outside.cause_of(expected)
+        return error is not None and expected is not None and client.cause_of(error) == client.cause_of(expected)
 
     with ledger.snapshot() as conn:
         offered = replace(change, conn=driver_of(conn))
@@ -85,7 +85,7 @@ def identify(
         if index is not None and refuses(range(index + 1)) and accepts(range(index)):
             return known
         known = None
-        index = search(total, refuses, exact=outside.EXACT_TRIALS, accepts=accepts)
+        index = search(total, refuses, exact=client.EXACT_TRIALS, accepts=accepts)
     except _Abandoned:
         return known
     if index is None:
