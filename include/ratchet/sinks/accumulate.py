@@ -80,7 +80,7 @@ class Accumulate(Keyed, frozen=True):
         for column in (c for part in ("key", *PARTS) for c in self.columns_of(part)):
             if kinds.setdefault(column.name, column.type) != column.type:
                 raise ValueError(
-                    f"{column.name!r} is declared {kinds[column.name]} and {column.type}; use the same type in both places"
+                    f"{column.name!r} is declared {kinds[column.name]} and {column.type}; use the same type"
                 )
         return self
 

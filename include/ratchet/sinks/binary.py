@@ -1,4 +1,4 @@
-"""Staged rows as PostgreSQL's binary COPY: Arrow batches, with what pgpq must be told of their types."""
+"""Encodes Arrow batches for PostgreSQL's binary COPY with pgpq."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from ratchet.spec.columns import Column
 from ratchet.spec.types import Array, Time, Type, Uuid, is_document
 
 COPY_BEGINS, COPY_ENDS = b"PGCOPY\n\xff\r\n\x00" + bytes(8), b"\xff\xff"
-"""What goes before and after the rows of a binary COPY."""
+"""The header and trailer of a binary COPY."""
 
 
 def wire_batch(batch: pa.RecordBatch, columns: Sequence[Column]) -> pa.RecordBatch:
-    """The batch with UUIDs as their 16 bytes, and times of day as microseconds; other columns as they are."""
+    """Convert UUIDs to their 16 bytes and times of day to microseconds."""
     for column in columns:
-        at = batch.schema.get_field_index(column.name)
-        array = _wire(column.type, batch.column(at))
-        if array is not batch.column(at):
-            batch = batch.set_column(at, column.name, array)
+        index = batch.schema.get_field_index(column.name)
+        array = _wire(column.type, batch.column(index))
+        if array is not batch.column(index):
+            batch = batch.set_column(index, column.name, array)
     return batch
 
 
 def encoder_of(schema: pa.Schema, columns: Sequence[Column]) -> ArrowToPostgresBinaryEncoder:
-    """pgpq's encoder of a batch with this schema; documents, which are texts in Arrow, are jsonb."""
+    """Return an encoder for this schema that writes documents, which are text in Arrow, as jsonb."""
     documents = {c.name for c in columns if is_document(c.type)}
     builders = {
         field.name: StringEncoderBuilder.new_with_output(field, Jsonb())

@@ -1,4 +1,4 @@
-"""Rows that a transaction has in a sink beside others that it might have: how many differ, and which."""
+"""Compares a transaction's committed rows in a sink with those that a replay would write."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ratchet.spec.types import Array, String
 from ratchet.values.withheld import WITHHELD
 
 EXAMPLES = 5
-"""So many rows of each sink and transaction are shown that differ."""
+"""The number of differing rows to show per sink and transaction."""
 
 
 @dataclass(frozen=True)
@@ -40,14 +40,14 @@ class Example:
 
     @property
     def withheld(self) -> Example:
-        """The same by its position and the names of its columns, without values."""
-        named = {name: value if name.startswith("_") else WITHHELD for name, value in self.named.items()}
-        return Example(self.what, named, dict.fromkeys(self.columns, (WITHHELD, WITHHELD)))
+        """A copy that keeps the position and column names but redacts the values."""
+        identity = {name: value if name.startswith("_") else WITHHELD for name, value in self.named.items()}
+        return Example(self.what, identity, dict.fromkeys(self.columns, (WITHHELD, WITHHELD)))
 
     def __str__(self) -> str:
-        at = ", ".join(f"{name.removeprefix('_')} {value}" for name, value in self.named.items())
-        said = ", ".join(f"{name} {before} → {after}" for name, (before, after) in self.columns.items())
-        return f"{self.what}: {at}" + (f": {said}" if said and self.what == "changed" else "")
+        position = ", ".join(f"{name.removeprefix('_')} {value}" for name, value in self.named.items())
+        details = ", ".join(f"{name} {before} → {after}" for name, (before, after) in self.columns.items())
+        return f"{self.what}: {position}" + (f": {details}" if details and self.what == "changed" else "")
 
 
 @dataclass(frozen=True)
@@ -56,7 +56,7 @@ class SinkDifference:
 
     sink: str
     counts: str
-    """What is counted: `rows` or `keys`."""
+    """The unit of the counts: `rows` or `keys`."""
     before: int
     after: int
     added: int
@@ -71,29 +71,29 @@ class SinkDifference:
     def __str__(self) -> str:
         if self.is_same:
             return f"{self.sink}: {self.before:,} {self.counts}, unchanged"
-        said = f"{self.added:,} added, {self.removed:,} removed, {self.changed:,} changed"
-        return f"{self.sink}: {said}; {self.before:,} {self.counts} before, {self.after:,} after"
+        details = f"{self.added:,} added, {self.removed:,} removed, {self.changed:,} changed"
+        return f"{self.sink}: {details}; {self.before:,} {self.counts} before, {self.after:,} after"
 
 
 def make(conn: Connection, sink: Sink, txid: int) -> Table:
-    """A temporary table like the sink's delta table; the columns that a writer adds have one value each."""
-    given = {"_txid": str(txid), "_writer": "0", "_source": "0", "_pipeline": "''"}
+    """Create a temporary table like the sink's delta table, with constant defaults for the columns a writer adds."""
+    defaults = {"_txid": str(txid), "_writer": "0", "_source": "0", "_pipeline": "''"}
     columns = [sql_column(c) for c in sink.stored]
     for column in columns:
         if column.name in {c.name for c in sink.added}:
-            column.server_default = sa.DefaultClause(sa.text(given[column.name]))
+            column.server_default = sa.DefaultClause(sa.text(defaults[column.name]))
     name = delta.index_name("tried", ".".join(sink.table))
-    made = Table(name, sa.MetaData(), *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DROP")
-    made.create(conn)
-    return made
+    table = Table(name, sa.MetaData(), *columns, prefixes=["TEMPORARY"], postgresql_on_commit="DROP")
+    table.create(conn)
+    return table
 
 
 def copy(conn: Connection, into: Table, sink: Sink, parts: Iterable[bytes]) -> None:
-    """Fill it with rows of the written columns, as the middle of a binary COPY has them."""
+    """Load rows of the written columns, given in binary COPY format without the header and trailer."""
     columns = sql.SQL(", ").join(sql.Identifier(c.name) for c in sink.written)
     statement = sql.SQL("copy {} ({}) from stdin (format binary)").format(sql.Identifier(into.name), columns)
-    # What PostgreSQL says of it is not the transform's doing.
-    with refusals_told("dry run", sink.name), _lost_told(), driver_of(conn).cursor() as cursor:
+    # A lost connection must not be reported as a fault of the transform.
+    with refusals_told("dry run", sink.name), _translate_connection_errors(), driver_of(conn).cursor() as cursor:
         with cursor.copy(statement) as copy:
             copy.write(COPY_BEGINS)
             for part in parts:
@@ -102,7 +102,7 @@ def copy(conn: Connection, into: Table, sink: Sink, parts: Iterable[bytes]) -> N
 
 
 @contextmanager
-def _lost_told() -> Iterator[None]:
+def _translate_connection_errors() -> Iterator[None]:
     try:
         yield
     except (psycopg.OperationalError, psycopg.InterfaceError) as error:
@@ -111,45 +111,51 @@ def _lost_told() -> Iterator[None]:
         raise LedgerUnreachable(f"dry run: the ledger did not respond: {str(error).strip()}") from error
 
 
-def compare(conn: Connection, pipeline: str, sink: Sink, tried: Table, txid: int) -> SinkDifference:
-    """The rows that a transaction has in the sink beside those of `tried`.
+def compare(conn: Connection, pipeline: str, sink: Sink, candidate: Table, txid: int) -> SinkDifference:
+    """Compare a transaction's rows in the sink with those in `candidate`.
 
-    Refused where these repeat a position, which a vote would not be let to.
+    Raises Refused if the candidate rows repeat a position, because their vote would be rejected.
     """
     names = list(sink.identity)
-    _check_repeated(conn, sink, tried)
-    old = _by_bytes(sink, sink.one_each(sink.rows_of(pipeline, txid).subquery("kept")))
-    new = _by_bytes(sink, sink.one_each(select(tried).subquery("tried")))
-    # EXCEPT takes a null for another, and hashes.
-    gone, fresh = (temporary(conn, delta.index_name(side, tried.name), _nullable(sink)) for side in ("gone", "fresh"))
-    for into, one, other in ((gone, old, new), (fresh, new, old)):
+    _check_repeated(conn, sink, candidate)
+    old = _with_c_collation(sink, sink.one_each(sink.rows_of(pipeline, txid).subquery("kept")))
+    new = _with_c_collation(sink, sink.one_each(select(candidate).subquery("tried")))
+    # EXCEPT treats nulls as equal and can use a hash table.
+    old_only, new_only = (
+        temporary(conn, delta.index_name(side, candidate.name), _nullable(sink)) for side in ("gone", "fresh")
+    )
+    for into, one, other in ((old_only, old, new), (new_only, new, old)):
         conn.execute(insert(into).from_select([c.name for c in sink.written], one.except_(other)))
     sides = union_all(
-        select(*(gone.c[n] for n in names), literal(True).label("was")),
-        select(*(fresh.c[n] for n in names), literal(False).label("was")),
+        select(*(old_only.c[n] for n in names), literal(True).label("was")),
+        select(*(new_only.c[n] for n in names), literal(False).label("was")),
     ).subquery("sides")
-    of = [sides.c[n] for n in names]
-    each = select(*of, func.bool_or(sides.c.was).label("was"), func.bool_or(~sides.c.was).label("is")).group_by(*of)
-    each = each.subquery("each")
-    was, now = each.c["was"], each.c["is"]
+    identity = [sides.c[n] for n in names]
+    presence = select(
+        *identity, func.bool_or(sides.c.was).label("was"), func.bool_or(~sides.c.was).label("is")
+    ).group_by(*identity)
+    presence = presence.subquery("each")
+    in_old, in_new = presence.c["was"], presence.c["is"]
     counted = select(
-        func.count().filter(and_(now, ~was)), func.count().filter(and_(was, ~now)), func.count().filter(and_(was, now))
-    ).select_from(each)
+        func.count().filter(and_(in_new, ~in_old)),
+        func.count().filter(and_(in_old, ~in_new)),
+        func.count().filter(and_(in_old, in_new)),
+    ).select_from(presence)
     added, removed, changed = conn.execute(counted).one()
     before, after = (
         conn.execute(select(func.count()).select_from(rows.subquery())).scalar_one() for rows in (old, new)
     )
-    shown = conn.execute(select(each).order_by(*(each.c[n] for n in names)).limit(EXAMPLES)).mappings().all()
-    examples = tuple(_example(conn, sink, gone, fresh, {n: row[n] for n in names}) for row in shown)
+    samples = conn.execute(select(presence).order_by(*(presence.c[n] for n in names)).limit(EXAMPLES)).mappings().all()
+    examples = tuple(_example(conn, sink, old_only, new_only, {n: row[n] for n in names}) for row in samples)
     counts = "keys" if sink.key_names else "rows"
     return SinkDifference(sink.name, counts, before, after, added, removed, changed, examples)
 
 
-def _check_repeated(conn: Connection, sink: Sink, tried: Table) -> None:
+def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:
     if sink.key_names:
         return
-    places = select(*(tried.c[name] for name in sink.identity)).distinct().subquery("places")
-    rows, distinct = (select(func.count()).select_from(of).scalar_subquery() for of in (tried, places))
+    positions = select(*(candidate.c[name] for name in sink.identity)).distinct().subquery("places")
+    rows, distinct = (select(func.count()).select_from(table).scalar_subquery() for table in (candidate, positions))
     repeated = conn.execute(select(rows - distinct)).scalar_one()
     if repeated:
         raise Refused(
@@ -158,15 +164,15 @@ def _check_repeated(conn: Connection, sink: Sink, tried: Table) -> None:
         )
 
 
-def _by_bytes(sink: Sink, rows: sa.Select[Any]) -> sa.Select[Any]:
-    """The written columns of these rows, texts compared as Arrow does, which a table of one's own may do otherwise."""
-    of = rows.subquery()
+def _with_c_collation(sink: Sink, rows: sa.Select[Any]) -> sa.Select[Any]:
+    """Select the rows with text compared bytewise, as in Arrow. A user's table may have another collation."""
+    subquery = rows.subquery()
     texts = {c.name for c in sink.written if isinstance(c.type, String) or c.type == Array(String())}
-    return select(*(_collated(c).label(c.name) if c.name in texts else c for c in of.c))
+    return select(*(_collated(c).label(c.name) if c.name in texts else c for c in subquery.c))
 
 
 def _collated(column: sa.ColumnElement[Any]) -> sa.ColumnElement[Any]:
-    # PostgreSQL collates arrays of texts too, of which SQLAlchemy does not know.
+    # PostgreSQL can collate text arrays, but SQLAlchemy does not allow it.
     return sa.type_coerce(sa.collate(sa.type_coerce(column, sa.Text()), "C"), column.type)
 
 
@@ -174,23 +180,23 @@ def _nullable(sink: Sink) -> list[sa.Column[Any]]:
     return [sa.Column(c.name, sql_column(c).type) for c in sink.written]
 
 
-def _example(conn: Connection, sink: Sink, gone: Table, fresh: Table, named: dict[str, object]) -> Example:
-    before, after = (_row(conn, side, named) for side in (gone, fresh))
-    what = "changed" if before and after else "removed" if before else "added"
-    differ = {
+def _example(conn: Connection, sink: Sink, old_only: Table, new_only: Table, identity: dict[str, object]) -> Example:
+    before, after = (_row(conn, side, identity) for side in (old_only, new_only))
+    change = "changed" if before and after else "removed" if before else "added"
+    differences = {
         c.name: ((before or {}).get(c.name), (after or {}).get(c.name))
         for c in sink.written
-        if c.name not in named and not _alike((before or {}).get(c.name), (after or {}).get(c.name))
+        if c.name not in identity and not _are_equal((before or {}).get(c.name), (after or {}).get(c.name))
     }
-    return Example(what, named, differ)
+    return Example(change, identity, differences)
 
 
-def _row(conn: Connection, of: Table, named: dict[str, object]) -> dict[str, object] | None:
-    same = [of.c[n].is_not_distinct_from(sa.cast(value, of.c[n].type)) for n, value in named.items()]
-    row = conn.execute(select(of).where(*same)).mappings().one_or_none()
+def _row(conn: Connection, table: Table, identity: dict[str, object]) -> dict[str, object] | None:
+    same = [table.c[n].is_not_distinct_from(sa.cast(value, table.c[n].type)) for n, value in identity.items()]
+    row = conn.execute(select(table).where(*same)).mappings().one_or_none()
     return dict(row) if row else None
 
 
-def _alike(one: object, other: object) -> bool:
-    """To PostgreSQL one NaN is like another."""
+def _are_equal(one: object, other: object) -> bool:
+    """Compare two values, treating NaNs as equal like PostgreSQL."""
     return one == other or (one != one and other != other)

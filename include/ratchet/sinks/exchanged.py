@@ -13,7 +13,7 @@ from ratchet.ledger.work import Relation
 
 
 def are_awaited(conn: Connection, pipeline: str) -> frozenset[str]:
-    """The sinks of which the ledger knows destinations, also detached ones, which may come back."""
+    """Return the sinks that have a registered destination, even a detached one, which may be attached again."""
     return frozenset(conn.execute(select(destinations.c.sink).where(destinations.c.pipeline == pipeline)).scalars())
 
 
@@ -27,11 +27,11 @@ def note(
     changed: bool = False,
 ) -> int:
     """Log each key once for a (txid, revision), and return the number of keys."""
-    of = keys.distinct().subquery("of")
-    of_table = map(literal, (pipeline, *table, *revision))
-    texts = postgresql.array([sa.cast(column, sa.Text) for column in of.c])
+    distinct_keys = keys.distinct().subquery("of")
+    constants = map(literal, (pipeline, *table, *revision))
+    texts = postgresql.array([sa.cast(column, sa.Text) for column in distinct_keys.c])
     names = ["pipeline", "schema", "name", "txid", "revision", "key", "changed"]
-    statement = insert(exchanged).from_select(names, select(*of_table, texts, sa.true() if changed else sa.null()))
+    statement = insert(exchanged).from_select(names, select(*constants, texts, sa.true() if changed else sa.null()))
     return conn.execute(statement.execution_options(preserve_rowcount=True)).rowcount
 
 
@@ -43,6 +43,6 @@ def count_changed(conn: Connection, pipeline: str, table: Relation, revision: tu
 
 
 def forget(conn: Connection, pipeline: str, table: Relation, until: int) -> None:
-    """Forget those of transactions up to one: their deltas are not told apart any more, so nobody goes by them."""
+    """Delete the keys logged up to txid `until`. They are no longer needed once those deltas are compacted."""
     c, (schema, name) = exchanged.c, table
     conn.execute(delete(exchanged).where(c.pipeline == pipeline, c.schema == schema, c.name == name, c.txid <= until))

@@ -1,4 +1,4 @@
-"""Which rows have expired: the ledger remembers up to which transaction a sink's rows were deleted for their age."""
+"""Records in the ledger up to which transaction a sink's rows have expired."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from ratchet.ledger.work import Relation
 
 
 def until(conn: Connection, pipeline: str, tables: Iterable[Relation]) -> int:
-    """Up to which txid the rows of some of these tables of sinks have expired; 0 where none have."""
+    """Return the last txid that has expired from any of these tables, or 0."""
     c = expired.c
-    mine = (c.pipeline == pipeline, tuple_(c.schema, c.name).in_(list(tables)))
-    return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(*mine)).scalar_one()
+    conditions = (c.pipeline == pipeline, tuple_(c.schema, c.name).in_(list(tables)))
+    return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(*conditions)).scalar_one()
 
 
 def in_any_sink(conn: Connection, pipeline: str) -> int:
@@ -24,11 +24,11 @@ def in_any_sink(conn: Connection, pipeline: str) -> int:
 
 
 def note(conn: Connection, pipeline: str, table: Relation, after: int, until_txid: int, rows: int) -> None:
-    """Remember it, in the database transaction that deletes them; what follows on the same day adds to its row."""
+    """Record an expiry, in the database transaction that deletes the rows. Consecutive ones of a day share an entry."""
     c, (schema, name) = expired.c, table
-    of = {"pipeline": pipeline, "schema": schema, "name": name}
+    identity = {"pipeline": pipeline, "schema": schema, "name": name}
     today = c.at >= func.date_trunc("day", func.clock_timestamp(), "UTC")
-    last = update(expired).where(*(c[key] == value for key, value in of.items()), c.until_txid == after, today)
-    more = {"until_txid": until_txid, "rows": c.rows + rows, "at": func.clock_timestamp()}
-    if not conn.execute(last.values(more)).rowcount:
-        conn.execute(insert(expired).values(**of, until_txid=until_txid, rows=rows))
+    last = update(expired).where(*(c[key] == value for key, value in identity.items()), c.until_txid == after, today)
+    changes = {"until_txid": until_txid, "rows": c.rows + rows, "at": func.clock_timestamp()}
+    if not conn.execute(last.values(changes)).rowcount:
+        conn.execute(insert(expired).values(**identity, until_txid=until_txid, rows=rows))

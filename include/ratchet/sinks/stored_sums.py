@@ -1,8 +1,5 @@
 """The row count and checksum of each transaction among rows that are read back from a destination."""
 
-# pyarrow generates its compute functions at import time.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections import Counter

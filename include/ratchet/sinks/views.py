@@ -1,4 +1,4 @@
-"""The view that readers have of a sink whose rows stand in its delta table: those up to the head, with their topic."""
+"""The view over a sink's delta table, which shows the rows up to the head and adds their topic."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from ratchet.sinks.port import Sink
 
 
 def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> None:
-    """Make the view, or replace it: `existing` are its columns in their order, which stay, and new ones follow."""
+    """Create or replace the view. Its `existing` columns keep their order, and new ones follow."""
     wanted = [c.name for c in sink.target.columns]
     names = [*existing, *(name for name in wanted if name not in existing)]
     columns = [_column(name) for name in names]
     statement = sql.SQL(
         "create or replace view {view} as select {columns} from {rows} d "
-        # Unique, so a query that asks for no topic joins nothing.
+        # The join key is unique, so the planner removes the join unless the query uses _topic.
         "left join {topics} t on t.pipeline = {pipeline} and t.source = d._source and t.number = d._partition / {per} "
-        # Of a comparison with what it does not know PostgreSQL expects a third of the rows, and takes block ranges for
-        # all of them; of a sum it knows no index, and reads the table as it is.
+        # PostgreSQL estimates that a comparison with an unknown value selects a third of the rows, and would read the
+        # whole table through the BRIN index. Adding 0 rules out the index and gives a sequential scan.
         "where d._txid + 0 <= (select txid from {heads} where pipeline = {pipeline})"
     ).format(
         view=sql.Identifier(*sink.table),
@@ -40,6 +40,6 @@ def _column(name: str) -> sql.Composable:
     if name == "_topic":
         return sql.SQL("t.topic as _topic")
     if name == "_partition":
-        # As Kafka numbers it, beside the topic.
+        # Show Kafka's partition number within the topic.
         return sql.SQL("d._partition % {} as _partition").format(sql.Literal(PER_TOPIC))
     return sql.SQL("d.{}").format(sql.Identifier(name))

@@ -1,4 +1,4 @@
-"""Indexes that tables which are there gain: built beside readers and writers, begun anew where one broke off."""
+"""Adds indexes to existing tables concurrently, and rebuilds those whose build was interrupted."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ from sqlalchemy import Connection, MetaData, Table, text
 from sqlalchemy.schema import CreateIndex, DropIndex
 
 
-def lacking(conn: Connection, table: Table, was: Mapping[str, str] | None = None) -> list[str]:
-    """The names of those indexes that are not there, or that nobody has finished, so that nothing can use them.
+def lacking(conn: Connection, table: Table, old_names: Mapping[str, str] | None = None) -> list[str]:
+    """Return the names of the indexes that are missing or invalid.
 
-    `was` is what some are called yet.
+    `old_names` maps the indexes to be renamed to their current names.
     """
     usable = _are_valid(conn, table)
     names = [str(index.name) for index in table.indexes]
-    return sorted(name for name in names if not (usable.get(name) or usable.get((was or {}).get(name, name))))
+    return sorted(name for name in names if not (usable.get(name) or usable.get((old_names or {}).get(name, name))))
 
 
 def build(conn: Connection, table: Table, name: str) -> None:
-    """Build one that is lacking, while others read and write; `conn` commits each statement by itself.
+    """Build a missing index concurrently. `conn` must be in autocommit mode.
 
-    It waits for whoever has begun a database transaction before it, and holds up nobody but another change of the same
-    table. Broken off, it leaves what `lacking` finds again.
+    The build waits for older database transactions and blocks only other DDL on the table. If it is interrupted, it
+    leaves an invalid index, which the next migration rebuilds.
     """
-    # A copy, since the table is also made anew elsewhere, within a database transaction, where this is not possible.
+    # Use a copy, because the table is also created inside database transactions, which forbid CONCURRENTLY.
     (index,) = (each for each in table.to_metadata(MetaData()).indexes if each.name == name)
     index.dialect_options["postgresql"]["concurrently"] = True
     if name in _are_valid(conn, table):
@@ -33,10 +33,10 @@ def build(conn: Connection, table: Table, name: str) -> None:
 
 
 def _are_valid(conn: Connection, table: Table) -> dict[str, bool]:
-    """{name of an index of this table: whether it can be used}."""
-    asked = text(
+    """Return whether each index of the table is valid, by name."""
+    query = text(
         "select i.relname, x.indisvalid from pg_index x join pg_class i on i.oid = x.indexrelid "
         "join pg_class t on t.oid = x.indrelid join pg_namespace n on n.oid = t.relnamespace "
         "where n.nspname = :schema and t.relname = :name"
     )
-    return {row.relname: row.indisvalid for row in conn.execute(asked, {"schema": table.schema, "name": table.name})}
+    return {row.relname: row.indisvalid for row in conn.execute(query, {"schema": table.schema, "name": table.name})}

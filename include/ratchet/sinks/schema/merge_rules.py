@@ -1,4 +1,4 @@
-"""What the deltas of sinks' tables mean: stored beside them, as another meaning would make another state of them."""
+"""Stores and checks each sink's merge rules, because the same deltas give a different table under other rules."""
 
 from __future__ import annotations
 
@@ -22,59 +22,63 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def other(conn: Connection, spec: Pipeline) -> str | None:
-    """In which way the spec folds a sink otherwise than its table is folded, in a line; None if it does not."""
-    own = of_pipeline(conn, spec)
+    """Describe how the spec's merge rules differ from the stored ones, or return None."""
+    rules = of_pipeline(conn, spec)
     for sink in sinks_of(spec):
-        other = _differs(own[sink.table], sink.meaning) if sink.table in own else None
-        if other:
-            return f"sink {sink.name!r}: {other}"
+        difference = _describe_difference(rules[sink.table], sink.meaning) if sink.table in rules else None
+        if difference:
+            return f"sink {sink.name!r}: {difference}"
     return None
 
 
 def of_pipeline(conn: Connection, spec: Pipeline) -> dict[tuple[str, str], dict[str, Any]]:
-    """{(schema, table): what its deltas mean}, of the pipeline's tables."""
-    found = conn.execute(sa.select(targets).where(targets.c.pipeline == spec.name))
-    return {(row.schema, row.name): row.fold for row in found}
+    """Return the stored merge rules of the pipeline's tables, by schema and name."""
+    rows = conn.execute(sa.select(targets).where(targets.c.pipeline == spec.name))
+    return {(row.schema, row.name): row.fold for row in rows}
 
 
-def _differs(stored: dict[str, Any], wanted: dict[str, Any]) -> str | None:
-    """In which way deltas that were written with one meaning do not fold to what the other says, in a line."""
+def _describe_difference(stored: dict[str, Any], declared: dict[str, Any]) -> str | None:
+    """Describe the first incompatible difference between two sets of merge rules, or return None."""
     for name in ("into", "kind", "prefix", "key", "order"):
-        if stored.get(name) != wanted.get(name) and not _may_be_null_now(stored.get(name), wanted.get(name)):
-            return f"its {name} changed from {_said(stored.get(name))} to {_said(wanted.get(name))} in the spec"
-    lost = _lost(stored, wanted)
-    if lost:
-        return _is_lost(lost[0])
-    before, now = stored.get("measures", {}), wanted.get("measures", {})
-    for name in before.keys() & now.keys():
-        if before[name] != now[name]:
-            return f"{name} changed from a {before[name]} to a {now[name]} in the spec"
+        if stored.get(name) != declared.get(name) and not _became_nullable(stored.get(name), declared.get(name)):
+            return (
+                f"its {name} changed from {_format_rule(stored.get(name))} to {_format_rule(declared.get(name))} in "
+                "the spec"
+            )
+    removed = _removed_columns(stored, declared)
+    if removed:
+        return _removed_column_message(removed[0])
+    before, after = stored.get("measures", {}), declared.get("measures", {})
+    for name in before.keys() & after.keys():
+        if before[name] != after[name]:
+            return f"{name} changed from a {before[name]} to a {after[name]} in the spec"
     return None
 
 
-def _may_be_null_now(stored: object, wanted: object) -> bool:
-    """Whether a key is the same but for columns that may be null since; rows whose key is null no fold would find where
-    the spec says that there are none.
+def _became_nullable(stored: object, declared: object) -> bool:
+    """Return whether two keys are equal except for columns that became nullable.
+
+    The reverse change is unsafe, because a merge would not find the existing rows with a null key.
     """
-    if not isinstance(stored, list) or not isinstance(wanted, list) or len(stored) != len(wanted):
+    if not isinstance(stored, list) or not isinstance(declared, list) or len(stored) != len(declared):
         return False
-    pairs = zip(stored, wanted, strict=True)
-    return all(now in (before, str(before).removesuffix(" not null")) for before, now in pairs)
+    pairs = zip(stored, declared, strict=True)
+    return all(after in (before, str(before).removesuffix(" not null")) for before, after in pairs)
 
 
-def _lost(stored: dict[str, Any], wanted: dict[str, Any]) -> list[str]:
-    """The columns of keys' rows that the spec has no more."""
-    return [name for name in stored.get("columns", ()) if name not in wanted.get("columns", ())]
+def _removed_columns(stored: dict[str, Any], declared: dict[str, Any]) -> list[str]:
+    """Return the stored columns that the spec no longer declares."""
+    return [name for name in stored.get("columns", ()) if name not in declared.get("columns", ())]
 
 
-def _said(part: object) -> str:
+def _format_rule(part: object) -> str:
     return "none" if part is None else ", ".join(map(str, part)) if isinstance(part, list) else str(part)
 
 
 def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -> dict[str, Any] | None:
-    """What the deltas of the sink's tables mean so far, which are the pipeline's, or are to become it: None.
+    """Return the stored merge rules of a sink, or None if its tables do not belong to the pipeline yet.
 
-    Raises NotMigrated where they are another line's: its txids mean other transactions, which a revision would replace.
+    Raises NotMigrated if they belong to another pipeline, whose rows a replay of the same txid would replace.
     """
     schema, name = sink.table
     known = conn.execute(
@@ -83,8 +87,8 @@ def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -
     where = f"sink {sink.name!r}: {schema}.{name}"
     owner = known.pipeline if known else None
     if owner != pipeline:
-        has_line = conn.execute(sa.select(sa.exists().where(pipelines.c.pipeline == owner))).scalar_one()
-        if has_line and (existing or sink.is_direct or (known and "into" in known.fold)):
+        owner_exists = conn.execute(sa.select(sa.exists().where(pipelines.c.pipeline == owner))).scalar_one()
+        if owner_exists and (existing or sink.is_direct or (known and "into" in known.fold)):
             raise NotMigrated(
                 f"{where} belongs to pipeline {owner!r}, and two pipelines cannot share a table because their txids "
                 "overlap. Give the sink another table and read both through a view. If that pipeline is no longer "
@@ -102,13 +106,13 @@ def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -
 
 
 def lock(conn: Connection, pipeline: str, sink: Sink) -> None:
-    """Hold the pipeline's lock if the sink's table is its own.
+    """Take the pipeline's lock if it owns the sink's table.
 
-    A commit that goes on at this moment, with what the table means so far, comes first, or finds what it means then.
+    A concurrent commit then either finishes first under the old rules or sees the new ones.
     """
     schema, name = sink.table
-    mine = (targets.c.pipeline == pipeline, targets.c.schema == schema, targets.c.name == name)
-    if conn.execute(sa.select(sa.exists().where(*mine))).scalar_one():
+    conditions = (targets.c.pipeline == pipeline, targets.c.schema == schema, targets.c.name == name)
+    if conn.execute(sa.select(sa.exists().where(*conditions))).scalar_one():
         lock_pipeline(conn, pipeline)
 
 
@@ -118,12 +122,12 @@ def is_moved(before: Mapping[str, Any] | None, sink: Sink) -> bool:
 
 
 def check(
-    conn: Connection, sink: Sink, existing: list[Table], before: dict[str, Any] | None, fresh: Sequence[Rename]
+    conn: Connection, sink: Sink, existing: list[Table], before: dict[str, Any] | None, new_renames: Sequence[Rename]
 ) -> None:
-    """NotMigrated where deltas, which meant `before` and whose columns have `fresh` renames, mean another thing now.
+    """Raise NotMigrated if the spec is incompatible with the rules in `before`, after applying `new_renames`.
 
-    Of deltas that were made with another meaning no state can be folded that is that of their records: a task keeps one
-    row of a key, by the order that it has.
+    Existing deltas cannot be merged correctly under other rules, because each task kept only one row per key, chosen by
+    the old order.
     """
     if is_moved(before, sink):
         assert before is not None
@@ -133,13 +137,17 @@ def check(
         )
     if before is not None and existing:
         where = f"sink {sink.name!r}: {'.'.join(sink.table)}"
-        _check_same(conn, where, sink, renames.translated(before, fresh), existing, {new: old for old, new in fresh})
+        _check_same(
+            conn, where, sink, renames.translated(before, new_renames), existing, {new: old for old, new in new_renames}
+        )
 
 
-def own(conn: Connection, pipeline: str, sink: Sink, before: dict[str, Any] | None, fresh: Sequence[Rename]) -> None:
-    """Note whose the sink's tables are, and what their deltas mean."""
+def own(
+    conn: Connection, pipeline: str, sink: Sink, before: dict[str, Any] | None, new_renames: Sequence[Rename]
+) -> None:
+    """Record the pipeline that owns the sink's tables, and their merge rules."""
     schema, name = sink.table
-    renamed = [*renames.among(before), *fresh]
+    renamed = [*renames.among(before), *new_renames]
     fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
     conn.execute(
         upsert(targets)
@@ -154,38 +162,40 @@ def _check_same(
     sink: Sink,
     stored: dict[str, Any],
     existing: list[Table],
-    was: Mapping[str, str],
+    old_names: Mapping[str, str],
 ) -> None:
-    """NotMigrated where the spec gives deltas another meaning than they have; `was` is what columns may be called yet.
+    """Raise NotMigrated if the merge rules changed. `old_names` maps columns to the names they may still have.
 
-    What no row bears out is none, as where a migration is taken back: a key that may not be null any more, or a column
-    without any value that the spec has no more.
+    A change that affects no row is allowed, so that a migration can be reverted: making a key column without nulls NOT
+    NULL, or removing a column without values.
     """
-    there = [catalog.place(table) for table in existing]
+    relations = [catalog.place(table) for table in existing]
     if isinstance(stored.get("key"), list):
-        stored = {**stored, "key": _without_nulls(conn, sink, stored["key"], there, was)}
-    other = _differs({**stored, "columns": []}, sink.meaning)
-    if other:
+        stored = {**stored, "key": _without_nulls(conn, sink, stored["key"], relations, old_names)}
+    difference = _describe_difference({**stored, "columns": []}, sink.meaning)
+    if difference:
         raise NotMigrated(
-            f"{where}: {other}, and the old definition has already discarded rows that the new one would keep. Restore "
-            "the old definition, or give the sink a new table and fill it with `ratchet replay`."
+            f"{where}: {difference}, and the old definition has already discarded rows that the new one would keep. "
+            "Restore the old definition, or give the sink a new table and fill it with `ratchet replay`."
         )
-    for name in _lost(stored, sink.meaning):
-        if catalog.has(conn, there, name):
+    for name in _removed_columns(stored, sink.meaning):
+        if catalog.has(conn, relations, name):
             raise NotMigrated(
-                f"{where}: {_is_lost(name)}. Restore the column (the transform may return null for it), declare its "
-                "new name in renamed, or give the sink a new table and fill it with `ratchet replay`."
+                f"{where}: {_removed_column_message(name)}. Restore the column (the transform may return null for it), "
+                "declare its new name in renamed, or give the sink a new table and fill it with `ratchet replay`."
             )
 
 
 def _without_nulls(
-    conn: Connection, sink: Sink, key: list[str], there: list[Relation], was: Mapping[str, str]
+    conn: Connection, sink: Sink, key: list[str], relations: list[Relation], old_names: Mapping[str, str]
 ) -> list[str]:
-    """A key with `not null` at those columns that the spec declares so, and of which no row has a null."""
+    """Add `not null` to the key columns that the spec declares so and that contain no nulls."""
     required = {str(c) for c in sink.written if not c.nullable}
 
     def has_null(name: str) -> bool:
-        return any(catalog.has(conn, there, called, null=True) for called in (name, was.get(name)) if called)
+        return any(
+            catalog.has(conn, relations, candidate, null=True) for candidate in (name, old_names.get(name)) if candidate
+        )
 
     return [
         f"{column} not null" if f"{column} not null" in required and not has_null(column.partition(" ")[0]) else column
@@ -193,5 +203,5 @@ def _without_nulls(
     ]
 
 
-def _is_lost(name: str) -> str:
+def _removed_column_message(name: str) -> str:
     return f"its column {name} is not in the spec, so updated rows would keep a stale value in it"
