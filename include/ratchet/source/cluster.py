@@ -1,4 +1,4 @@
-"""The brokers as one: asked for the leaders of partitions, and for connections to them."""
+"""Discovers partition leaders and opens connections to them."""
 
 from __future__ import annotations
 
@@ -11,36 +11,36 @@ from ratchet.source.wire import Address, Connection, Layout, Lost
 
 
 class Cluster:
-    """Finds a broker that answers; `settings` are keyword arguments of kafka-python's clients.
+    """Finds a reachable broker. `settings` are keyword arguments of kafka-python's clients.
 
-    Every method raises SettingsError when a broker is not trusted or refuses the login.
+    Methods that connect raise SettingsError if a broker is not trusted or authentication fails.
     """
 
     def __init__(self, settings: Mapping[str, Any]):
         self._settings = settings
-        self._first = [_address(server) for server in settings["bootstrap_servers"]]
+        self._bootstrap = [_address(server) for server in settings["bootstrap_servers"]]
         self._brokers: dict[int, Address] = {}
-        self._asked: Connection | None = None
+        self._connection: Connection | None = None
         self._failed_at: dict[Address, float] = {}
 
     @property
     def servers(self) -> str:
-        """The bootstrap servers, as people write them."""
+        """The bootstrap servers, separated by commas."""
         return ",".join(self._settings["bootstrap_servers"])
 
     def layout(self, topics: Sequence[str]) -> Layout:
-        """Leaders and topic ids of these topics, from the first broker that answers. Raises Lost if none does."""
-        if (asked := self._asked) is not None:
+        """Fetch leaders and topic ids from the first broker that responds. Raises ConnectionLost if none does."""
+        if (connection := self._connection) is not None:
             try:
-                return self._remember(asked.layout(topics))
+                return self._remember(connection.layout(topics))
             except Lost:
-                self.report_failure(asked.address)
-        # Any of the brokers may have died: the ones that are known from before may be there still.
+                self.report_failure(connection.address)
+        # The bootstrap servers may be down, so also try the brokers from earlier metadata.
         failures: list[str] = []
-        for address in self.by_preference({*self._first, *self._brokers.values()}):
+        for address in self.by_preference({*self._bootstrap, *self._brokers.values()}):
             try:
-                self._asked = Connection(address, self._settings)
-                return self._remember(self._asked.layout(topics))
+                self._connection = Connection(address, self._settings)
+                return self._remember(self._connection.layout(topics))
             except Lost as error:
                 self.report_failure(address)
                 failures.append(str(error))
@@ -58,16 +58,16 @@ class Cluster:
         return sorted(addresses, key=lambda a: (self._failed_at.get(a, 0), a not in advertised, random.random()))
 
     def connect(self, node: int) -> Connection:
-        """A new connection to a broker of the last layout. Raises Lost."""
+        """Connect to a broker from the latest metadata. Raises ConnectionLost."""
         if node not in self._brokers:
             raise Lost(f"unknown broker {node}")
         return Connection(self._brokers[node], self._settings)
 
     def close(self) -> None:
-        """Let go of the connection that is asked for layouts."""
-        if self._asked is not None:
-            self._asked.close()
-            self._asked = None
+        """Close the metadata connection."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
 
     def _remember(self, layout: Layout) -> Layout:
         self._brokers = layout.brokers
@@ -75,9 +75,9 @@ class Cluster:
 
 
 def _address(server: str) -> Address:
-    """Of `host:port`, `[IPv6]:port`, and both behind `PROTOCOL://`; the port is 9092 where there is none."""
-    named = server.rpartition("://")[2].strip()
-    host, colon, port = named.rpartition(":")
+    """Parse `host:port` or `[IPv6]:port`, with an optional `PROTOCOL://` prefix. The port defaults to 9092."""
+    authority = server.rpartition("://")[2].strip()
+    host, colon, port = authority.rpartition(":")
     if not colon or "]" in port:
-        host, port = named, "9092"
+        host, port = authority, "9092"
     return Address(host.strip("[]"), int(port))

@@ -1,15 +1,15 @@
-"""`python -m ratchet.source.compile`: compile what the columnar source runs, so that no worker waits for it.
+"""`python -m ratchet.source.compile` precompiles the record scanner, so that workers need not wait for it.
 
-The machine code goes beside the module, or into NUMBA_CACHE_DIR; it is made again when the module, numba or the kind of
-processor changes.
+The machine code is cached next to the module or in NUMBA_CACHE_DIR. It is rebuilt when the module, numba or the CPU
+type changes.
 """
 
 from __future__ import annotations
 
 
 def compile_source() -> None:
-    """Compile what is not compiled yet."""
-    # Importing it is all: the signatures are stated, so nothing waits for a first call.
+    """Compile the scanner unless it is cached."""
+    # The functions have explicit signatures, so importing them compiles them.
     import ratchet.source.fetch.scanner  # pyright: ignore[reportUnusedImport]  # noqa: F401
 
 

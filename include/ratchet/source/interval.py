@@ -1,8 +1,8 @@
-"""Where a data interval ends in each partition: at the first record of a later time, absurd times left out.
+"""Finds the offset at which a data interval ends in each partition, ignoring timestamps far in the future.
 
-Kafka tells the first entry of a log whose timestamp is not before a time. That may be a record that was stamped in 2099
-by mistake, one of an aborted transaction, or a marker, which has the time of its writing; until the interval reaches
-its time, nothing behind it would be taken. So Kafka's answer is where the look at the records themselves begins.
+Kafka returns the first log entry at or after a timestamp. That entry may be a record dated 2099 by mistake, an aborted
+record or a transaction marker, and it would block all later records until an interval reached its timestamp. Kafka's
+result is therefore only the starting point for a scan of the records.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 
 FIRST_LOOK = 1_000
-"""Offsets of each partition that are looked at first: mostly the very first of them is it."""
+"""The number of offsets per partition in the first scan. Usually the first record ends the interval."""
 _GROWTH = 8
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _MILLISECOND = timedelta(milliseconds=1)
@@ -28,11 +28,11 @@ _MILLISECOND = timedelta(milliseconds=1)
 
 @dataclass(frozen=True)
 class IntervalEnd:
-    """Up to which time a run takes records, and where the first one that is later has to be looked for.
+    """The end of a run's data interval, and the bounds of the scan for it.
 
-    A record of `at` or later ends the interval in its partition. One that is stamped later than `latest` does not: it
-    is taken with its neighbours. What lies below `starts` is planned, and a plan takes at most `most` offsets, so that
-    no more of them are looked at. `reader` and `batch_bytes` are those of the spec's topic.
+    A record with a timestamp from `at` to `latest` ends the interval in its partition. One after `latest` is processed
+    with its neighbours. Offsets below `starts` are already planned. The scan stops after `most` offsets, the maximum
+    size of a plan. `reader` and `batch_bytes` come from the spec's topic.
     """
 
     at: datetime
@@ -48,22 +48,22 @@ class IntervalEnd:
 
     @property
     def since(self) -> int:
-        """`at` as Kafka counts."""
+        """`at` as a Kafka timestamp."""
         return millis(self.at)
 
     @property
     def last(self) -> int:
-        """`latest`, likewise."""
+        """`latest` as a Kafka timestamp."""
         return (self.latest - _EPOCH) // _MILLISECOND
 
 
 def millis(at: datetime) -> int:
-    """A time as Kafka counts: whole milliseconds since 1970, of which it means other things by negative ones."""
+    """Round up to milliseconds since 1970. The minimum is 0, because Kafka gives negative values special meanings."""
     return max(0, -((_EPOCH - at) // _MILLISECOND))
 
 
 class Stamps(NamedTuple):
-    """Offsets of some records of a partition, ascending, and their times in milliseconds since 1970."""
+    """Ascending offsets of one partition, and their timestamps in milliseconds since 1970."""
 
     partition: int
     offsets: npt.NDArray[np.int64]
@@ -72,7 +72,7 @@ class Stamps(NamedTuple):
 
 @dataclass(frozen=True)
 class Ahead:
-    """Records of a partition that are stamped too late to be true: the first one's offset and time, and how many."""
+    """A partition's records with implausibly late timestamps: the first offset, its timestamp, and their count."""
 
     offset: int
     millis: int
@@ -87,38 +87,38 @@ class Ahead:
 
 
 Read = Callable[[list[OffsetRange]], Iterator[Stamps]]
-"""The committed records of ranges, each of another partition, in order within it."""
+"""Reads the committed records of at most one range per partition, in offset order."""
 
 
 def interval_ends(
-    topics: Topics, end: IntervalEnd, found: Mapping[int, int], stable: Mapping[int, int], read: Read
+    topics: Topics, end: IntervalEnd, candidates: Mapping[int, int], stable: Mapping[int, int], read: Read
 ) -> tuple[dict[int, int], dict[int, Ahead]]:
-    """({partition: the offset at which the interval ends}, what is stamped absurdly late below it).
+    """Return the interval's end offset and the future-dated records before it, both by partition.
 
-    `found` is Kafka's answer for `end.since`, -1 where no entry is so late. Behind the first look at it, what is
-    planned is passed over. The offset is that of the first committed record of the time from `at` to `latest`, the last
-    stable offset where there is none; or, where that would be more than a plan takes, how far was looked.
+    `candidates` has Kafka's offsets for `end.since`, or -1 if no entry is that late. After the first scan, planned
+    offsets are skipped. The interval ends at the first committed record from `at` to `latest`, or else at the last
+    stable offset. If that is more than a plan can take, it ends where the scan stopped.
     """
-    position = {p: at for p, at in found.items() if 0 <= at < stable[p]}
+    position = {p: at for p, at in candidates.items() if 0 <= at < stable[p]}
     ends = {p: at for p, at in stable.items() if p not in position}
     ahead: dict[int, Ahead] = {}
-    size, known = FIRST_LOOK, 0
-    while position and known < end.most:
+    size, scanned = FIRST_LOOK, 0
+    while position and scanned < end.most:
         ranges = [OffsetRange(topics.name(p), p, at, min(at + size, stable[p])) for p, at in sorted(position.items())]
         ends |= _ends_within(ranges, end, ahead, read)
         for r in ranges:
             start = end.starts.get(r.partition, 0)
-            # Only what a plan could take: where an interval ends early, others are looked at further.
-            known += max(0, ends.get(r.partition, r.until_offset) - max(r.from_offset, start))
+            # Count only offsets that a plan could take, so an early end leaves more for the other partitions.
+            scanned += max(0, ends.get(r.partition, r.until_offset) - max(r.from_offset, start))
             position[r.partition] = max(r.until_offset, start)
         ends |= {p: stable[p] for p, at in position.items() if p not in ends and at >= stable[p]}
         position = {p: at for p, at in position.items() if p not in ends}
-        size = max(FIRST_LOOK, min(size * _GROWTH, (end.most - known) // max(1, len(position))))
+        size = max(FIRST_LOOK, min(size * _GROWTH, (end.most - scanned) // max(1, len(position))))
     return ends | position, ahead
 
 
 def _ends_within(ranges: list[OffsetRange], end: IntervalEnd, ahead: dict[int, Ahead], read: Read) -> dict[int, int]:
-    """The ends that lie in these ranges; what is stamped absurdly late before them is added to `ahead`."""
+    """Return the interval ends within these ranges, and add the future-dated records before them to `ahead`."""
     ends: dict[int, int] = {}
     stamps: Any = read(ranges)
     with closing(stamps):
@@ -129,17 +129,17 @@ def _ends_within(ranges: list[OffsetRange], end: IntervalEnd, ahead: dict[int, A
             if len(later):
                 ends[partition] = int(offsets[later[0]])
             upto = later[0] if len(later) else len(offsets)
-            absurd = np.flatnonzero((millis[:upto] > end.last) & (offsets[:upto] >= end.starts.get(partition, 0)))
-            if len(absurd):
-                first = ahead.get(partition, Ahead(int(offsets[absurd[0]]), int(millis[absurd[0]]), 0))
-                ahead[partition] = Ahead(first.offset, first.millis, first.records + len(absurd))
+            future = np.flatnonzero((millis[:upto] > end.last) & (offsets[:upto] >= end.starts.get(partition, 0)))
+            if len(future):
+                first = ahead.get(partition, Ahead(int(offsets[future[0]]), int(millis[future[0]]), 0))
+                ahead[partition] = Ahead(first.offset, first.millis, first.records + len(future))
             if len(ends) == len(ranges):
                 break
     return ends
 
 
 def stamps_of(batches: Iterable[Any]) -> Iterator[Stamps]:
-    """Of Arrow batches of `port.SCHEMA`, each of one partition."""
+    """Extract the offsets and timestamps from single-partition batches with `port.SCHEMA`."""
     for batch in batches:
         micros = batch.column("_timestamp").view("int64").to_numpy()
         yield Stamps(batch.column("_partition")[0].as_py(), batch.column("_offset").to_numpy(), micros // 1000)

@@ -1,4 +1,4 @@
-"""Dead letters as a source: the records that a release takes, from the bytes that the ledger holds."""
+"""Reads dead letters from the ledger as source records, for a release."""
 
 from __future__ import annotations
 
@@ -26,16 +26,16 @@ SCHEMA = pa.schema(
         "_headers": HEADERS,
     }
 )
-"""A record as a row; `_timestamp` is null where it was no time that calendars have."""
+"""The schema of a record. `_timestamp` is null if the original was out of range."""
 _ROWS, _BYTES = 10_000, 8 * 2**20
-"""A batch has so many records, or so many bytes, at most one record more."""
-_FETCHED = 100
-"""So many records are asked for at once: each may have a megabyte."""
+"""A batch ends once it reaches either limit."""
+_FETCH_ROWS = 100
+"""The number of records per database fetch. It is small because each may be a megabyte."""
 
 
 @dataclass(frozen=True)
 class Letters:
-    """The dead letters of a committed transaction whose errors contain a text; carried to the workers by value."""
+    """The dead letters of a committed transaction whose errors contain a string. Pickled for Spark's workers."""
 
     ledger_url: str
     pipeline: str
@@ -47,26 +47,26 @@ class Letters:
         return f"Letters({self.pipeline}, {self.txid})"
 
     def read(self, ranges: Sequence[OffsetRange]) -> Iterator[pa.RecordBatch]:
-        """Those of these ranges, in offset order within a partition; raises LedgerUnreachable."""
+        """Yield the dead letters in these ranges, ordered by partition and offset. Raises LedgerUnreachable."""
         c = dead_letter_deltas.c
         query = select(c._partition, c._offset, c.timestamp, c.key, c.value, c.headers)
         query = query.where(*letters.taken(self.pipeline, self.txid, self.errors), letters.within(ranges))
         with Ledger(self.ledger_url, name="ratchet letters") as ledger, ledger.snapshot() as conn:
-            found = conn.execute(query.order_by(c._partition, c._offset), execution_options={"yield_per": _FETCHED})
-            waiting: list[tuple[Any, ...]] = []
+            result = conn.execute(query.order_by(c._partition, c._offset), execution_options={"yield_per": _FETCH_ROWS})
+            buffered: list[tuple[Any, ...]] = []
             size = 0
-            for row in found:
-                waiting.append((*row[:5], _headers(row.headers)))
+            for row in result:
+                buffered.append((*row[:5], _headers(row.headers)))
                 size += sum(len(cell) for cell in row[3:] if cell is not None)
-                if len(waiting) == _ROWS or size >= _BYTES:
-                    yield _batch(waiting)
-                    waiting, size = [], 0
-            if waiting:
-                yield _batch(waiting)
+                if len(buffered) == _ROWS or size >= _BYTES:
+                    yield _batch(buffered)
+                    buffered, size = [], 0
+            if buffered:
+                yield _batch(buffered)
 
 
 def letters_of(work: SliceWork, ledger_url: str) -> Letters | None:
-    """Where a release has the records of a slice from; None where Kafka has them."""
+    """Return the source of a release's slice, or None if the slice is read from Kafka."""
     if work.releases is None:
         return None
     return Letters(ledger_url, work.token.pipeline, work.token.txid, work.releases)
@@ -79,7 +79,7 @@ def _batch(rows: Sequence[Sequence[Any]]) -> pa.RecordBatch:
 
 
 def _headers(stored: str | None) -> list[dict[str, Any]] | None:
-    """The headers from the form in which dead letters have them."""
+    """Decode the stored headers of a dead letter."""
     if stored is None:
         return None
     return [{"key": key, "value": value} for key, value in letters.headers(json.loads(stored))]

@@ -1,8 +1,5 @@
 """Topic metadata from the brokers: names, ids, partitions and compaction settings."""
 
-# Pyright's bundled stubs are for a different version of kafka-python.
-# pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
-
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
@@ -160,9 +157,9 @@ class Describing(Client):
         admin, name = self._open(), "cleanup.policy"
         # The client's public method hides authorization errors by returning an empty configuration.
         config_names = dict.fromkeys((name, _TOMBSTONE_RETENTION))
-        resources = [ConfigResource(ConfigResourceType.TOPIC, topic, config_names) for topic in topics]
+        resources = [ConfigResource(ConfigResourceType.TOPIC, topic, config_names) for topic in topics]  # pyright: ignore[reportArgumentType]: outdated stubs
         retentions: list[timedelta] = []
-        for result in admin._manager.run(admin._manager.send, admin._describe_configs_request(resources)).results:
+        for result in admin._manager.run(admin._manager.send, admin._describe_configs_request(resources)).results:  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
             topic = result.resource_name
             error = client_errors.for_code(result.error_code)
             if issubclass(error, client_errors.AuthorizationError):

@@ -1,4 +1,4 @@
-"""What the topics of a line hold at one moment, and what is known of their logs when that is asked."""
+"""A snapshot of the offsets of a pipeline's topics, and the recorded state that it is compared with."""
 
 from __future__ import annotations
 
@@ -14,31 +14,30 @@ from ratchet.source.lineage import Lineage
 
 T = TypeVar("T")
 HANGS_AFTER = timedelta(minutes=15)
-"""How long a producer may write nothing before its open transaction is taken to hang: as long as brokers let it be open
-by default, `transaction.max.timeout.ms`."""
+"""The idle time after which an open transaction counts as hanging: Kafka's default `transaction.max.timeout.ms`."""
 
 
 @dataclass(frozen=True)
 class Undecided:
-    """A Kafka transaction in one partition that is neither committed nor aborted: from which offset, and whose."""
+    """An open Kafka transaction in one partition, with its first offset and its producer."""
 
     offset: int
     producer_id: int
     epoch: int
     wrote_at: datetime
-    """When its producer last wrote there."""
+    """The time of the producer's last write to the partition."""
 
     @property
     def hangs(self) -> bool:
-        """Whether its producer has been silent for so long that it will hardly decide it."""
+        """Whether the producer has been idle for so long that it is unlikely to commit or abort."""
         return datetime.now(UTC) - self.wrote_at > HANGS_AFTER
 
 
 @dataclass(frozen=True)
 class KnownLogs:
-    """What is known when Kafka is asked: the line's topics by number and, where they are wanted, their leader epochs.
+    """The pipeline's numbered topics and, if they are to be compared, their recorded leader epochs.
 
-    Where some `may_lack`, the known topics are asked for besides those that a spec names, and may be gone.
+    With `may_lack`, the known topics are requested in addition to the spec's, and may be missing.
     """
 
     topics: Topics = field(default_factory=Topics)
@@ -48,22 +47,21 @@ class KnownLogs:
 
 @dataclass(frozen=True)
 class TopicOffsets:
-    """What the topics of a line hold now, per partition of the line.
+    """The current offsets of a pipeline's topics, by pipeline-wide partition number.
 
-    `beginning` is the first offset that is still there; `stable` is the last stable offset: every record
-    below it belongs to a Kafka transaction that is decided. `wanted` is where a data interval ends, if one was
-    given, and `ahead` what is stamped too late to be true before that. The id of each of `topics` tells it from a later
-    one with the same name; one that was not asked for, or is not there, has none.
+    `beginning` is the log start offset, `stable` the last stable offset, and `end` the high watermark. `undecided` has
+    the open transactions that keep `stable` below `end`.
 
-    `since` is where records of a time begin, if one was given: each one before it is older, and where none is of that
-    time or later it is the end.
+    The ids in `topics` distinguish a topic from a recreated one. A topic that is missing or was not requested has no
+    id.
 
-    `kept_tombstones` is how long compaction leaves a tombstone; None where the topics are not compacted.
+    If a data interval was given, `wanted` is its end offset and `ahead` has the future-dated records before that. If a
+    timestamp was given, `since` is the first offset at or after it, or the end of the log if there is none.
 
-    `end` is the high watermark, and `undecided` what keeps a last stable offset below it.
+    `kept_tombstones` is the tombstone retention, or None if the topics are not compacted.
 
-    Where it was asked for, `lineages` are the leader epochs of each partition's log. Where that is another log than the
-    known one, `kept` says up to which offset it is the same.
+    If leader epochs were requested, they are in `lineages`. For a log that differs from the known one, `kept` is the
+    offset up to which they match.
     """
 
     topics: Topics
@@ -80,18 +78,18 @@ class TopicOffsets:
 
     @property
     def title(self) -> str:
-        """How people read the topics."""
+        """The topic names, for messages."""
         return self.topics.title
 
     def range(self, partition: int, from_offset: int, until_offset: int) -> OffsetRange:
-        """A range of a partition of the line."""
+        """Return an offset range of a pipeline-wide partition."""
         return OffsetRange(self.topics.name(partition), partition, from_offset, until_offset)
 
     def of(self, numbers: Collection[int]) -> TopicOffsets:
-        """Those of the topics with these numbers alone; the others are as if they had not been asked for."""
+        """Keep only the topics with these numbers, as if the others had not been requested."""
 
-        def only(held: Mapping[int, T]) -> dict[int, T]:
-            return {p: what for p, what in held.items() if number_of(p) in numbers}
+        def only(values: Mapping[int, T]) -> dict[int, T]:
+            return {p: value for p, value in values.items() if number_of(p) in numbers}
 
         topics = tuple(
             each if number in numbers else replace(each, topic_id="") for number, each in enumerate(self.topics)
@@ -111,40 +109,40 @@ class TopicOffsets:
         )
 
     def same(self, partition: int, until: int) -> int:
-        """Up to which offset, at most `until`, a partition's log is there, and the one that was known."""
+        """Return the offset, at most `until`, up to which a partition's log exists and matches the known one."""
         end = self.end.get(partition, self.stable.get(partition, 0))
         return min(until, end, self.kept.get(partition, until))
 
     def stamped_ahead(self) -> str | None:
-        """Which records have times that are too late to be true, and how these are treated."""
-        said = [
-            f"{found.records:,} records of {self.topics.said(partition)} starting at offset {found.offset} are {found}"
-            if found.records > 1
-            else f"the record at offset {found.offset} of {self.topics.said(partition)} is {found}"
-            for partition, found in sorted(self.ahead.items())
+        """Describe the future-dated records and how they are handled, or return None."""
+        messages = [
+            f"{ahead.records:,} records of {self.topics.said(partition)} starting at offset {ahead.offset} are {ahead}"
+            if ahead.records > 1
+            else f"the record at offset {ahead.offset} of {self.topics.said(partition)} is {ahead}"
+            for partition, ahead in sorted(self.ahead.items())
         ]
-        if not said:
+        if not messages:
             return None
-        treated = "more than max_future ahead of now, so each is assigned to the same interval as its neighbours"
-        return f"{'; '.join(said)}: {treated}"
+        handling = "more than max_future ahead of now, so each is assigned to the same interval as its neighbours"
+        return f"{'; '.join(messages)}: {handling}"
 
     def held_back(self, *, only_hanging: bool = False) -> str | None:
-        """Which records wait behind Kafka transactions that are not decided, since when, and for which producer."""
-        said: list[str] = []
-        for partition, held in sorted(self.undecided.items()):
-            if only_hanging and not held.hangs:
+        """Describe the offsets that open Kafka transactions block, or return None."""
+        messages: list[str] = []
+        for partition, blocker in sorted(self.undecided.items()):
+            if only_hanging and not blocker.hangs:
                 continue
             where = self.topics.said(partition)
-            said.append(
-                f"{self.end[partition] - held.offset:,} offsets of {where} starting at {held.offset} are blocked by "
-                f"an open Kafka transaction of producer {held.producer_id} (epoch {held.epoch}), which last wrote at "
-                f"{utc(held.wrote_at)}"
+            messages.append(
+                f"{self.end[partition] - blocker.offset:,} offsets of {where} starting at {blocker.offset} are blocked "
+                f"by an open Kafka transaction of producer {blocker.producer_id} (epoch {blocker.epoch}), which last "
+                f"wrote at {utc(blocker.wrote_at)}"
             )
-            if held.hangs:
-                topic, at = self.topics.place(partition)
-                ends = f"abort --topic {topic} --partition {at} --start-offset {held.offset}"
-                said[-1] += (
+            if blocker.hangs:
+                topic, number = self.topics.place(partition)
+                arguments = f"abort --topic {topic} --partition {number} --start-offset {blocker.offset}"
+                messages[-1] += (
                     " and may be hanging. If the producer is gone, run `kafka-transactions.sh --bootstrap-server … "
-                    f"{ends}`, which discards the transaction's records"
+                    f"{arguments}`, which discards the transaction's records"
                 )
-        return "; ".join(said) or None
+        return "; ".join(messages) or None

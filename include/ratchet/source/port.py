@@ -1,4 +1,4 @@
-"""The port: what every source of records fulfils, whichever way it reads Kafka."""
+"""The interface that every record source implements."""
 
 from __future__ import annotations
 
@@ -24,13 +24,12 @@ SCHEMA = pa.schema(
         pa.field("_headers", HEADERS),
     ]
 )
-"""A record as a row; `_partition` is the line's. `_headers` is null where a record has none; `_timestamp` is the
-broker's where the topic says so.
+"""The schema of a record. `_partition` is the pipeline-wide number, and `_headers` is null if there are none.
 
-Kafka's times are any 64-bit number of milliseconds; one that no number of microseconds holds is the nearest that does,
-which is no whole number of milliseconds.
+`_timestamp` is the broker's time if the topic uses LogAppendTime. A Kafka timestamp that overflows 64-bit microseconds
+is clamped, and is then not a whole number of milliseconds.
 
-A header's key is text as Java decodes it: malformed UTF-8 becomes U+FFFD.
+Header keys are decoded as in Java: malformed UTF-8 becomes U+FFFD.
 """
 
 Partition = tuple[str, int]
@@ -39,10 +38,10 @@ Partition = tuple[str, int]
 
 @dataclass(frozen=True)
 class Origin:
-    """What a topic's name stands for: the number in `_source`, and the topic id that its records must come from.
+    """The identity of a topic: its number in `_source`, and the topic id that its records must come from.
 
-    Without a `topic_id`, it is the id that the name has when a reading begins. Of a topic that is `compacted` a range
-    may end in offsets of which the log has nothing any more.
+    Without a `topic_id`, the id at the start of the read is used. If the topic is `compacted`, a range may end in
+    offsets that are no longer in the log.
     """
 
     number: int = 0
@@ -51,28 +50,28 @@ class Origin:
 
 
 class Reading(Protocol):
-    """One pass over some ranges: an iterator of batches with SCHEMA, in offset order within a partition.
+    """An iterator of batches with SCHEMA over some ranges, in offset order within each partition.
 
-    It ends when every range is complete by position, which needs no record at the end of a range. `records`, `reached`
-    and `leader_epochs` cover the batches that were handed out so far.
+    It ends when the position reaches the end of every range, even if the last offset has no record. `records`,
+    `reached` and `leader_epochs` cover the batches yielded so far.
     """
 
     @property
     def records(self) -> int:
-        """How many records were handed out."""
+        """The number of records yielded."""
         ...
 
     @property
     def reached(self) -> Mapping[Partition, int]:
-        """The position of each partition: every committed record of its ranges below it was handed out.
+        """The position of each partition, below which every committed record of its ranges was yielded.
 
-        Of several ranges of a partition an empty one leaves it where it is.
+        If a partition has several ranges, an empty one does not advance the position.
         """
         ...
 
     @property
     def leader_epochs(self) -> Mapping[Partition, int]:
-        """The leader epoch of the last batch seen of each partition; absent where the source cannot know it."""
+        """The leader epoch of each partition's latest batch, if the source knows it."""
         ...
 
     def __iter__(self) -> Iterator[pa.RecordBatch]: ...
@@ -80,7 +79,7 @@ class Reading(Protocol):
     def __next__(self) -> pa.RecordBatch: ...
 
     def close(self) -> None:
-        """Let go of connections; harmless when it has ended by itself."""
+        """Close any open connections."""
         ...
 
 
@@ -88,10 +87,10 @@ class Source(Protocol):
     """Reads exactly the committed records of ranges of Kafka partitions."""
 
     def read(self, ranges: Sequence[OffsetRange]) -> Reading:
-        """Begin to read. The ranges of one partition must not overlap (ValueError).
+        """Start reading. Raises ValueError if ranges of one partition overlap.
 
-        The reading raises RecordsLost when Kafka has deleted records of a range, TopicChanged when the topic was made
-        again, UnknownTopic, BrokenBatch, SettingsError when a connection is refused, BrokerUnreachable, and
-        IncompleteRead when a range ends past the last stable offset and stays so.
+        Iteration raises RecordsLost if Kafka has deleted records of a range, TopicChanged if the topic was recreated,
+        SettingsError if a connection is rejected, and IncompleteRead if a range stays beyond the last stable offset. It
+        can also raise UnknownTopic, BrokenBatch and BrokerUnreachable.
         """
         ...

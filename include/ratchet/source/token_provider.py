@@ -1,4 +1,4 @@
-"""Tokens for logins by OAUTHBEARER: asked for at the endpoint, kept for a while, shared by a process's connections."""
+"""Fetches OAUTHBEARER tokens and caches them for all connections of a process."""
 
 from __future__ import annotations
 
@@ -17,113 +17,113 @@ from ratchet.errors import BrokerUnreachable, SettingsError
 from ratchet.source.tokens import AUTHORITY, CLIENT_ID, CLIENT_SECRET, ENDPOINT, SCOPE, Grant
 from ratchet.values.unfit import excerpt
 
-LIMITS = (5, 10)
-"""Seconds to connect to the endpoint, and to wait for each part of its answer."""
+TIMEOUTS = (5, 10)
+"""The connect and read timeouts, in seconds."""
 RETRY_SECONDS = 15
-_USED = 0.8
-"""The part of its time for which a token is used, as Kafka's clients have it; then there is a newer one."""
+_REFRESH_FRACTION = 0.8
+"""The fraction of a token's lifetime after which it is refreshed, as in Kafka's clients."""
 
 
 @dataclass(frozen=True)
 class _Token:
     text: str
     until: float
-    """By this process' monotonic clock, to be used before that."""
+    """The refresh time, on the monotonic clock."""
 
 
 _kept: dict[Grant, _Token] = {}
-_asking = Lock()
+_lock = Lock()
 
 
 class Tokens(AbstractTokenProvider):
-    """The tokens of a grant, one at a time for all connections of a process.
+    """Provides the current token of a grant.
 
-    `token` raises SettingsError where the endpoint refuses the client, BrokerUnreachable where it does not answer.
+    `token` raises SettingsError if the endpoint rejects the client, and BrokerUnreachable if it does not respond.
     """
 
-    def __init__(self, by: Grant):
+    def __init__(self, grant: Grant):
         super().__init__()
-        self.by = by
+        self.grant = grant
 
     def token(self) -> str:  # pyright: ignore[reportIncompatibleMethodOverride]
-        """A token that may be used now."""
-        with _asking:
-            kept = _kept.get(self.by)
-            if kept is None or kept.until <= monotonic():
-                kept = _kept[self.by] = _asked(self.by)
-            return kept.text
+        """Return a valid token."""
+        with _lock:
+            cached = _kept.get(self.grant)
+            if cached is None or cached.until <= monotonic():
+                cached = _kept[self.grant] = _fetch_token(self.grant)
+            return cached.text
 
     def extensions(self) -> dict[str, str]:
-        return dict(self.by.extensions)
+        return dict(self.grant.extensions)
 
 
-class _NotNow(Exception):
-    """The endpoint says that it cannot answer at present."""
+class _EndpointUnavailable(Exception):
+    """The endpoint is temporarily unavailable."""
 
 
-def _asked(by: Grant) -> _Token:
-    parts = urlsplit(by.endpoint)
-    shown = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
-    form = {"grant_type": "client_credentials", **({"scope": by.scope} if by.scope else {})}
+def _fetch_token(grant: Grant) -> _Token:
+    parts = urlsplit(grant.endpoint)
+    safe_url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
+    form = {"grant_type": "client_credentials", **({"scope": grant.scope} if grant.scope else {})}
 
-    def answer() -> requests.Response:
-        found = requests.post(
-            by.endpoint, form, auth=(by.client_id, by.secret), timeout=LIMITS, verify=by.authority or True
+    def request() -> requests.Response:
+        response = requests.post(
+            grant.endpoint, form, auth=(grant.client_id, grant.secret), timeout=TIMEOUTS, verify=grant.authority or True
         )
-        if found.status_code == 429 or found.status_code >= 500:
-            raise _NotNow(f"HTTP {found.status_code} {found.reason}")
-        return found
+        if response.status_code == 429 or response.status_code >= 500:
+            raise _EndpointUnavailable(f"HTTP {response.status_code} {response.reason}")
+        return response
 
-    passing = (requests.ConnectionError, requests.Timeout, _NotNow)
+    transient = (requests.ConnectionError, requests.Timeout, _EndpointUnavailable)
     retrying = Retrying(
-        retry=retry_if_exception_type(passing),
+        retry=retry_if_exception_type(transient),
         stop=stop_after_delay(RETRY_SECONDS),
         wait=wait_random_exponential(0.2, max=3),
         reraise=True,
     )
-    before = monotonic()
+    requested_at = monotonic()
     try:
-        found = retrying(answer)
+        response = retrying(request)
     except requests.exceptions.SSLError as error:
         raise SettingsError(
-            f"TLS connection to the token endpoint {shown} failed: {excerpt(str(error))}. Set {AUTHORITY} to its CA "
+            f"TLS connection to the token endpoint {safe_url} failed: {excerpt(str(error))}. Set {AUTHORITY} to its CA "
             "certificate file."
         ) from error
-    except passing as error:
+    except transient as error:
         raise BrokerUnreachable(
-            f"cannot get a Kafka token from {shown} ({excerpt(str(error))}). Check that the endpoint is running and "
+            f"cannot get a Kafka token from {safe_url} ({excerpt(str(error))}). Check that the endpoint is running and "
             f"that {ENDPOINT} is correct."
         ) from error
     except (requests.RequestException, OSError, ValueError) as error:
         raise SettingsError(
-            f"request to the token endpoint {shown} failed: {excerpt(str(error))}. Check {ENDPOINT} and {AUTHORITY}."
+            f"request to the token endpoint {safe_url} failed: {excerpt(str(error))}. Check {ENDPOINT} and {AUTHORITY}."
         ) from error
-    return _read(found, shown, by, before)
+    return _parse_token(response, safe_url, grant, requested_at)
 
 
-def _read(found: requests.Response, shown: str, by: Grant, before: float) -> _Token:
+def _parse_token(response: requests.Response, safe_url: str, grant: Grant, requested_at: float) -> _Token:
     try:
-        said: Any = found.json()
+        body: Any = response.json()
     except ValueError:
-        said = None
-    of = cast("dict[str, Any]", said) if isinstance(said, dict) else {}
-    text, lasts = of.get("access_token"), of.get("expires_in")
-    if found.status_code != 200 or not isinstance(text, str):
-        why = " ".join(str(of[name]) for name in ("error", "error_description") if name in of)
+        body = None
+    fields = cast("dict[str, Any]", body) if isinstance(body, dict) else {}
+    text, lifetime = fields.get("access_token"), fields.get("expires_in")
+    if response.status_code != 200 or not isinstance(text, str):
+        reason = " ".join(str(fields[name]) for name in ("error", "error_description") if name in fields)
         raise SettingsError(
-            f"the token endpoint {shown} returned no token for client {by.client_id}: HTTP {found.status_code} "
-            f"{found.reason}{': ' + excerpt(why) if why else ''}. Check {ENDPOINT}, {CLIENT_ID}, {CLIENT_SECRET} and "
-            f"{SCOPE}."
+            f"the token endpoint {safe_url} returned no token for client {grant.client_id}: HTTP "
+            f"{response.status_code} {response.reason}{': ' + excerpt(reason) if reason else ''}. Check {ENDPOINT}, "
+            f"{CLIENT_ID}, {CLIENT_SECRET} and {SCOPE}."
         )
     try:
-        seconds = float(lasts)  # pyright: ignore[reportArgumentType]
+        seconds = float(lifetime)  # pyright: ignore[reportArgumentType]
     except (TypeError, ValueError):
-        # For how long nobody says: this connection has it alone.
+        # A token with an unknown lifetime is used for this connection only.
         seconds = 0.0
-    return _Token(text, before + _USED * seconds)
+    return _Token(text, requested_at + _REFRESH_FRACTION * seconds)
 
 
 def user_of(settings: Mapping[str, Any]) -> str | None:
-    """Who logs in by the settings of kafka-python's clients, where they say so."""
-    asks = settings.get("sasl_oauth_token_provider")
-    return asks.by.client_id if isinstance(asks, Tokens) else settings.get("sasl_plain_username")
+    """Return the username or client id in kafka-python's settings, if there is one."""
+    provider = settings.get("sasl_oauth_token_provider")
+    return provider.grant.client_id if isinstance(provider, Tokens) else settings.get("sasl_plain_username")

@@ -1,7 +1,7 @@
-"""Logins by OAUTHBEARER, as properties say them: by which client's id and secret tokens are asked for, and where.
+"""Parses the OAUTHBEARER properties: the token endpoint, client id and secret.
 
-The grant is OAuth's for client credentials, https://www.rfc-editor.org/rfc/rfc6749#section-4.4, which Kafka's own
-clients have since https://cwiki.apache.org/confluence/x/aY8YCg (KIP-768).
+They describe OAuth's client credentials grant, https://www.rfc-editor.org/rfc/rfc6749#section-4.4, which Kafka's
+clients support since https://cwiki.apache.org/confluence/x/aY8YCg (KIP-768).
 """
 
 from __future__ import annotations
@@ -16,31 +16,31 @@ CLIENT_ID = "sasl.oauthbearer.client.credentials.client.id"
 CLIENT_SECRET = "sasl.oauthbearer.client.credentials.client.secret"
 SCOPE = "sasl.oauthbearer.scope"
 AUTHORITY = "https.ca.location"
-"""librdkafka's name: the PEM file of the token endpoint's authority."""
+"""librdkafka's property for the CA certificate file of the token endpoint."""
 PROPERTIES = frozenset({ENDPOINT, CLIENT_ID, CLIENT_SECRET, SCOPE, AUTHORITY})
 
 
 @dataclass(frozen=True)
 class Grant:
-    """By what tokens are asked for."""
+    """The parameters of a token request."""
 
     endpoint: str
     client_id: str
     secret: str
     scope: str | None = None
     authority: str | None = None
-    """The PEM file of the endpoint's authority; None for those that the machine trusts."""
+    """The endpoint's CA certificate file, or None for the default trust store."""
     extensions: tuple[tuple[str, str], ...] = ()
-    """(name, value) that the broker gets beside each token, such as Confluent's logicalCluster."""
+    """The SASL extensions sent with each token, such as Confluent's logicalCluster."""
 
     def __repr__(self) -> str:
         return f"Grant({self.endpoint!r}, {self.client_id!r})"
 
 
 def grant(properties: Mapping[str, str], login: Mapping[str, str]) -> Grant:
-    """What properties by Kafka's names say, and the options of a JAAS login, which older clients have in their place.
+    """Build a grant from Kafka properties, falling back to the JAAS options that older clients use.
 
-    SettingsError, which shows no secret, where one of the three is missing that each grant needs.
+    Raises SettingsError, which quotes no secret, if the endpoint, client id or secret is missing.
     """
     client_id = properties.get(CLIENT_ID) or login.get("clientId")
     secret = properties.get(CLIENT_SECRET) or login.get("clientSecret")
@@ -55,7 +55,7 @@ def grant(properties: Mapping[str, str], login: Mapping[str, str]) -> Grant:
             "and secret) is supported."
         )
     assert client_id and secret
-    mark = "extension_"
-    extensions = tuple((k.removeprefix(mark), v) for k, v in sorted(login.items()) if k.startswith(mark))
+    prefix = "extension_"
+    extensions = tuple((k.removeprefix(prefix), v) for k, v in sorted(login.items()) if k.startswith(prefix))
     scope = properties.get(SCOPE) or login.get("scope")
     return Grant(properties[ENDPOINT], client_id, secret, scope, properties.get(AUTHORITY), extensions)

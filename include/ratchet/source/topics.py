@@ -1,7 +1,4 @@
-"""What the brokers hold of many topics: from where to where, for how long, how many bytes, and how old a record is."""
-
-# The annotations that pyright brings for kafka-python are of another version.
-# pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
+"""Fetches the offsets, retention settings, sizes and record timestamps of many topics."""
 
 from __future__ import annotations
 
@@ -11,23 +8,23 @@ from datetime import UTC, datetime
 from time import monotonic
 
 import kafka.errors as client_errors
-from kafka import IsolationLevel, KafkaConsumer, OffsetSpec, TopicPartition
+from kafka import IsolationLevel, KafkaConsumer, OffsetSpec, TopicPartition  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
 from kafka.admin import ConfigResource, ConfigResourceType
 
 from ratchet.source.client import TIMEOUT_MS, Client
 
 Place = tuple[str, int]
 """(topic, partition)."""
-LOOK_MS = 3_000
-"""How long records are waited for whose times are asked: who waits is a person."""
+TIMESTAMP_TIMEOUT_MS = 3_000
+"""The timeout for reading timestamps. It is short because a user is waiting."""
 
 
 @dataclass(frozen=True)
 class Ends:
-    """What the brokers hold of a topic, per partition: from `beginning` up to `stable`, the last stable offset.
+    """A topic's log start offset (`beginning`) and last stable offset (`stable`), by partition.
 
-    `retention_ms` and `retention_bytes` are the topic's settings, None where nothing is deleted for that, or where the
-    brokers do not tell. `bytes` is the size of each partition's log, of those of which it is told.
+    `retention_ms` and `retention_bytes` are None if they are unlimited or not reported. `bytes` has the log size of
+    each partition for which it is reported.
     """
 
     topic: str
@@ -40,100 +37,107 @@ class Ends:
 
 
 class Topics(Client):
-    """What the brokers hold of many topics, asked in as few requests as there are brokers; use it as a context manager.
+    """A client that batches the requests for many topics by broker. Use it as a context manager.
 
     Every method raises SettingsError, NotGranted and BrokerUnreachable as `Kafka` does.
     """
 
     def ends(self, topics: Collection[str]) -> dict[str, Ends]:
-        """{topic: what there is of it}, without those that are not there, or have a partition without a leader."""
+        """Describe each topic, omitting those that are missing or have a partition without a leader."""
 
-        def look() -> dict[str, Ends]:
-            found = self._open().describe_topics(list(topics))
-            shown = [t for t in found if not t["error_code"] and all(p["leader_id"] >= 0 for p in t["partitions"])]
-            names = {t["name"]: str(t.get("topic_id")) for t in shown}
-            places = [TopicPartition(t["name"], p["partition_index"]) for t in shown for p in t["partitions"]]
-            if not places:
+        def fetch() -> dict[str, Ends]:
+            metadata = self._open().describe_topics(list(topics))
+            available = [
+                t for t in metadata if not t["error_code"] and all(p["leader_id"] >= 0 for p in t["partitions"])
+            ]
+            names = {t["name"]: str(t.get("topic_id")) for t in available}
+            partitions = [TopicPartition(t["name"], p["partition_index"]) for t in available for p in t["partitions"]]
+            if not partitions:
                 return {}
-            first, last = self._listed(places, OffsetSpec.EARLIEST), self._listed(places, OffsetSpec.LATEST)
-            kept, sizes = self._retention(names), self._sizes(names)
+            first, last = (
+                self._list_offsets(partitions, OffsetSpec.EARLIEST),
+                self._list_offsets(partitions, OffsetSpec.LATEST),
+            )
+            retention, sizes = self._retention(names), self._sizes(names)
             return {
-                name: Ends(name, topic_id, first[name], last[name], *kept.get(name, (None, None)), sizes.get(name, {}))
+                name: Ends(
+                    name, topic_id, first[name], last[name], *retention.get(name, (None, None)), sizes.get(name, {})
+                )
                 for name, topic_id in names.items()
             }
 
-        return self._reaching(look, "DESCRIBE on the topics of the pipelines") if topics else {}
+        return self._reaching(fetch, "DESCRIBE on the topics of the pipelines") if topics else {}
 
-    def times(self, places: Mapping[Place, int]) -> dict[Place, datetime]:
-        """{place: the time of the first committed record at this offset or behind it}, of those that came in time."""
+    def times(self, offsets: Mapping[Place, int]) -> dict[Place, datetime]:
+        """Return the timestamp of the first committed record at or after each offset, omitting those that time out."""
 
-        def look() -> dict[Place, datetime]:
-            reader = KafkaConsumer(
+        def fetch() -> dict[Place, datetime]:
+            consumer = KafkaConsumer(
                 **self._settings,
                 isolation_level="read_committed",
                 enable_auto_commit=False,
-                # Where retention was quicker, the first record that is left is the first one behind.
+                # If retention has deleted the offset, use the earliest remaining record.
                 auto_offset_reset="earliest",
                 allow_auto_create_topics=False,
                 # Only the first record counts.
                 max_partition_fetch_bytes=1,
                 max_poll_records=500,
                 request_timeout_ms=TIMEOUT_MS,
-                bootstrap_timeout_ms=TIMEOUT_MS,
+                bootstrap_timeout_ms=TIMEOUT_MS,  # pyright: ignore[reportCallIssue]: outdated stubs
             )
-            found: dict[Place, datetime] = {}
+            result: dict[Place, datetime] = {}
             try:
-                wanted = {TopicPartition(*place): offset for place, offset in places.items()}
-                reader.assign(list(wanted))
-                for place, offset in wanted.items():
-                    reader.seek(place, offset)
-                deadline = monotonic() + LOOK_MS / 1000
-                while len(found) < len(places) and monotonic() < deadline:
-                    for place, records in reader.poll(timeout_ms=100).items():
-                        at = datetime.fromtimestamp(records[0].timestamp / 1000, UTC)
-                        found.setdefault((place.topic, place.partition), at)
-                        reader.pause(place)
+                positions = {TopicPartition(*partition): offset for partition, offset in offsets.items()}
+                consumer.assign(list(positions))
+                for partition, offset in positions.items():
+                    consumer.seek(partition, offset)
+                deadline = monotonic() + TIMESTAMP_TIMEOUT_MS / 1000
+                while len(result) < len(offsets) and monotonic() < deadline:
+                    for partition, records in consumer.poll(timeout_ms=100).items():
+                        timestamp = datetime.fromtimestamp(records[0].timestamp / 1000, UTC)
+                        result.setdefault((partition.topic, partition.partition), timestamp)
+                        consumer.pause(partition)
             finally:
-                reader.close()
-            return found
+                consumer.close()
+            return result
 
-        return self._reaching(look, "READ on the topics of the pipelines") if places else {}
+        return self._reaching(fetch, "READ on the topics of the pipelines") if offsets else {}
 
-    def _listed(self, places: list[TopicPartition], which: OffsetSpec) -> dict[str, dict[int, int]]:
-        ends = self._open().list_partition_offsets(
-            dict.fromkeys(places, which), isolation_level=IsolationLevel.READ_COMMITTED, timeout_ms=TIMEOUT_MS
+    def _list_offsets(self, partitions: list[TopicPartition], which: OffsetSpec) -> dict[str, dict[int, int]]:
+        ends = self._open().list_partition_offsets(  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+            dict.fromkeys(partitions, which), isolation_level=IsolationLevel.READ_COMMITTED, timeout_ms=TIMEOUT_MS
         )
-        found: dict[str, dict[int, int]] = {}
-        for place, end in ends.items():
-            found.setdefault(place.topic, {})[place.partition] = end.offset
-        return found
+        result: dict[str, dict[int, int]] = {}
+        for partition, end in ends.items():
+            result.setdefault(partition.topic, {})[partition.partition] = end.offset
+        return result
 
     def _retention(self, topics: Collection[str]) -> dict[str, tuple[int | None, int | None]]:
-        """{topic: (retention.ms, retention.bytes)}, of those whose settings are shown."""
+        """Return retention.ms and retention.bytes for each topic whose configuration is readable."""
         admin, names = self._open(), ("retention.ms", "retention.bytes")
-        asked = [ConfigResource(ConfigResourceType.TOPIC, topic, dict.fromkeys(names)) for topic in topics]
-        # The client's own call gives a topic whose settings are refused as one without settings.
-        said = admin._manager.run(admin._manager.send, admin._describe_configs_request(asked)).results
-        found: dict[str, tuple[int | None, int | None]] = {}
-        for one in said:
-            if not one.error_code:
-                values = {config.name: int(config.value) for config in one.configs if config.value is not None}
+        resources = [ConfigResource(ConfigResourceType.TOPIC, topic, dict.fromkeys(names)) for topic in topics]  # pyright: ignore[reportArgumentType]: outdated stubs
+        # The client's public method hides authorization errors by returning an empty configuration.
+        responses = admin._manager.run(admin._manager.send, admin._describe_configs_request(resources)).results  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+        result: dict[str, tuple[int | None, int | None]] = {}
+        for response in responses:
+            if not response.error_code:
+                values = {config.name: int(config.value) for config in response.configs if config.value is not None}
                 ms, size = (values.get(name, -1) for name in names)
-                found[one.resource_name] = (ms if ms >= 0 else None, size if size >= 0 else None)
-        return found
+                result[response.resource_name] = (ms if ms >= 0 else None, size if size >= 0 else None)
+        return result
 
     def _sizes(self, topics: Collection[str]) -> dict[str, dict[int, int]]:
-        """{topic: {partition: bytes of its log}}; empty where the brokers do not tell this user."""
+        """Return log sizes in bytes by topic and partition, or nothing if the brokers do not report them."""
         try:
-            said = self._open().describe_log_dirs(list(topics))
+            responses = self._open().describe_log_dirs(list(topics))  # pyright: ignore[reportCallIssue]: outdated stubs
         except client_errors.KafkaError:
             return {}
-        found: dict[str, dict[int, int]] = {}
-        for directory in (directory for broker in said for directory in broker["log_dirs"]):
+        result: dict[str, dict[int, int]] = {}
+        for directory in (directory for broker in responses for directory in broker["log_dirs"]):
             for topic in directory["topics"]:
-                of = found.setdefault(topic["name"], {})
+                sizes = result.setdefault(topic["name"], {})
                 for part in topic["partitions"]:
-                    at = part["partition_index"]
-                    # Replicas are as large as their leader, or about to be.
-                    of[at] = max(of.get(at, 0), part["partition_size"])
-        return found
+                    index = part["partition_index"]
+                    # Take the largest replica, because followers may lag.
+                    sizes[index] = max(sizes.get(index, 0), part["partition_size"])
+        return result

@@ -1,12 +1,8 @@
-"""One blocking connection to one broker, and the three things that are asked over it.
+"""A blocking connection to one broker, for Metadata, ListOffsets and Fetch requests.
 
-The only module of the package that touches kafka-python: its protocol and login classes are partly private, and its
-version is pinned. What it returns are plain values.
+This module isolates the fetch path from kafka-python's protocol and SASL classes, which are partly private. It returns
+only plain values.
 """
-
-# kafka-python is typed in part only; what leaves this module is typed.
-# pyright: reportMissingTypeStubs=false, reportAttributeAccessIssue=false
-# pyright: reportUnknownVariableType=false, reportUnknownMemberType=false, reportPrivateUsage=false
 
 from __future__ import annotations
 
@@ -26,8 +22,8 @@ from kafka.net.sasl import get_sasl_mechanism
 from kafka.net.transport import KafkaSSLTransport
 from kafka.protocol.consumer import FetchRequest, FetchResponse, ListOffsetsRequest, ListOffsetsResponse
 from kafka.protocol.metadata import (
-    ApiVersionsRequest,
-    ApiVersionsResponse,
+    ApiVersionsRequest,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+    ApiVersionsResponse,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
     MetadataRequest,
     MetadataResponse,
 )
@@ -42,13 +38,13 @@ from ratchet.errors import SettingsError
 from ratchet.source.token_provider import user_of
 
 CONNECT_SECONDS = 5
-"""How long one attempt at a connection may take."""
+"""The timeout of a connection attempt."""
 ANSWER_SECONDS = 10
-"""How long a broker may send nothing while an answer is due."""
+"""How long a broker may stay silent while a response is pending."""
 WAIT_MS = 500
-"""How long a broker may wait for a record to come, when there is none."""
-LARGEST_ANSWER = 2**30
-"""Bytes; what claims to be longer is no answer of Kafka's."""
+"""How long a broker may delay an empty fetch response to wait for records."""
+MAX_RESPONSE_BYTES = 2**30
+"""A larger declared size means that the data is not a Kafka response."""
 
 _SEND_BYTES = 64 << 10
 """The socket's timeout covers a whole call, so a large request is sent in pieces of this size."""
@@ -58,15 +54,15 @@ _READ_COMMITTED = 1
 _NO_TOPIC_ID = UUID(int=0)
 
 OK, OUT_OF_RANGE, CORRUPT, UNKNOWN_TOPIC, INVALID_TOPIC, NOT_ALLOWED = 0, 1, 2, 3, 17, 29
-"""Kafka's error codes that are treated one by one; the others may pass by themselves."""
+"""The Kafka error codes with specific handling. All others are treated as transient."""
 
 
 class Lost(Exception):
-    """The connection cannot be used any more, or could not be made; another one may do better."""
+    """The connection failed or could not be opened. A new one may succeed."""
 
 
 class Address(NamedTuple):
-    """Where a broker listens."""
+    """A broker's host and port."""
 
     host: str
     port: int
@@ -77,7 +73,7 @@ class Address(NamedTuple):
 
 @dataclass(frozen=True)
 class TopicLayout:
-    """What a broker knows of a topic: an error code, its id if brokers have such, {partition: leader's node}."""
+    """A topic's metadata: an error code, its id if the brokers support ids, and each partition's leader."""
 
     error: int
     topic_id: UUID | None
@@ -86,7 +82,7 @@ class TopicLayout:
 
 @dataclass(frozen=True)
 class Layout:
-    """What a broker knows of the cluster."""
+    """The brokers and topics in a metadata response."""
 
     brokers: dict[int, Address]
     topics: dict[str, TopicLayout]
@@ -94,7 +90,7 @@ class Layout:
 
 @dataclass(frozen=True)
 class Wanted:
-    """A piece of a partition's log that is asked for."""
+    """One partition of a fetch request."""
 
     topic: str
     topic_id: UUID | None
@@ -105,7 +101,7 @@ class Wanted:
 
 @dataclass(frozen=True)
 class Fetched:
-    """A broker's answer for one partition; `records` are whole batches, the last of which may be cut off."""
+    """One partition of a fetch response. `records` holds record batches, of which the last may be truncated."""
 
     topic: str
     partition: int
@@ -118,22 +114,22 @@ class Fetched:
 
 @dataclass(frozen=True)
 class Answer:
-    """To one fetch. The broker wants to be left alone for `throttled` seconds; then it may have left partitions out."""
+    """A fetch response. If the client is `throttled` for some seconds, partitions may be omitted."""
 
     throttled: float
     partitions: list[Fetched]
 
 
 def error_name(code: int) -> str:
-    """How Kafka calls an error code."""
+    """Return the name and number of a Kafka error code."""
     return f"{for_code(code).__name__} ({code})"
 
 
 class Connection:
-    """Connected and logged in; one request at a time.
+    """An authenticated connection with at most one request in flight.
 
-    `settings` are keyword arguments of kafka-python's clients. Raises SettingsError when the broker is not trusted or
-    refuses the login, and Lost for everything that may pass.
+    `settings` are keyword arguments of kafka-python's clients. Raises SettingsError if the broker is not trusted or
+    authentication fails, and ConnectionLost for transient failures.
     """
 
     _HIGHEST: ClassVar = {FetchRequest: 13, MetadataRequest: 12, ListOffsetsRequest: 7, SaslHandshakeRequest: 1}
@@ -155,56 +151,56 @@ class Connection:
             raise
 
     def fileno(self) -> int:
-        """For select; what it tells of is the whole answer, as nothing of one is read ahead."""
+        """Return the descriptor for `select`, which is reliable because no response data is read ahead."""
         return self._socket.fileno()
 
     def close(self) -> None:
-        """Close it; harmless when it is closed."""
+        """Close the socket if it is open."""
         self._socket.close()
 
-    # What is asked
+    # Kafka APIs
 
     def layout(self, topics: Sequence[str]) -> Layout:
-        """The brokers, and these topics."""
-        asked = [MetadataRequest.MetadataRequestTopic(name=name) for name in topics]
-        found: Any = self._ask(
-            MetadataRequest(topics=asked, allow_auto_topic_creation=False), MetadataRequest, MetadataResponse
+        """Fetch the metadata of the brokers and these topics."""
+        requested = [MetadataRequest.MetadataRequestTopic(name=name) for name in topics]
+        response: Any = self._ask(
+            MetadataRequest(topics=requested, allow_auto_topic_creation=False), MetadataRequest, MetadataResponse
         )
         return Layout(
-            {b.node_id: Address(b.host, b.port) for b in found.brokers},
+            {b.node_id: Address(b.host, b.port) for b in response.brokers},
             {
                 t.name: TopicLayout(
                     t.error_code,
                     t.topic_id if t.topic_id and t.topic_id != _NO_TOPIC_ID else None,
                     {p.partition_index: p.leader_id for p in t.partitions if p.leader_id >= 0},
                 )
-                for t in found.topics
+                for t in response.topics
             },
         )
 
     def log_start(self, topic: str, partition: int) -> int | None:
-        """The first offset that the partition still has; None where the broker gives an error."""
-        asked = ListOffsetsRequest.ListOffsetsTopic.ListOffsetsPartition(
+        """Return the log start offset, or None if the broker reports an error."""
+        requested = ListOffsetsRequest.ListOffsetsTopic.ListOffsetsPartition(
             partition_index=partition, current_leader_epoch=-1, timestamp=_EARLIEST
         )
         request = ListOffsetsRequest(
             replica_id=-1,
             isolation_level=_READ_COMMITTED,
-            topics=[ListOffsetsRequest.ListOffsetsTopic(name=topic, partitions=[asked])],
+            topics=[ListOffsetsRequest.ListOffsetsTopic(name=topic, partitions=[requested])],
         )
-        found: Any = self._ask(request, ListOffsetsRequest, ListOffsetsResponse)
-        (answer,) = found.topics[0].partitions
-        return None if answer.error_code else answer.offset
+        response: Any = self._ask(request, ListOffsetsRequest, ListOffsetsResponse)
+        (result,) = response.topics[0].partitions
+        return None if result.error_code else result.offset
 
     def fetch(self, wanted: Sequence[Wanted], size: int) -> None:
-        """Ask for these pieces, `size` bytes in all; a first batch that is larger comes nonetheless."""
+        """Send a fetch for at most `size` bytes in total. The first batch is returned even if it is larger."""
         version = self._version(FetchRequest)
         by_id = version >= _TOPIC_IDS_SINCE and all(piece.topic_id for piece in wanted)
         if not by_id:
             version = min(version, _TOPIC_IDS_SINCE - 1)
         self._names = {piece.topic_id: piece.topic for piece in wanted if piece.topic_id}
         topics: list[Any] = []
-        # Brokers fill an answer in the order of the request: a topic may be named again, its partitions not sorted.
+        # Brokers fill a response in request order, so keep that order even if it repeats a topic.
         for (topic, topic_id), pieces in groupby(wanted, lambda piece: (piece.topic, piece.topic_id)):
             partitions = [
                 FetchRequest.FetchTopic.FetchPartition(
@@ -234,10 +230,10 @@ class Connection:
         self._send(request, version, FetchResponse)
 
     def fetched(self) -> Answer:
-        """The answer to `fetch`; waits for it."""
-        found: Any = self._receive()
-        if found.error_code:
-            raise Lost(f"{self.address} rejected the request: {error_name(found.error_code)}")
+        """Wait for the response to `fetch`."""
+        response: Any = self._receive()
+        if response.error_code:
+            raise Lost(f"{self.address} rejected the request: {error_name(response.error_code)}")
         partitions = [
             Fetched(
                 self._names[topic.topic_id] if topic.topic_id in self._names and not topic.topic else topic.topic,
@@ -248,21 +244,21 @@ class Connection:
                 tuple((a.producer_id, a.first_offset) for a in part.aborted_transactions or ()),
                 part.records or b"",
             )
-            for topic in found.responses
+            for topic in response.responses
             for part in topic.partitions
         ]
-        return Answer(found.throttle_time_ms / 1000, partitions)
+        return Answer(response.throttle_time_ms / 1000, partitions)
 
-    # How it gets in
+    # Connecting and authenticating
 
     def _connect(self) -> socket.socket:
         secure = str(self._settings.get("security_protocol", "PLAINTEXT")).endswith("SSL")
         try:
-            # Trust is settled as kafka-python does it, for all of its options.
+            # Let kafka-python build the TLS context, so that all of its options apply.
             options = {**KafkaSSLTransport.DEFAULT_CONFIG, **self._settings}
             context: Any = KafkaSSLTransport._build_ssl_context(options) if secure else None
         except OSError as error:
-            raise self._refused(f"cannot load a PEM file: {error}") from error
+            raise self._settings_error(f"cannot load a PEM file: {error}") from error
         try:
             plain = socket.create_connection(self.address, CONNECT_SECONDS)
         except OSError as error:
@@ -277,49 +273,49 @@ class Connection:
             raise Lost(f"{self.address}: the connection closed during the TLS handshake: {error}") from error
         except ssl.SSLError as error:
             plain.close()
-            raise self._refused(str(error)) from error
+            raise self._settings_error(str(error)) from error
         except OSError as error:
             plain.close()
             raise Lost(f"{self.address}: {error}") from error
 
     def _log_in(self) -> None:
-        found: Any = self._exchange(ApiVersionsRequest(), 0, ApiVersionsResponse)
-        self._versions = {api.api_key: (api.min_version, api.max_version) for api in found.api_keys}
+        versions: Any = self._exchange(ApiVersionsRequest(), 0, ApiVersionsResponse)
+        self._versions = {api.api_key: (api.min_version, api.max_version) for api in versions.api_keys}
         mechanism_name = str(self._settings.get("sasl_mechanism") or "")
         if not str(self._settings.get("security_protocol", "")).startswith("SASL_"):
             return
-        answer: Any = self._ask(
+        response: Any = self._ask(
             SaslHandshakeRequest(mechanism=mechanism_name), SaslHandshakeRequest, SaslHandshakeResponse
         )
-        if answer.error_code:
-            offered = ", ".join(answer.mechanisms)
-            raise self._refused(f"the broker supports only these SASL mechanisms: {offered}")
+        if response.error_code:
+            offered = ", ".join(response.mechanisms)
+            raise self._settings_error(f"the broker supports only these SASL mechanisms: {offered}")
         try:
             mechanism: Any = get_sasl_mechanism(mechanism_name)(host=self.address.host, **self._settings)
         except (KeyError, KafkaError) as error:
-            raise self._refused(f"sasl.mechanism {mechanism_name or 'is not set'}: {error}") from error
+            raise self._settings_error(f"sasl.mechanism {mechanism_name or 'is not set'}: {error}") from error
         while not mechanism.is_done():
             request = SaslAuthenticateRequest(mechanism.auth_bytes())
-            answer = self._exchange(request, 0, SaslAuthenticateResponse)
-            if answer.error_code:
-                raise self._refused(answer.error_message or error_name(answer.error_code))
+            response = self._exchange(request, 0, SaslAuthenticateResponse)
+            if response.error_code:
+                raise self._settings_error(response.error_message or error_name(response.error_code))
             try:
-                mechanism.receive(answer.auth_bytes)
+                mechanism.receive(response.auth_bytes)
             except (ValueError, KeyError) as error:
-                raise self._refused(f"invalid authentication response from the broker: {error}") from error
+                raise self._settings_error(f"invalid authentication response from the broker: {error}") from error
         if not mechanism.is_authenticated():
-            raise self._refused("authentication failed")
+            raise self._settings_error("authentication failed")
 
-    def _refused(self, why: str) -> SettingsError:
+    def _settings_error(self, reason: str) -> SettingsError:
         truststore = self._settings.get("ssl_cafile", "not set")
         mechanism, user = self._settings.get("sasl_mechanism"), user_of(self._settings)
         return SettingsError(
-            f"cannot connect to Kafka at {self.address}: {why}. Check security.protocol, ssl.truststore.location "
+            f"cannot connect to Kafka at {self.address}: {reason}. Check security.protocol, ssl.truststore.location "
             f"({truststore}), sasl.mechanism ({mechanism or 'not set'}) and sasl.jaas.config (user "
             f"{user or 'not set'})."
         )
 
-    # Requests and answers
+    # Requests and responses
 
     def _version(self, request: Any) -> int:
         lowest, highest = self._versions.get(request.API_KEY, (0, -1))
@@ -331,14 +327,14 @@ class Connection:
             )
         return version
 
-    def _ask(self, request: Any, kind: Any, answer: Any) -> Any:
-        return self._exchange(request, self._version(kind), answer)
+    def _ask(self, request: Any, kind: Any, response_type: Any) -> Any:
+        return self._exchange(request, self._version(kind), response_type)
 
-    def _exchange(self, request: Any, version: int, answer: Any) -> Any:
-        self._send(request, version, answer)
+    def _exchange(self, request: Any, version: int, response_type: Any) -> Any:
+        self._send(request, version, response_type)
         return self._receive()
 
-    def _send(self, request: Any, version: int, answer: Any) -> None:
+    def _send(self, request: Any, version: int, response_type: Any) -> None:
         if self._pending is not None:
             raise RuntimeError("a response is still pending")
         self._correlation += 1
@@ -350,34 +346,34 @@ class Connection:
                 self._socket.sendall(encoded[start : start + _SEND_BYTES])
         except OSError as error:
             raise Lost(f"{self.address}: {error}") from error
-        self._pending = answer, version
+        self._pending = response_type, version
 
     def _receive(self) -> Any:
         if self._pending is None:
             raise RuntimeError("no response is pending")
-        (answer, version), self._pending = self._pending, None
+        (response_type, version), self._pending = self._pending, None
         size = int.from_bytes(self._read(4), "big", signed=True)
-        if not 0 < size <= LARGEST_ANSWER:
+        if not 0 < size <= MAX_RESPONSE_BYTES:
             raise Lost(f"{self.address}: invalid Kafka response size of {size:,} bytes")
         content = self._read(size)
         try:
             head = io.BytesIO(content[:256])
-            header = answer.parse_header(head, version=version)
+            header = response_type.parse_header(head, version=version)
             if header.correlation_id != self._correlation:
                 raise Lost(f"{self.address}: the response belongs to another request")
-            return answer.decode(content[head.tell() :], version=version)
+            return response_type.decode(content[head.tell() :], version=version)
         except (ValueError, IndexError, struct.error) as error:
             raise Lost(f"{self.address}: cannot decode the response: {error}") from error
 
     def _read(self, size: int) -> memoryview:
         buffer = memoryview(cast(Any, np.empty(size, np.uint8)))
-        at = 0
-        while at < size:
+        position = 0
+        while position < size:
             try:
-                got = self._socket.recv_into(buffer[at:])
+                received = self._socket.recv_into(buffer[position:])
             except OSError as error:
                 raise Lost(f"{self.address}: {error or type(error).__name__}") from error
-            if not got:
+            if not received:
                 raise Lost(f"{self.address}: the broker closed the connection")
-            at += got
+            position += received
         return buffer

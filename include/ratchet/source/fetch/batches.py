@@ -1,4 +1,4 @@
-"""Record batches as they lie in a fetched piece of a log: where each begins, its header, and its checksum."""
+"""Locates the record batches in a fetch response, parses their headers and verifies their checksums."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ HEADER = _HEADER.itemsize
 _BEFORE_LENGTH = 12
 """Bytes that a batch's length does not count."""
 _CHECKED_FROM = 21
-"""The checksum covers a batch from its attributes on; not its base offset, its length, its leader epoch."""
+"""The checksum starts at the attributes, so it excludes the base offset, length and leader epoch."""
 FORMAT = 2
 
 CODEC, APPENDED, TRANSACTIONAL, CONTROL = 0x07, 0x08, 0x10, 0x20
@@ -44,21 +44,23 @@ CODEC, APPENDED, TRANSACTIONAL, CONTROL = 0x07, 0x08, 0x10, 0x20
 
 @dataclass(frozen=True)
 class Place:
-    """A partition, for messages."""
+    """A topic and partition, for error messages."""
 
     topic: str
     partition: int
 
-    def broken(self, offset: int, why: str) -> BrokenBatch:
-        """The error that names where it is."""
-        return BrokenBatch(f"{self.topic}-{self.partition}: the record batch at offset {offset} is unreadable: {why}")
+    def broken(self, offset: int, reason: str) -> BrokenBatch:
+        """Return the error for an unreadable batch at this offset."""
+        return BrokenBatch(
+            f"{self.topic}-{self.partition}: the record batch at offset {offset} is unreadable: {reason}"
+        )
 
 
 @dataclass(frozen=True)
 class Frames:
-    """Complete batches, in order; arrays have one element a batch.
+    """Complete record batches, in order. Each array has one element per batch.
 
-    `ends` are the offsets after each batch's last one, counting those that compaction or a marker took.
+    `ends` are exclusive end offsets, which count markers and records removed by compaction.
     """
 
     place: Place
@@ -74,12 +76,12 @@ class Frames:
 
     @property
     def position(self) -> int:
-        """The offset at which to go on reading."""
+        """The next offset to fetch."""
         return int(self.ends[-1])
 
     @property
     def leader_epoch(self) -> int:
-        """Of the leader that wrote the last batch; -1 where it did not say."""
+        """The leader epoch of the last batch, or -1 if it is unknown."""
         return int(self.headers["leader_epoch"][-1])
 
     @property
@@ -89,65 +91,67 @@ class Frames:
 
     @property
     def payloads(self) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int64]]:
-        """Where each batch's records start and end within `records`."""
+        """The start and end of each batch's records within `records`."""
         return self.starts + HEADER, self.starts + _BEFORE_LENGTH + self.headers["length"]
 
     def upto(self, until: int) -> Frames:
-        """Without the batches that begin at `until` or later."""
-        wanted = int(np.searchsorted(self.bases, until))
-        if wanted == len(self):
+        """Return the batches that start before offset `until`."""
+        count = int(np.searchsorted(self.bases, until))
+        if count == len(self):
             return self
-        cut = slice(0, wanted)
+        prefix = slice(0, count)
         return Frames(
             self.place,
             self.records,
-            self.starts[cut],
-            self.headers[cut],
-            self.bases[cut],
-            self.ends[cut],
-            self.attributes[cut],
+            self.starts[prefix],
+            self.headers[prefix],
+            self.bases[prefix],
+            self.ends[prefix],
+            self.attributes[prefix],
         )
 
     def check(self) -> None:
-        """Raise BrokenBatch where a checksum is not that of the bytes."""
+        """Raise BrokenBatch if a checksum does not match."""
         view = memoryview(self.records)
-        whole = self.payloads[1].tolist()
-        checked = (self.starts + _CHECKED_FROM).tolist()
-        for batch, (start, end, crc) in enumerate(zip(checked, whole, self.headers["crc"].tolist(), strict=True)):
+        ends = self.payloads[1].tolist()
+        starts = (self.starts + _CHECKED_FROM).tolist()
+        for batch, (start, end, crc) in enumerate(zip(starts, ends, self.headers["crc"].tolist(), strict=True)):
             if crc32c.crc32c(view[start:end]) != crc:
                 raise self.place.broken(int(self.bases[batch]), "its checksum does not match")
 
 
 def frames_of(place: Place, records: bytes, position: int) -> Frames:
-    """The complete batches in what was fetched from `position`; a batch that is cut off at the end is left out.
+    """Parse the data fetched from `position`, ignoring a truncated last batch. Raises BrokenBatch.
 
-    What no checksum covers is held against the order of the log: a batch that begins before the previous one ended, or
-    ends before `position`, has a broken base offset. Raises BrokenBatch.
+    No checksum covers base offsets, so they are checked against the log order: a batch must not overlap the previous
+    one or end before `position`.
     """
     starts: list[int] = []
-    heads: list[bytes] = []
-    at, size = 0, len(records)
-    while size - at >= HEADER:
-        (length,) = _length_at(records, at + 8)
-        if records[at + 16] != FORMAT:
-            raise place.broken(position if not starts else _base(records, at), _of_format(records[at + 16]))
+    raw_headers: list[bytes] = []
+    index, size = 0, len(records)
+    while size - index >= HEADER:
+        (length,) = _length_at(records, index + 8)
+        if records[index + 16] != FORMAT:
+            raise place.broken(
+                position if not starts else _base(records, index), _unsupported_format(records[index + 16])
+            )
         if length < HEADER - _BEFORE_LENGTH:
-            raise place.broken(_base(records, at), f"its length is {length}")
-        if length > size - at - _BEFORE_LENGTH:
+            raise place.broken(_base(records, index), f"its length is {length}")
+        if length > size - index - _BEFORE_LENGTH:
             break
-        starts.append(at)
-        heads.append(records[at : at + HEADER])
-        at += _BEFORE_LENGTH + length
+        starts.append(index)
+        raw_headers.append(records[index : index + HEADER])
+        index += _BEFORE_LENGTH + length
     if size and not starts:
-        # Brokers cut the end of what they send, but never its first batch.
+        # Brokers may truncate a response, but never its first batch.
         raise place.broken(position, "it is longer than the data that the broker sent")
-    headers = np.frombuffer(b"".join(heads), _HEADER)
+    headers = np.frombuffer(b"".join(raw_headers), _HEADER)
     bases = headers["base"].astype(np.int64)
     deltas = headers["last_delta"].astype(np.int64)
-    # A base near the end of the range of numbers is broken too, and must not wrap around.
+    # A base offset near the int64 limit is also corrupt, and must not overflow.
     ends = np.where((bases < 0) | (bases > 2**62), np.int64(-1), bases + deltas + 1)
-    before = np.concatenate((np.array([np.iinfo(np.int64).min]), ends[:-1]))
-    wrong = (deltas < 0) | (headers["count"] < 0) | (bases < before) | (ends <= position)
+    previous_ends = np.concatenate((np.array([np.iinfo(np.int64).min]), ends[:-1]))
+    wrong = (deltas < 0) | (headers["count"] < 0) | (bases < previous_ends) | (ends <= position)
     if wrong.any():
         batch = int(np.argmax(wrong))
         raise place.broken(int(bases[batch]), f"its offsets are out of order, or precede offset {position}")
@@ -156,14 +160,14 @@ def frames_of(place: Place, records: bytes, position: int) -> Frames:
     )
 
 
-def _base(records: bytes, at: int) -> int:
-    return int.from_bytes(records[at : at + 8], "big", signed=True)
+def _base(records: bytes, index: int) -> int:
+    return int.from_bytes(records[index : index + 8], "big", signed=True)
 
 
-def _of_format(found: int) -> str:
-    if found in (0, 1):
+def _unsupported_format(version: int) -> str:
+    if version in (0, 1):
         return (
-            f'it has message format {found}, from a broker older than Kafka 0.11. Use Topic(…, reader="spark") to '
+            f'it has message format {version}, from a broker older than Kafka 0.11. Use Topic(…, reader="spark") to '
             "read it"
         )
-    return f"unknown message format {found}"
+    return f"unknown message format {version}"

@@ -1,4 +1,4 @@
-"""Decompression into a buffer that is used again: gzip, snappy (raw and framed), lz4 and zstd."""
+"""Decompresses gzip, snappy (raw and framed), lz4 and zstd into a reusable buffer."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import numpy.typing as npt
 Octets = npt.NDArray[np.uint8]
 
 LARGEST = 2**30
-"""What one batch may decompress to, in bytes: Arrow's offsets and this process's memory end soon after."""
-_USUAL = 16 * 2**20
-"""The buffer's first size; pages that are never written to take no memory."""
+"""The maximum decompressed size of a batch, which stays within Arrow's 32-bit offsets and the process's memory."""
+_INITIAL_BYTES = 16 * 2**20
+"""The initial buffer size. Untouched pages use no memory."""
 _FRAMED = b"\x82SNAPPY\x00"
 _FRAME_HEADER = 16
-"""Bytes of Java's frame around snappy: its magic, a version and the oldest compatible one."""
+"""The size of snappy-java's stream header: a magic number, a version and the oldest compatible version."""
 _SNAPPY_RATIO = 22
-"""At best, three bytes of snappy stand for 64."""
+"""The maximum compression ratio: three bytes of snappy expand to at most 64."""
 _FULL = "failed to write whole buffer"
 
 GZIP, SNAPPY, LZ4, ZSTD = 1, 2, 3, 4
@@ -33,7 +33,7 @@ _snappy: Any = cramjam.snappy  # pyright: ignore
 
 
 class Undecodable(ValueError):
-    """The bytes are not what the codec writes, or too many; the reason, without a place."""
+    """The compressed data is invalid or too large. The caller adds the location to the message."""
 
 
 class TooLarge(Undecodable):
@@ -44,28 +44,28 @@ class TooLarge(Undecodable):
 
 
 class Scratch:
-    """The decompressed bytes of some batches, one after the other, each of at most `limit` bytes."""
+    """A buffer of consecutive decompressed batches, each of at most `limit` bytes."""
 
-    def __init__(self, size: int = _USUAL, limit: int | None = None):
+    def __init__(self, size: int = _INITIAL_BYTES, limit: int | None = None):
         self._limit = limit
         self._buffer: Octets = np.empty(size, np.uint8)
         self.used = 0
 
     @property
     def content(self) -> Octets:
-        """What is there, for reading; not valid after the next call of another method."""
+        """A read-only view of the content, valid until the next `add` or `clear`."""
         view = self._buffer[: self.used]
         view.flags.writeable = False
         return view
 
     def clear(self) -> None:
-        """Forget the content, and the room that only a very large batch needed."""
+        """Discard the content, and shrink the buffer if a very large batch has grown it."""
         self.used = 0
-        if len(self._buffer) > 4 * _USUAL:
-            self._buffer = np.empty(_USUAL, np.uint8)
+        if len(self._buffer) > 4 * _INITIAL_BYTES:
+            self._buffer = np.empty(_INITIAL_BYTES, np.uint8)
 
     def add(self, codec: int, source: memoryview) -> tuple[int, int]:
-        """Decompress `source` behind what is there; (start, end). Raises Undecodable."""
+        """Append the decompressed `source` and return its start and end. Raises Undecodable."""
         start = self.used
         try:
             if codec == SNAPPY:
@@ -80,16 +80,16 @@ class Scratch:
         return start, end
 
     def _add_stream(self, decompress: Callable[[memoryview, Octets], int], source: memoryview) -> int:
-        """The end of what a codec whose result has no stated size wrote."""
+        """Decompress a stream of unknown size, and return its end in the buffer."""
         limit = self._limit or LARGEST
         while True:
-            room = min(limit, len(self._buffer) - self.used)
+            capacity = min(limit, len(self._buffer) - self.used)
             try:
-                return self.used + int(decompress(source, self._buffer[self.used : self.used + room]))
+                return self.used + int(decompress(source, self._buffer[self.used : self.used + capacity]))
             except cramjam.DecompressionError as error:
-                # Which error means that the room was too small is not documented; a larger one settles it.
-                if room < limit:
-                    self._grow(min(limit, 8 * room + _USUAL))
+                # The error for a full buffer is undocumented, so retry any error with a larger one.
+                if capacity < limit:
+                    self._grow(min(limit, 8 * capacity + _INITIAL_BYTES))
                 elif _FULL in str(error):
                     raise TooLarge(limit) from error
                 else:
@@ -111,7 +111,7 @@ class Scratch:
         return end
 
     def _grow(self, free: int) -> None:
-        """Make room for so many bytes behind what is used."""
+        """Reallocate the buffer with `free` bytes after the content."""
         larger: Octets = np.empty(self.used + free, np.uint8)
         larger[: self.used] = self._buffer[: self.used]
         self._buffer = larger
@@ -121,15 +121,15 @@ def _snappy_blocks(source: memoryview) -> Iterator[memoryview]:
     if bytes(source[: len(_FRAMED)]) != _FRAMED:
         yield source
         return
-    at = _FRAME_HEADER
-    while at < len(source):
-        if bytes(source[at : at + len(_FRAMED)]) == _FRAMED:
+    position = _FRAME_HEADER
+    while position < len(source):
+        if bytes(source[position : position + len(_FRAMED)]) == _FRAMED:
             # Java starts a new stream wherever its writer was flushed and wrapped again.
-            at += _FRAME_HEADER
+            position += _FRAME_HEADER
             continue
-        length = int.from_bytes(source[at : at + 4], "big", signed=True)
-        at += 4
-        if not 0 < length <= len(source) - at:
+        length = int.from_bytes(source[position : position + 4], "big", signed=True)
+        position += 4
+        if not 0 < length <= len(source) - position:
             raise Undecodable("invalid snappy block length")
-        yield source[at : at + length]
-        at += length
+        yield source[position : position + length]
+        position += length

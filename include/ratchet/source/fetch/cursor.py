@@ -1,4 +1,4 @@
-"""How far one partition was asked for, and how much to ask for next."""
+"""Tracks the fetch position of a partition and sizes its next fetch."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch.batches import Frames, Place
 from ratchet.source.port import Partition
 
-_LEAST_FETCH = 64 * 2**10
-_GUESSED_RECORD = 256
-"""Bytes of a record, before any was seen: a small range must not make the broker send megabytes."""
+_MIN_FETCH_BYTES = 64 * 2**10
+_ASSUMED_RECORD_BYTES = 256
+"""The record size assumed for the first fetch, so that a small range does not fetch megabytes."""
 
 
 @dataclass
@@ -29,16 +29,16 @@ class EmptyFetches:
 
 @dataclass
 class Cursor:
-    """How far one partition was asked for; `ranges` are those still to complete, in order."""
+    """The fetch state of one partition. `ranges` are its incomplete ranges, in order."""
 
     place: Place
     ranges: deque[OffsetRange]
     position: int
     size: int
     leader: int | None = None
-    asked: bool = False
+    in_flight: bool = False
     stalled: float | None = None
-    """Since when it does not move."""
+    """The time at which the cursor stopped making progress."""
     empty: EmptyFetches | None = None
     recoveries: int = 0
     """How often an empty response has ended a stall at this position."""
@@ -47,8 +47,8 @@ class Cursor:
     def partition(self) -> Partition:
         return self.place.topic, self.place.partition
 
-    def move(self, frames: Frames, most: int) -> OffsetRange:
-        """Go on behind these batches; the range that they belong to."""
+    def move(self, frames: Frames, max_bytes: int) -> OffsetRange:
+        """Advance past these batches, and return the range that they belong to."""
         range_ = self.ranges[0]
         covered = frames.position - max(self.position, int(frames.bases[0]))
         self.stalled = self.empty = None
@@ -59,15 +59,15 @@ class Cursor:
             if self.ranges:
                 self.position = self.ranges[0].from_offset
         if self.ranges:
-            # What is left of the range by the size of what was seen, and a little more for batches of other sizes.
-            left = (self.ranges[0].until_offset - self.position) * len(frames.records) // max(1, covered)
-            self.size = min(most, left + left // 8 + _LEAST_FETCH)
+            # Estimate the remaining bytes from this response, with a margin for batches of other sizes.
+            remaining = (self.ranges[0].until_offset - self.position) * len(frames.records) // max(1, covered)
+            self.size = min(max_bytes, remaining + remaining // 8 + _MIN_FETCH_BYTES)
         return range_
 
     def is_empty(self, log_start: int, last_stable: int) -> bool:
-        """Whether an answer without records can mean that a compacted log has nothing of the rest of the range.
+        """Return whether an empty response can mean that compaction removed the rest of the range.
 
-        The broker looks at the last stable offset before it looks for records, so all that is below it was there.
+        The broker reads the last stable offset before the records, so everything below it had been written.
         """
         return log_start <= self.position and self.ranges[0].until_offset <= last_stable
 
@@ -82,7 +82,7 @@ class Cursor:
         return until
 
     def lost(self, start: int) -> RecordsLost:
-        """The error that what lies between the position and the `start` of the log was deleted."""
+        """Return the error for records deleted between the position and the log start offset."""
         range_ = self.ranges[0]
         last = min(start, range_.until_offset) - 1
         return RecordsLost(
@@ -92,18 +92,18 @@ class Cursor:
 
 
 def cursors_of(ranges: Sequence[OffsetRange], fetch_bytes: int) -> list[Cursor]:
-    """One for each partition; those of empty ranges have nothing to do."""
+    """Return one cursor per partition. A cursor with only empty ranges is already complete."""
     by_partition: dict[Partition, list[OffsetRange]] = {}
     for range_ in ranges:
         by_partition.setdefault(range_.place, []).append(range_)
     cursors: list[Cursor] = []
-    for (topic, partition), of in by_partition.items():
-        of.sort(key=lambda range_: range_.from_offset)
-        for before, after in zip(of, of[1:], strict=False):
+    for (topic, partition), partition_ranges in by_partition.items():
+        partition_ranges.sort(key=lambda range_: range_.from_offset)
+        for before, after in zip(partition_ranges, partition_ranges[1:], strict=False):
             if after.from_offset < before.until_offset:
                 raise ValueError(f"ranges overlap: {before} and {after}")
-        filled = deque(range_ for range_ in of if len(range_))
-        first = filled[0] if filled else of[-1]
-        guessed = min(fetch_bytes, max(_LEAST_FETCH, _GUESSED_RECORD * len(first)))
-        cursors.append(Cursor(Place(topic, partition), filled, first.from_offset, guessed))
+        nonempty = deque(range_ for range_ in partition_ranges if len(range_))
+        first = nonempty[0] if nonempty else partition_ranges[-1]
+        size = min(fetch_bytes, max(_MIN_FETCH_BYTES, _ASSUMED_RECORD_BYTES * len(first)))
+        cursors.append(Cursor(Place(topic, partition), nonempty, first.from_offset, size))
     return cursors

@@ -46,18 +46,18 @@ from ratchet.source.wire import (
 from ratchet.spec.limits import DEFAULT_BATCH_BYTES
 
 TAKEOVER_SECONDS = 20
-"""How long a partition may stand still: Kafka misses a silent broker after 9 seconds, then another one takes over."""
+"""How long a partition may stall. Kafka detects an unresponsive broker after 9 seconds and then elects a leader."""
 BOOTSTRAP_SECONDS = 10
-"""How long to look for a first broker that answers."""
+"""How long to retry the bootstrap servers."""
 UNKNOWN_SECONDS = 2
-"""How long to ask for a topic that nobody knows: a broker may be behind with what was just made."""
+"""How long to retry an unknown topic, because a broker's metadata may not include a new one yet."""
 PAUSE_SECONDS = 0.2
-"""Between two looks for a leader."""
+"""The delay between metadata requests."""
 EMPTY_SECONDS, EMPTY_FETCHES = 20, 5
 """How long and how often a compacted partition must return nothing before the rest of its log counts as removed."""
 
 FETCH_BYTES = 8 * 2**20
-"""The most bytes of one partition in an answer, and half of those of the answer, unless one batch is larger."""
+"""The fetch size per partition. A response may hold twice as much, or a single larger batch."""
 
 
 class Decoder(Protocol):
@@ -69,10 +69,9 @@ class Decoder(Protocol):
 
 
 class ColumnarSource:
-    """Reads ranges of Kafka partitions by `properties`, Java-style client properties; fulfils `port.Source`.
+    """Implements `port.Source` with Java-style client `properties`. Raises SettingsError for unsupported ones.
 
-    `origins` says what each topic's name stands for. Raises SettingsError for properties that cannot be honoured.
-    `batch_bytes` is the limit of that name, or None for committed work.
+    `origins` identifies each topic. `batch_bytes` is the limit of that name, or None for committed work.
     """
 
     def __init__(
@@ -84,34 +83,34 @@ class ColumnarSource:
         batch_bytes: int | None = DEFAULT_BATCH_BYTES,
     ):
         self._settings: dict[str, Any] = client_settings(dict(properties))
-        unfit = unfit_for_columnar(properties)
-        if unfit is not None:
-            raise SettingsError(f"the columnar source does not support this connection: {unfit}")
+        reason = unfit_for_columnar(properties)
+        if reason is not None:
+            raise SettingsError(f"the columnar source does not support this connection: {reason}")
         self._origins = dict(origins or {})
         self._fetch_bytes, self._batch_bytes = fetch_bytes, batch_bytes
 
     def read(self, ranges: Sequence[OffsetRange], decoder: Decoder | None = None) -> ColumnarReading:
-        """Begin to read; see `port.Source`. Nothing is asked of Kafka before the first batch is.
+        """Return a lazy iterator over the ranges, as described in `port.Source`.
 
-        `decoder` replaces the one that yields the records.
+        `decoder` replaces the default one, which yields the records.
         """
         return ColumnarReading(self._settings, self._origins, self._fetch_bytes, ranges, self._batch_bytes, decoder)
 
 
 @dataclass
 class Leader:
-    """A broker that is read from, and the cursors that its next answer is for, in the order of the request."""
+    """A broker connection and the cursors of its pending fetch, in request order."""
 
     connection: Connection
     cursors: list[Cursor] = field(default_factory=list[Cursor])
-    asked_at: float = 0.0
-    """When its next answer could be expected: while a quota is used up, the broker does not listen."""
-    quiet_until: float = 0.0
+    requested_at: float = 0.0
+    """The start of the response timeout. It is after any throttling, during which the broker ignores requests."""
+    throttled_until: float = 0.0
 
 
 @dataclass(frozen=True)
-class Piece:
-    """What was fetched of a range and is yet to be decoded."""
+class FetchedRange:
+    """Fetched batches of one range that are not decoded yet."""
 
     range: OffsetRange
     frames: Frames
@@ -119,7 +118,7 @@ class Piece:
 
 
 class ColumnarReading:
-    """One pass over some ranges; see `port.Reading`. Also a context manager that closes it."""
+    """Implements `port.Reading`, and closes it when used as a context manager."""
 
     def __init__(
         self,
@@ -139,11 +138,11 @@ class ColumnarReading:
         self._topic_ids: dict[str, Any] = {}
         self._cluster = Cluster(settings)
         self._leaders: dict[int, Leader] = {}
-        self._look_at = 0.0
-        self._away, self._left = 0.0, time.monotonic()
+        self._refresh_at = 0.0
+        self._caller_seconds, self._yielded_at = 0.0, time.monotonic()
         for cursor in self._cursors:
             self.reached[cursor.partition] = cursor.position
-        # An empty range is complete; of the others each has its turn.
+        # Empty ranges are already complete.
         self._cursors = [cursor for cursor in self._cursors if cursor.ranges]
         self._batches = self._read()
 
@@ -157,15 +156,15 @@ class ColumnarReading:
         return self
 
     def __next__(self) -> pa.RecordBatch:
-        # While the caller works nothing is asked, and no broker is late.
-        self._away += time.monotonic() - self._left
+        # Time spent in the caller does not count towards broker timeouts.
+        self._caller_seconds += time.monotonic() - self._yielded_at
         try:
             return next(self._batches)
         finally:
-            self._left = time.monotonic()
+            self._yielded_at = time.monotonic()
 
     def close(self) -> None:
-        """Close every connection; harmless when it has ended."""
+        """Close all open connections."""
         self._batches.close()
         self._disconnect()
 
@@ -185,33 +184,33 @@ class ColumnarReading:
 
             decoder = arrow.Decoder(self._batch_bytes)
         try:
-            while any(cursor.ranges or cursor.asked for cursor in self._cursors):
+            while any(cursor.ranges or cursor.in_flight for cursor in self._cursors):
                 self._find_leaders()
-                for node in {c.leader for c in self._cursors if c.leader is not None and c.ranges and not c.asked}:
-                    self._ask(node)
-                node = self._answered()
+                for node in {c.leader for c in self._cursors if c.leader is not None and c.ranges and not c.in_flight}:
+                    self._send_fetch(node)
+                node = self._wait_for_response()
                 if node is not None:
-                    yield from self._take(node, decoder)
+                    yield from self._receive(node, decoder)
         finally:
             self._disconnect()
 
-    # Whom to ask
+    # Leader discovery
 
     def _find_leaders(self) -> None:
-        """Give each cursor without a leader the one that the brokers know now."""
-        lost = [cursor for cursor in self._cursors if cursor.leader is None and cursor.ranges]
-        if not lost or self._clock() < self._look_at:
+        """Refresh the metadata for the cursors that have no leader."""
+        leaderless = [cursor for cursor in self._cursors if cursor.leader is None and cursor.ranges]
+        if not leaderless or self._clock() < self._refresh_at:
             return
         began = self._clock()
-        self._look_at = began + PAUSE_SECONDS
+        self._refresh_at = began + PAUSE_SECONDS
         first = not self._topic_ids
         try:
-            layout = self._cluster.layout(sorted({cursor.place.topic for cursor in lost}))
+            layout = self._cluster.layout(sorted({cursor.place.topic for cursor in leaderless}))
         except Lost as error:
-            self._look_at = self._clock() + PAUSE_SECONDS
-            for cursor in lost:
+            self._refresh_at = self._clock() + PAUSE_SECONDS
+            for cursor in leaderless:
                 if cursor.stalled is None:
-                    # A look at brokers of which none is there may take long itself.
+                    # Include the failed request, which can be slow when all brokers are down.
                     cursor.stalled = began
                 self._stall(
                     cursor,
@@ -222,42 +221,44 @@ class ColumnarReading:
                     BOOTSTRAP_SECONDS if first else TAKEOVER_SECONDS,
                 )
             return
-        for cursor in lost:
+        for cursor in leaderless:
             topic, partition = cursor.partition
-            found = layout.topics.get(topic) or TopicLayout(UNKNOWN_TOPIC, None, {})
-            if not self._is_known(cursor, found):
+            metadata = layout.topics.get(topic) or TopicLayout(UNKNOWN_TOPIC, None, {})
+            if not self._is_known(cursor, metadata):
                 continue
-            cursor.leader = found.leaders.get(partition)
+            cursor.leader = metadata.leaders.get(partition)
             if cursor.leader is None:
                 self._stall(cursor, BrokerUnreachable(f"{topic}-{partition} at {self._cluster.servers} has no leader"))
 
-    def _is_known(self, cursor: Cursor, found: TopicLayout) -> bool:
-        """Whether the topic is there, and the one that is meant."""
+    def _is_known(self, cursor: Cursor, metadata: TopicLayout) -> bool:
+        """Return whether the topic is available. Raises TopicChanged if it has an unexpected id."""
         topic, servers = cursor.place.topic, self._cluster.servers
-        if found.error == NOT_ALLOWED:
-            raise _not_allowed(topic, servers)
-        if found.error in (UNKNOWN_TOPIC, INVALID_TOPIC):
-            why = UnknownTopic(f"topic {topic!r} not found at {servers}. Create it, or correct the topic in the spec.")
-            self._stall(cursor, why, TAKEOVER_SECONDS if topic in self._topic_ids else UNKNOWN_SECONDS)
-            return False
-        if found.error != OK and not found.leaders:
-            self._stall(cursor, BrokerUnreachable(f"topic {topic!r} at {servers}: {error_name(found.error)}"))
-            return False
-        wanted = self._origins.get(topic, Origin()).topic_id
-        wanted = wanted if wanted is not None else self._topic_ids.get(topic)
-        if found.topic_id is not None and wanted is not None and str(found.topic_id) != str(wanted):
-            raise TopicChanged(
-                f"topic {topic!r} at {servers} was deleted and recreated (its id is {found.topic_id}, not {wanted}), "
-                "so its offsets no longer match the ledger"
+        if metadata.error == NOT_ALLOWED:
+            raise _not_authorized(topic, servers)
+        if metadata.error in (UNKNOWN_TOPIC, INVALID_TOPIC):
+            failure = UnknownTopic(
+                f"topic {topic!r} not found at {servers}. Create it, or correct the topic in the spec."
             )
-        self._topic_ids[topic] = found.topic_id
+            self._stall(cursor, failure, TAKEOVER_SECONDS if topic in self._topic_ids else UNKNOWN_SECONDS)
+            return False
+        if metadata.error != OK and not metadata.leaders:
+            self._stall(cursor, BrokerUnreachable(f"topic {topic!r} at {servers}: {error_name(metadata.error)}"))
+            return False
+        expected_id = self._origins.get(topic, Origin()).topic_id
+        expected_id = expected_id if expected_id is not None else self._topic_ids.get(topic)
+        if metadata.topic_id is not None and expected_id is not None and str(metadata.topic_id) != str(expected_id):
+            raise TopicChanged(
+                f"topic {topic!r} at {servers} was deleted and recreated (its id is {metadata.topic_id}, not "
+                f"{expected_id}), so its offsets no longer match the ledger"
+            )
+        self._topic_ids[topic] = metadata.topic_id
         return True
 
-    # Asking and waiting
+    # Requests
 
-    def _ask(self, node: int) -> None:
-        """Ask a broker for the next piece of each of its cursors; the one that has waited longest is first."""
-        cursors = [c for c in self._cursors if c.leader == node and c.ranges and not c.asked]
+    def _send_fetch(self, node: int) -> None:
+        """Send a broker one fetch for its cursors, starting with the one that has waited longest."""
+        cursors = [c for c in self._cursors if c.leader == node and c.ranges and not c.in_flight]
         if not cursors:
             return
         if cursors[0].empty is not None:
@@ -268,7 +269,7 @@ class ColumnarReading:
                 self._leaders[node] = Leader(self._cluster.connect(node))
             leader = self._leaders[node]
             if leader.cursors:
-                # Another answer is due first, which the cursors that have come since then wait for.
+                # A fetch is in flight, so newly assigned cursors wait for its response.
                 return
             leader.connection.fetch(
                 [
@@ -278,61 +279,61 @@ class ColumnarReading:
                 2 * self._fetch_bytes,
             )
         except Lost as error:
-            self._lose(node, cursors, error)
+            self._drop_connection(node, cursors, error)
             return
-        leader.cursors, leader.asked_at = cursors, max(self._clock(), leader.quiet_until)
+        leader.cursors, leader.requested_at = cursors, max(self._clock(), leader.throttled_until)
         for cursor in cursors:
-            cursor.asked = True
+            cursor.in_flight = True
 
-    def _lose(self, node: int, cursors: list[Cursor], error: Lost) -> None:
-        """Give up a connection; its cursors look for their leaders again."""
+    def _drop_connection(self, node: int, cursors: list[Cursor], error: Lost) -> None:
+        """Close a failed connection and clear the leader of its cursors."""
         leader = self._leaders.pop(node, None)
         if leader is not None:
             leader.connection.close()
             cursors = leader.cursors or cursors
-        self._look_at = max(self._look_at, self._clock() + PAUSE_SECONDS)
+        self._refresh_at = max(self._refresh_at, self._clock() + PAUSE_SECONDS)
         for cursor in [c for c in self._cursors if c.leader == node or c in cursors]:
-            cursor.leader, cursor.asked = None, False
+            cursor.leader, cursor.in_flight = None, False
             if cursor.ranges:
                 self._stall(cursor, BrokerUnreachable(f"lost the connection to a Kafka broker: {error}"))
 
-    def _answered(self) -> int | None:
-        """A broker whose answer has begun to come; None after a while, or where none is due."""
-        due = {node: leader for node, leader in self._leaders.items() if leader.cursors}
-        looking = any(cursor.leader is None and cursor.ranges for cursor in self._cursors)
-        wait = max(0.0, self._look_at - self._clock()) if looking else float(ANSWER_SECONDS if due else 0)
-        if not due:
+    def _wait_for_response(self) -> int | None:
+        """Return a broker whose response is arriving, or None after a timeout or if no fetch is in flight."""
+        pending = {node: leader for node, leader in self._leaders.items() if leader.cursors}
+        needs_metadata = any(cursor.leader is None and cursor.ranges for cursor in self._cursors)
+        wait = max(0.0, self._refresh_at - self._clock()) if needs_metadata else float(ANSWER_SECONDS if pending else 0)
+        if not pending:
             time.sleep(wait)
             return None
         with selectors.DefaultSelector() as selector:
-            for node, leader in due.items():
+            for node, leader in pending.items():
                 selector.register(leader.connection, selectors.EVENT_READ, node)
             ready = selector.select(wait)
         if ready:
-            # The one that was asked first, so that a busy one does not keep the others waiting.
-            return min((int(key.data) for key, _ in ready), key=lambda node: due[node].asked_at)
-        for node, leader in due.items():
-            if self._clock() - leader.asked_at >= ANSWER_SECONDS:
+            # Take the oldest request, so that a busy broker cannot starve the others.
+            return min((int(key.data) for key, _ in ready), key=lambda node: pending[node].requested_at)
+        for node, leader in pending.items():
+            if self._clock() - leader.requested_at >= ANSWER_SECONDS:
                 error = Lost(f"{leader.connection.address} has not responded for {ANSWER_SECONDS} s")
-                self._lose(node, leader.cursors, error)
+                self._drop_connection(node, leader.cursors, error)
         return None
 
-    # Answers
+    # Responses
 
-    def _take(self, node: int, decoder: Decoder) -> Iterator[pa.RecordBatch]:
-        """Receive a broker's answer, ask for the next, and decode this one while that one is under way."""
+    def _receive(self, node: int, decoder: Decoder) -> Iterator[pa.RecordBatch]:
+        """Receive a response, send the next fetch, and decode the response while that fetch is in flight."""
         leader = self._leaders[node]
         try:
-            answer = leader.connection.fetched()
+            response = leader.connection.fetched()
         except Lost as error:
-            self._lose(node, leader.cursors, error)
+            self._drop_connection(node, leader.cursors, error)
             return
         cursors, leader.cursors = leader.cursors, []
         for cursor in cursors:
-            cursor.asked = False
-        leader.quiet_until = self._clock() + answer.throttled
-        pieces = self._pieces(leader.connection, cursors, answer)
-        self._ask(node)
+            cursor.in_flight = False
+        leader.throttled_until = self._clock() + response.throttled
+        pieces = self._process_response(leader.connection, cursors, response)
+        self._send_fetch(node)
         for piece in pieces:
             place = piece.frames.place
             partition = place.topic, place.partition
@@ -347,27 +348,27 @@ class ColumnarReading:
             if len(covered):
                 self.leader_epochs[partition] = covered.leader_epoch
 
-    def _pieces(self, connection: Connection, cursors: list[Cursor], answer: Answer) -> list[Piece]:
-        """What each partition's answer gives to decode; the cursors move on."""
-        fetched = {(part.topic, part.partition): part for part in answer.partitions}
-        served = any(part.records for part in answer.partitions)
-        pieces: list[Piece] = []
+    def _process_response(self, connection: Connection, cursors: list[Cursor], response: Answer) -> list[FetchedRange]:
+        """Advance the cursors by a response, and return the batches to decode."""
+        fetched = {(part.topic, part.partition): part for part in response.partitions}
+        served = any(part.records for part in response.partitions)
+        pieces: list[FetchedRange] = []
         for cursor in cursors:
             part = fetched.get(cursor.partition)
             if part is None:
-                if not answer.throttled:
+                if not response.throttled:
                     self._stall(cursor, BrokerUnreachable(f"the broker's fetch response omits {cursor.ranges[0]}"))
             elif part.error != OK:
-                self._refuse(connection, cursor, part)
+                self._handle_error(connection, cursor, part)
             elif part.records:
                 pieces.append(self._advance(cursor, part))
-                # It had its share: whoever got nothing comes first in the next request.
+                # Partitions that received nothing go first in the next request.
                 self._move_to_back(cursor)
             elif cursor is not cursors[0] and served:
-                # The others' records may have filled the answer.
+                # Other partitions may have filled the response.
                 continue
             elif self._is_compacted(cursor) and cursor.is_empty(part.log_start, part.last_stable):
-                self._note_empty(cursor, part, confirms=len(cursors) == 1 and not answer.throttled)
+                self._note_empty(cursor, part, confirms=len(cursors) == 1 and not response.throttled)
             else:
                 self._stall(
                     cursor,
@@ -401,55 +402,55 @@ class ColumnarReading:
     def _is_compacted(self, cursor: Cursor) -> bool:
         return self._origins.get(cursor.place.topic, Origin()).compacted
 
-    def _advance(self, cursor: Cursor, answer: Fetched) -> Piece:
-        frames = frames_of(cursor.place, answer.records, cursor.position)
-        if cursor.position < min(int(frames.bases[0]), answer.log_start):
-            raise cursor.lost(min(int(frames.bases[0]), answer.log_start))
-        return Piece(cursor.move(frames, self._fetch_bytes), frames, answer.aborted)
+    def _advance(self, cursor: Cursor, response: Fetched) -> FetchedRange:
+        frames = frames_of(cursor.place, response.records, cursor.position)
+        if cursor.position < min(int(frames.bases[0]), response.log_start):
+            raise cursor.lost(min(int(frames.bases[0]), response.log_start))
+        return FetchedRange(cursor.move(frames, self._fetch_bytes), frames, response.aborted)
 
-    def _refuse(self, connection: Connection, cursor: Cursor, answer: Fetched) -> None:
-        """Raise what cannot pass by itself; else the cursor looks for its leader again."""
+    def _handle_error(self, connection: Connection, cursor: Cursor, response: Fetched) -> None:
+        """Raise a permanent partition error. After a transient one, the cursor looks up its leader again."""
         topic, partition = cursor.partition
         where = f"{topic}-{partition} at {self._cluster.servers}"
-        if answer.error == NOT_ALLOWED:
-            raise _not_allowed(topic, self._cluster.servers)
-        if answer.error == CORRUPT:
+        if response.error == NOT_ALLOWED:
+            raise _not_authorized(topic, self._cluster.servers)
+        if response.error == CORRUPT:
             raise BrokenBatch(f"{where}: the broker reports a corrupt log at or after offset {cursor.position}")
-        why: RatchetError = BrokerUnreachable(f"{where} cannot be read: {error_name(answer.error)}")
-        if answer.error == OUT_OF_RANGE:
+        failure: RatchetError = BrokerUnreachable(f"{where} cannot be read: {error_name(response.error)}")
+        if response.error == OUT_OF_RANGE:
             try:
                 start = connection.log_start(topic, partition)
             except Lost:
-                # The other partitions of this answer are to be decoded nonetheless: their cursors have moved on.
+                # The response's other partitions must still be decoded, because their cursors have advanced.
                 connection.close()
                 start = None
             if start is not None and start > cursor.position:
                 raise cursor.lost(start)
-            # A new leader learns late how far its log counts; one that never does has lost the end of it.
-            why = IncompleteRead(
+            # A new leader's high watermark can lag. If it never catches up, the log was truncated.
+            failure = IncompleteRead(
                 f"{cursor.ranges[0]} could only be read up to offset {cursor.position}: the log of {where} ends "
                 "before that offset"
             )
         cursor.leader = None
-        self._look_at = max(self._look_at, self._clock() + PAUSE_SECONDS)
-        self._stall(cursor, why)
+        self._refresh_at = max(self._refresh_at, self._clock() + PAUSE_SECONDS)
+        self._stall(cursor, failure)
 
-    # Patience
+    # Timeouts
 
     def _clock(self) -> float:
-        """Seconds, without those that the caller spent between two batches."""
-        return time.monotonic() - self._away
+        """Return a monotonic time in seconds that excludes the time spent in the caller."""
+        return time.monotonic() - self._caller_seconds
 
-    def _stall(self, cursor: Cursor, why: RatchetError, seconds: float | None = None) -> None:
-        """The cursor did not move; raise `why` when that has lasted so many seconds, TAKEOVER_SECONDS by default."""
+    def _stall(self, cursor: Cursor, failure: RatchetError, seconds: float | None = None) -> None:
+        """Record a lack of progress, and raise `failure` once it has lasted `seconds` (default TAKEOVER_SECONDS)."""
         cursor.empty = None
         if cursor.stalled is None:
             cursor.stalled = self._clock()
         if self._clock() - cursor.stalled >= (TAKEOVER_SECONDS if seconds is None else seconds):
-            raise why
+            raise failure
 
 
-def _not_allowed(topic: str, servers: str) -> NotGranted:
+def _not_authorized(topic: str, servers: str) -> NotGranted:
     return NotGranted(
         f"the user is not authorized to read topic {topic!r} at {servers}. Grant READ on the topic, or use another "
         "user."

@@ -1,7 +1,7 @@
-"""Compiled walk over the records of decompressed batches; importing it loads or compiles machine code.
+"""A compiled scanner for the records of decompressed batches. Importing it loads or compiles machine code.
 
-The layout is that of a record of message format 2: varint length, attributes, varint deltas of timestamp and offset,
-key, value and headers, each with a varint length.
+A record of message format 2 has a varint length, attributes, varint timestamp and offset deltas, and then a key, a
+value and headers, each with a varint length.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ from numba.core import cgutils as _cgutils  # pyright: ignore
 from ratchet.values.compiled import compiled
 
 CODEC, START, END, COUNT, BASE, LAST_DELTA, TIMESTAMP, APPENDED = range(8)
-"""Columns of a table of batches: where its records are, how many, and what their deltas add to.
+"""The columns of the batch table: the location and count of a batch's records, and the bases of their deltas.
 
-A batch with a CODEC lies in the scratch buffer, another one where it was fetched. With APPENDED, its TIMESTAMP is that
-of every record.
+A batch with a CODEC is in the scratch buffer, and any other is in the fetched data. With APPENDED (LogAppendTime),
+every record has the batch's TIMESTAMP.
 """
 
 FAULTS = {
@@ -33,7 +33,7 @@ FAULTS = {
     8: "unexpected data after the last record",
 }
 
-# numba has no types of its own; what it compiles is annotated for the reader, not for it.
+# numba is untyped, and ignores the annotations of the functions that it compiles.
 types: Any = numba.types
 cgutils: Any = _cgutils
 intrinsic: Any = numba.extending.intrinsic
@@ -50,41 +50,41 @@ def _copy(typingctx: Any, into: Any, at: Any, source: Any, start: Any, length: A
     """into[at:at+length] = source[start:start+length], as one memcpy."""
 
     def emit(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        to = context.make_array(signature.args[0])(context, builder, arguments[0])
-        of = context.make_array(signature.args[2])(context, builder, arguments[2])
+        target_array = context.make_array(signature.args[0])(context, builder, arguments[0])
+        source_array = context.make_array(signature.args[2])(context, builder, arguments[2])
         if context.enable_boundscheck:
             # NUMBA_BOUNDSCHECK does not cover a raw memcpy by itself.
-            for array, first in ((to, arguments[1]), (of, arguments[3])):
+            for array, first in ((target_array, arguments[1]), (source_array, arguments[3])):
                 past_end = builder.add(array.nitems, array.nitems.type(1))
                 for index in (first, arguments[4], builder.add(first, arguments[4])):
                     cgutils.do_boundscheck(context, builder, index, past_end)
-        target = builder.gep(to.data, [arguments[1]])
-        cgutils.raw_memcpy(builder, target, builder.gep(of.data, [arguments[3]]), arguments[4], 1)
+        target = builder.gep(target_array.data, [arguments[1]])
+        cgutils.raw_memcpy(builder, target, builder.gep(source_array.data, [arguments[3]]), arguments[4], 1)
         return context.get_dummy_value()
 
     return types.void(into, at, source, start, length), emit
 
 
 @compiled(types.UniTuple(types.int64, 2)(_BYTES, types.int64, types.int64, types.int64))
-def _varint(data: Any, at: Any, end: Any, most: Any) -> Any:
-    """(zigzag value, next position) of at most `most` bytes; position -1 where there is none."""
+def _varint(data: Any, at: Any, end: Any, max_bytes: Any) -> Any:
+    """Read a zigzag varint. Return its value and the next position, which is -1 if the varint is invalid."""
     if at >= end:
         return np.int64(0), np.int64(-1)
     byte = np.uint64(data[at])
     at += 1
-    found = byte & np.uint64(127)
+    encoded = byte & np.uint64(127)
     shift = np.uint64(7)
     read = 1
     while byte >= np.uint64(128):
-        if at >= end or read >= most:
+        if at >= end or read >= max_bytes:
             return np.int64(0), np.int64(-1)
         byte = np.uint64(data[at])
         at += 1
         read += 1
-        found |= (byte & np.uint64(127)) << shift
+        encoded |= (byte & np.uint64(127)) << shift
         shift += np.uint64(7)
-    value = np.int64(found >> np.uint64(1)) ^ -np.int64(found & np.uint64(1))
-    if most == 5 and (value > 2147483647 or value < -2147483648):
+    value = np.int64(encoded >> np.uint64(1)) ^ -np.int64(encoded & np.uint64(1))
+    if max_bytes == 5 and (value > 2147483647 or value < -2147483648):
         return np.int64(0), np.int64(-1)
     return value, at
 
@@ -110,17 +110,17 @@ def walk(
     value_valid: Any,
     header_ends: Any,
 ) -> Any:
-    """Write the records with lo <= offset < hi as columns; timestamps are microseconds, as near as these can be.
+    """Write the records with lo <= offset < hi to the column arrays, with timestamps clamped to int64 microseconds.
 
-    (rows, bytes of keys, bytes of values, null keys, null values, headers, bytes of their keys, bytes of their values,
-    fault, batch of the fault). The arrays must have room for every record and byte of the batches.
+    Returns (rows, key bytes, value bytes, null keys, null values, headers, header key bytes, header value bytes, fault,
+    faulty batch). The arrays must be large enough for every record and byte of the batches.
     """
     row = key_at = value_at = null_keys = null_values = headers = header_keys = header_values = np.int64(0)
     key_ends[0] = value_ends[0] = header_ends[0] = 0
     for b in range(batches.shape[0]):
         data = scratch if batches[b, CODEC] else raw
         at, end = batches[b, START], batches[b, END]
-        before = np.int64(-1)
+        previous_delta = np.int64(-1)
         fault = np.int64(0)
         for _ in range(batches[b, COUNT]):
             length, at = _varint(data, at, end, 5)
@@ -133,11 +133,11 @@ def walk(
             if at < 0:
                 fault = 2
                 break
-            nth, at = _varint(data, at, stop, 5)
-            if at < 0 or nth <= before or nth > batches[b, LAST_DELTA]:
+            offset_delta, at = _varint(data, at, stop, 5)
+            if at < 0 or offset_delta <= previous_delta or offset_delta > batches[b, LAST_DELTA]:
                 fault = 3
                 break
-            before = nth
+            previous_delta = offset_delta
             key_length, at = _varint(data, at, stop, 5)
             if at < 0 or key_length < -1 or key_length > stop - at:
                 fault = 4
@@ -154,29 +154,29 @@ def walk(
             if at < 0 or count < 0 or count > stop - at:
                 fault = 6
                 break
-            of_keys = of_values = np.int64(0)
+            name_bytes = content_bytes = np.int64(0)
             for _ in range(count):
                 size, at = _varint(data, at, stop, 5)
                 if at < 0 or size < 0 or size > stop - at:
                     fault = 6
                     break
                 at += size
-                of_keys += size
+                name_bytes += size
                 size, at = _varint(data, at, stop, 5)
                 if at < 0 or size < -1 or size > stop - at:
                     fault = 6
                     break
                 at += max(size, 0)
-                of_values += max(size, 0)
+                content_bytes += max(size, 0)
             if fault:
                 break
             if at != stop:
                 fault = 7
                 break
-            offset = batches[b, BASE] + nth
+            offset = batches[b, BASE] + offset_delta
             if offset < lo or offset >= hi:
                 continue
-            # Where that overflows, it does so for Kafka's own consumers too.
+            # This can overflow, as it does in Kafka's own consumer.
             millis = batches[b, TIMESTAMP] if batches[b, APPENDED] else batches[b, TIMESTAMP] + delta
             offsets[row] = offset
             if millis > _MAX_MILLIS:
@@ -196,8 +196,8 @@ def walk(
             null_keys += key_length < 0
             null_values += value_length < 0
             headers += count
-            header_keys += of_keys
-            header_values += of_values
+            header_keys += name_bytes
+            header_values += content_bytes
             row += 1
             key_ends[row] = key_at
             value_ends[row] = value_at
@@ -223,7 +223,7 @@ def headers_of(
     values: Any,
     value_valid: Any,
 ) -> Any:
-    """Write the headers of the records that `walk` took, one after the other; the number of null values."""
+    """Write the headers of the records that `walk` selected, and return the number of null values."""
     header = key_at = value_at = nulls = np.int64(0)
     key_ends[0] = value_ends[0] = 0
     for b in range(batches.shape[0]):
@@ -234,12 +234,12 @@ def headers_of(
             stop = at + length
             at += 1
             _, at = _varint(data, at, stop, 10)
-            nth, at = _varint(data, at, stop, 5)
+            offset_delta, at = _varint(data, at, stop, 5)
             size, at = _varint(data, at, stop, 5)
             at += max(size, 0)
             size, at = _varint(data, at, stop, 5)
             at += max(size, 0)
-            offset = batches[b, BASE] + nth
+            offset = batches[b, BASE] + offset_delta
             if lo <= offset < hi:
                 count, at = _varint(data, at, stop, 5)
                 for _ in range(count):
