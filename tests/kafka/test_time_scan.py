@@ -20,8 +20,8 @@ from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
 from ratchet.protocol.time_ranges import Overlap, overlapping
 from ratchet.source.kafka import Kafka
+from tests.ledger.replays.test_time_ranges import stored
 from tests.ledger.staging import do
-from tests.ledger.test_time_ranges import stored
 from tests.spark.compaction import Compacted, clean_often
 from tests.spark.rig import Rig
 from tests.until import until
