@@ -1,8 +1,5 @@
 """The rules for what must fit a PostgreSQL page: a B-tree index entry and a table row."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from abc import abstractmethod

@@ -1,8 +1,5 @@
 """The rules for single values that Arrow can hold and PostgreSQL cannot."""
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence

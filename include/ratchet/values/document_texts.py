@@ -3,9 +3,6 @@
 A null in a result stands for a value that is left to `staged`, which also reports what is wrong with it.
 """
 
-# pyarrow makes its functions when it is imported.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 import json
