@@ -1,4 +1,4 @@
-"""What needs attention: by a few queries over many lines, which of them there is anything to do for."""
+"""Finds the pipelines that need maintenance, with a few queries for all of them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ratchet.protocol import due
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
-# Whoever commits has the row locked; where nobody comes for as long as that takes, nothing is amiss.
+# A committing task holds the row lock. Skipping that row is harmless, because a commit is brief.
 _BEEN_HERE = text("""
     with mine as (
         select pipeline from ratchet.pipelines where pipeline = any(:names) order by pipeline
@@ -85,7 +85,7 @@ _OLD = text("""
     ) next
     where next.at <= clock_timestamp() - make_interval(secs => asked.age)
 """)
-# Each partition that was ever planned has a row of txid 0; the others are found by the end of its chain.
+# Every partition that was ever planned has a row with txid 0, so the partitions are found without a scan.
 _ENDS = text("""
     select p.pipeline, f.partition,
         (
@@ -112,19 +112,19 @@ _ENDS = text("""
 
 @dataclass(frozen=True)
 class Standing:
-    """Where a line stands, and of each partition of its newest source up to where it is planned, and is committed."""
+    """A pipeline's state, with the planned and committed end offsets of its newest source generation by partition."""
 
     line: Line
     planned: dict[int, int]
     reached: dict[int, int]
     is_between: bool = False
-    """Whether another source waits, or the head is in the one before: then only the line's own plans tell the rest."""
+    """Whether a source generation is pending or the head is in an earlier one, so that these offsets are incomplete."""
 
 
 def may_want_records(spec: Pipeline, standing: Standing | None) -> bool:
-    """Whether Kafka has to be asked if records wait that a run could take; `standing` is None before the first run.
+    """Return whether to ask Kafka for records that a run could take. The state is None before the first run.
 
-    Where records start runs, the triggerer looks for them.
+    If arriving records start the runs, the triggerer watches the topic instead.
     """
     if not due.is_asked_for(spec) or standing is None or not standing.line.has_room(spec.max_in_flight):
         return False
@@ -133,7 +133,7 @@ def may_want_records(spec: Pipeline, standing: Standing | None) -> bool:
 
 
 def may_have_records(standing: Standing, stable: Mapping[int, int]) -> bool:
-    """Whether records that are due may wait below these last stable offsets of its topic."""
+    """Return whether due records may be waiting below these last stable offsets."""
     due = standing.line.due or {}
     return standing.is_between or any(
         min(at, due.get(str(p), 0)) > standing.planned.get(p, 0) for p, at in stable.items()
@@ -141,12 +141,12 @@ def may_have_records(standing: Standing, stable: Mapping[int, int]) -> bool:
 
 
 def been_here(conn: Connection, names: Collection[str]) -> None:
-    """Note that the maintenance was here."""
+    """Record that maintenance has run for these pipelines."""
     conn.execute(_BEEN_HERE, {"names": sorted(names)})
 
 
 def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
-    """The pipelines that `upkeep` or `clean` finds something to do for, or that are halted; and perhaps others."""
+    """Return the pipelines that are halted or have work for `upkeep` or `clean`. False positives are possible."""
     asked: dict[str, Any] = {
         "names": [spec.name for spec in specs],
         "leases": [spec.lease_seconds for spec in specs],
@@ -159,7 +159,7 @@ def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
 
 
 def _with_old_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable[str]:
-    """Those that have a sink with rows that are older than it keeps them."""
+    """Return the pipelines with a sink whose rows are due to expire."""
     keeping = [
         (spec.name, *sink.table, age) for spec in specs for sink in sinks_of(spec) if (age := sink.expires_after)
     ]
@@ -173,18 +173,18 @@ def _with_old_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable[str]
 
 
 def is_compacted(spec: Pipeline) -> bool:
-    """Whether any sink has deltas that are merged in the end."""
+    """Return whether any sink's deltas are subject to compaction."""
     return any(sink.is_compacted for sink in sinks_of(spec))
 
 
 def standings(conn: Connection, names: Collection[str]) -> dict[str, Standing]:
-    """{pipeline: where its line stands}, of those that have one."""
+    """Return the state and offsets of each named pipeline that has run."""
     query = select(pipelines, heads.c.txid.label("head")).join(heads, heads.c.pipeline == pipelines.c.pipeline)
     lines = Line.all(conn.execute(query.where(pipelines.c.pipeline.in_(list(names)))))
     found = {line.pipeline: Standing(line, {}, {}) for line in lines}
     for pipeline, partition, planned, reached, is_between in conn.execute(_ENDS, {"names": list(names)}):
         if pipeline not in found:
-            # Its first run has begun meanwhile.
+            # Its first run started between the two queries.
             continue
         if is_between != found[pipeline].is_between:
             found[pipeline] = replace(found[pipeline], is_between=is_between)

@@ -1,4 +1,4 @@
-"""What decisions of a person have in common: the lock, how the head goes on after one, and what is written down."""
+"""Steps shared by operator actions: locking, advancing the head and recording losses."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ from ratchet.protocol.orphans import discard_finished
 from ratchet.spec.pipeline import Pipeline
 
 Decided = tuple[Outcome, bool]
-"""What a move has done, and whether the head has met leftovers, so that it goes on when they are removed."""
+"""An action's outcome, and whether orphaned rows must be removed before the head can advance further."""
 
 
 def lock(conn: Connection, spec: Pipeline) -> Line:
-    """The line, locked; IllegalMove where the ledger has none."""
+    """Lock and return the pipeline's row. Raises IllegalMove if there is none."""
     line = lock_pipeline(conn, spec.name)
     if line is None:
         raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
@@ -34,13 +34,13 @@ def lock(conn: Connection, spec: Pipeline) -> Line:
 
 
 def finish(ledger: Ledger, spec: Pipeline, decide: Callable[[Connection], Decided], dry_run: bool) -> Outcome:
-    """Decide, in one database transaction, and then do what follows from it; a dry run is rolled back."""
+    """Run `decide` in one database transaction, then clean up. A dry run is rolled back."""
     with ledger.begin(dry_run=dry_run) as conn:
         outcome, has_met_leftovers = decide(conn)
     if dry_run:
         return replace(outcome, dry_run=True)
     with suppress(LedgerUnreachable):
-        # The move is made by now; what is left to be done after it, whoever comes next does.
+        # The action has committed. If the cleanup fails, the next run or maintenance completes it.
         if has_met_leftovers:
             outcome = _went_on(ledger, spec, outcome)
     discard(ledger, spec)
@@ -48,7 +48,7 @@ def finish(ledger: Ledger, spec: Pipeline, decide: Callable[[Connection], Decide
 
 
 def discard(ledger: Ledger, spec: Pipeline) -> None:
-    """The move is made by now: an error would say otherwise, and whoever comes next discards."""
+    """Discard finished epochs if possible. An error would suggest that the action failed, and later runs retry."""
     with suppress(LedgerUnreachable):
         discard_finished(ledger, spec.name)
 
@@ -56,11 +56,11 @@ def discard(ledger: Ledger, spec: Pipeline) -> None:
 def advanced(
     conn: Connection, spec: Pipeline, move: Move, changes: list[Change], line: Line, *, dry_run: bool
 ) -> Decided:
-    """Move the head as far as it goes now."""
+    """Advance the head as far as possible."""
     done = advance(conn, spec, line, by=None)
     committed = done.committed
     while dry_run and done.leftovers is not None:
-        # What else is done outside the lock, and the move goes on after it.
+        # A real action removes the orphaned rows outside the lock, and then continues.
         orphans.remove_within(conn, orphans.under(conn, done.leftovers))
         done = advance(conn, spec, lock(conn, spec), by=None)
         committed += done.committed
@@ -72,14 +72,14 @@ def advanced(
 def changed(
     row: Transaction, from_state: State | None, reason: str | None, ranges: Iterable[OffsetRange] = ()
 ) -> Change:
-    """What has become of a transaction."""
+    """Describe a transaction's state transition."""
     return Change(row.txid, row.revision, None, from_state, row.state, tuple(r.told for r in ranges), reason)
 
 
 def take_out(
     conn: Connection, row: Transaction, source: int, part: SliceRow, gone: list[OffsetRange], who: str, reason: str
 ) -> Change:
-    """Take ranges out of a slice that has still to be read; a try that reads the old ones at this moment is fenced."""
+    """Remove ranges from an unread slice, and fence any attempt that is reading the old ranges."""
     record_losses(conn, row, source, gone, who, reason)
     left = plan.without(part.ranges, [(r.partition, r.from_offset, r.until_offset) for r in gone])
     mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
@@ -91,7 +91,7 @@ def take_out(
 def record_losses(
     conn: Connection, row: Transaction, source: int, gone: list[OffsetRange], who: str, reason: str
 ) -> None:
-    """Write down what of a transaction's plan it does not take."""
+    """Record the planned ranges that a transaction will not read."""
     said = {"pipeline": row.pipeline, "txid": row.txid, "source": source, "who": who, "reason": reason}
     conn.execute(
         insert(losses),
@@ -103,7 +103,7 @@ def record_losses(
 
 
 def _went_on(ledger: Ledger, spec: Pipeline, tried: Outcome) -> Outcome:
-    """The outcome, with what was committed after leftovers were removed that the head had met."""
+    """Remove the orphaned rows that blocked the head, and add the resulting commits to the outcome."""
     done = move_on(ledger, spec)
     with ledger.begin() as conn:
         line = lock(conn, spec)

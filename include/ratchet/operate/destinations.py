@@ -1,4 +1,4 @@
-"""detach and attach: a person lets a line go on without a destination, and brings that back."""
+"""`ratchet detach` and `ratchet attach`: suspend and restore delivery to a destination."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from ratchet.spec.pipeline import Pipeline
 
 
 class How(StrEnum):
-    """How a destination comes back."""
+    """The mode in which a destination is attached."""
 
     ON = "on"
-    """It gets the steps that it lacks, one by one."""
+    """Deliver the missing commits in order."""
     ANEW = "anew"
-    """Its rows give way to all that the ledger shows."""
+    """Replace its rows with the sink's current rows."""
     FROM_HERE = "from here"
-    """It keeps what it has, and gets what is committed from now on."""
+    """Keep its rows, and deliver only future commits."""
 
 
 @dataclass(frozen=True)
@@ -57,16 +57,18 @@ class Moved:
 
 
 def lines_of(done: Moved) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     said = [f"{done.pipeline}: {done.destination}: {done.said}"]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
 def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *, dry_run: bool = False) -> Moved:
-    """Let a line go on without a destination, which gets nothing more until it is attached.
+    """Stop delivery to a destination, so that the pipeline continues without it.
 
-    For a direct destination the pipeline is paused instead.
-    Who is about to send it a step may still do so. Raises IllegalMove where there is none, or it is detached already.
+    For a direct destination the pipeline is paused instead. A delivery that has started may still complete.
+
+    Raises:
+        IllegalMove: The destination is unknown or already detached.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         line, of = _locked(conn, pipeline, address)
@@ -111,12 +113,15 @@ def attach(
     with_skipped: bool = False,
     dry_run: bool = False,
 ) -> Moved:
-    """Bring a destination back, also one that is attached and whose mark somebody has moved.
+    """Attach a destination that is detached, or whose commit marker was changed externally.
 
-    ON needs a mark that is a step of this ledger; the steps behind it are sent as the ledger has them now. ANEW and
-    FROM_HERE take whatever mark there is, compare it in the change that replaces it, and are tried again where
-    something is committed meanwhile. Raises IllegalMove, also where somebody else has detached it meanwhile, MarkMoved,
-    and what destinations raise. ANEW omits skipped rows, unless `with_skipped` cancels the skips.
+    ON needs a marker from this ledger, and delivers the later commits as the ledger has them now. ANEW and FROM_HERE
+    replace any marker by compare-and-set, and are retried if the pipeline commits meanwhile. ANEW omits skipped rows,
+    unless `with_skipped` cancels the skips. The destination's own errors pass through.
+
+    Raises:
+        IllegalMove: The mode is unsafe, or another operator attached or detached the destination concurrently.
+        MarkMoved: Delivery cannot resume from the destination's marker.
     """
     with ledger.begin() as conn:
         known = known_destination(conn, spec.name, address)
@@ -130,8 +135,8 @@ def attach(
         deleted: int | None = 0
         with ledger.begin() as conn:
             of = known_destination(conn, spec.name, address)
-        # The mark before what the ledger shows, and that in one snapshot with its last step: else rows of a later step
-        # could pass for those of an earlier one.
+        # Read the marker first, then the rows and the last sequence number in one snapshot. Otherwise a later commit's
+        # rows could be attributed to an earlier one.
         with opened(spec, opens, of) as (sink, _, outside):
             with undisturbed(ledger, outside, of):
                 at = outside.mark()
@@ -158,7 +163,7 @@ def attach(
                         )
                 else:
                     since = line.head if line else 0
-                    # Where no step was decided yet, its start has a token of its own.
+                    # Before the first commit there is no token to reuse.
                     to = Mark(last, step.token if step else steps.new_token())
                     content = None
                     if how is How.ANEW:
@@ -210,8 +215,8 @@ def attach(
                 now, of = _locked(conn, spec.name, address)
                 has_all = of.step >= (now.step if now else 0)
                 if not has_all and isinstance(error, StageMismatch | DestinationRefused | MarkMoved | Fenced):
-                    # Else the line would wait for what does not come. The message may quote a row, and the history is
-                    # never erased.
+                    # Detach again, or the pipeline would wait forever. Only the code is stored, because the message may
+                    # quote a row and the history is never erased.
                     why = f"catch-up delivery failed with {error.code}"
                     _set(conn, of, detached_at=func.clock_timestamp(), detached_by=who, detached_why=why)
                     _record(conn, now, of, who, "detach", why)
@@ -219,7 +224,7 @@ def attach(
                         direct_sinks.pause(conn, now, who)
             if not has_all:
                 raise
-            # After a restore each of several has to be attached, and the first of them is not what has failed.
+            # After a restore, the destinations are attached one by one. This one has succeeded.
             sent = [f"another destination failed: {error}"]
         if of.direct and not dry_run:
             with ledger.begin() as conn:
@@ -259,7 +264,7 @@ def _restarts(of: DestinationRow) -> str:
 
 
 def _place_of(conn: Connection, of: DestinationRow, at: Mark | None) -> Mark:
-    """Where a destination goes on by its mark; MarkMoved where that is none of this ledger's."""
+    """Return the marker from which delivery resumes. Raises MarkMoved if it is not from this ledger."""
     if at is None and not of.started:
         return Mark(of.step, of.token)
     if at is not None and ownership.is_known(conn, of, at):
@@ -292,7 +297,7 @@ def _set(conn: Connection, of: DestinationRow, **values: object) -> None:
 def _record(
     conn: Connection, line: Line | None, of: DestinationRow, who: str, move: str, why: str, **more: object
 ) -> None:
-    """Write it into the history, which is one of transactions: into that of the last; whoever waits is told."""
+    """Record the action in the latest transaction's history, and notify waiting tasks."""
     if line is None or not line.last_txid:
         return
     row = read_transaction(conn, line.pipeline, line.last_txid, lock=True)

@@ -1,4 +1,4 @@
-"""What `detach` and `attach` do in addition for a destination that has the only copy of its rows."""
+"""The additional steps of `detach` and `attach` for a destination that has the only copy of its rows."""
 
 from __future__ import annotations
 

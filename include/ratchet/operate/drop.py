@@ -1,4 +1,4 @@
-"""`ratchet drop`: take a line away, with all that the ledger and the sinks have of it, so that its names are free."""
+"""`ratchet drop`: remove a pipeline's ledger rows and sink tables, so that their names can be reused."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Dropped:
 
 
 def lines_of(done: Dropped) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     counts = {table: f" with {counted(rows, 'row')}" for table, rows in done.rows.items()}
     said = [f"dropped {relation}{counts.get(relation, '')}" for relation in done.relations]
     said += [f"kept {table}; delete its rows before reusing the name" for table in done.left]
@@ -71,11 +71,15 @@ def drop(
     *,
     dry_run: bool = False,
 ) -> Dropped:
-    """Take a line away in one database transaction: tables and views of its sinks, stages, dead letters, all history.
+    """Drop a pipeline's tables, views, staging tables, dead letters and history in one database transaction.
 
-    What stays is a row in `ratchet.drops`. No spec is needed, since the ledger knows whose a table is. Of its jobs that
-    still run none can write any more, whoever uses the name next. Raises IllegalMove while a run works on it, or where
-    something of the user's own depends on a table; SettingsError where the caller does not own the ledger; Locked.
+    Only a row in `ratchet.drops` remains. No spec is needed, because the ledger records each table's pipeline. Jobs
+    that are still running can no longer write, even if the name is reused.
+
+    Raises:
+        IllegalMove: A run is active, commits are unpublished, or a user's object depends on a table.
+        SettingsError: The caller does not own the ledger.
+        Locked: Another session keeps a table locked.
     """
     return patiently(ledger, lambda conn: _drop(conn, pipeline, reason, who, dry_run=dry_run), say, dry_run=dry_run)
 
@@ -87,7 +91,7 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
     of = targets.c.pipeline == pipeline
     if line is None and not conn.execute(select(exists().where(of))).scalar_one():
         raise IllegalMove(f"pipeline {pipeline} is not in the ledger")
-    # A job of a run that is gone may be about to commit what it has written: it comes first, or finds nothing any more.
+    # A lost run's job may be about to commit its rows. It either commits before this lock, or finds no transaction.
     rows = select(transactions.c.txid).where(transactions.c.pipeline == pipeline).order_by(*transactions.primary_key)
     conn.execute(rows.with_for_update())
     _check_idle(conn, pipeline)
@@ -111,7 +115,7 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
         tuple(_warnings(conn, line)) if line else (),
     )
     _record(conn, done, reason, who)
-    # The history goes only with its line.
+    # This setting permits deleting the history together with its pipeline.
     conn.execute(select(func.set_config("ratchet.dropped", pipeline, True)))
     for table in reversed(metadata.sorted_tables):
         if "pipeline" in table.c and table is not drops:
@@ -164,7 +168,7 @@ def _record(conn: Connection, done: Dropped, reason: str, who: str) -> None:
 
 
 def _check_idle(conn: Connection, pipeline: str) -> None:
-    """IllegalMove while a claim holds; whoever is at work would find its transaction gone, without a word why."""
+    """Raise IllegalMove if a run holds a claim, because its transaction would vanish without explanation."""
     found = conn.execute(
         select(transactions)
         .where(

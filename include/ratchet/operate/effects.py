@@ -1,4 +1,4 @@
-"""What commits have brought: of each transaction its ranges, its rows in each sink, and how far the line has come."""
+"""The results of commits: each transaction's ranges and row counts, and the pipeline's watermark."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from ratchet.protocol import plan
 
 @dataclass(frozen=True)
 class Effect:
-    """A committed transaction, or a committed revision of one; `rows` are those of its delta, by sink."""
+    """A committed transaction or revision. `rows` counts the rows of its delta by sink."""
 
     txid: int
     revision: int
@@ -26,10 +26,10 @@ class Effect:
 
 @dataclass(frozen=True)
 class Effects:
-    """Transactions that are committed, in order.
+    """Committed transactions, in order.
 
-    `watermark` is of the whole line: {partition: before which offset every record has taken effect, or is given up}. Of
-    a line of several topics a partition is named as `topic-partition`, of another one by its number.
+    `watermark` maps each partition to the offset below which every record is committed or given up. Its keys are
+    partition numbers, or `topic-partition` if the pipeline reads several topics.
     """
 
     pipeline: str
@@ -38,10 +38,10 @@ class Effects:
 
 
 def effects_of(ledger: Ledger, claim: Claim, committed: tuple[int, ...], besides: int = 0) -> Effects:
-    """What is committed of the claim's transaction and of those that its commit took along, in order.
+    """Describe the claimed transaction and those committed together with it, omitting voided ones.
 
-    With `besides`, also of so many right behind it: a commit that is tried again does not know any more which it took.
-    Nothing of what is voided.
+    `besides` includes that many following transactions, because a retried commit task no longer knows which of them it
+    committed.
     """
     commits = [(txid, claim.revision) for txid in (claim.txid, *committed)]
     behind = [] if claim.revision else [(claim.txid + n, 0) for n in range(besides + 1)]

@@ -1,4 +1,4 @@
-"""`ratchet erase`: delete the rows of one key from an Append, so that the ledger, and whoever verifies, knows of it."""
+"""`ratchet erase`: delete matching rows from an Append, and record the erasure for `verify`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import Pipeline
 
 MOVE = "erase"
-"""The name of it in the history."""
+"""The action's name in the history."""
 
 
 @dataclass(frozen=True)
@@ -54,7 +54,7 @@ class Erased:
 
 
 def lines_of(done: Erased) -> list[str]:
-    """What a person reads of it; the values are not repeated."""
+    """Format the result without the erased values."""
     of = f"{done.pipeline}: {done.sink}"
     if done.recorded == "unchecked":
         said = [
@@ -93,12 +93,12 @@ def lines_of(done: Erased) -> list[str]:
 
 
 def key_given(said: Sequence[str]) -> dict[str, str]:
-    """{column: value} of `column=value`; SettingsError where it is not so."""
+    """Parse `column=value` arguments. Raises SettingsError if one is invalid or repeated."""
     key: dict[str, str] = {}
     for part in said:
         column, sign, value = part.partition("=")
         if not sign or not column or column in key:
-            # The value may be a person's.
+            # Do not quote the value, which may be personal data.
             raise SettingsError(
                 f"{column!r}: invalid or repeated condition. Give each column once as COLUMN=VALUE, such as "
                 "customer_id=17."
@@ -118,18 +118,20 @@ def erase(
     *,
     dry_run: bool = False,
 ) -> Erased:
-    """Delete the visible rows of a sink in which each column of `key` has its value, in one database transaction.
+    """Delete the visible rows that match every column of `key`, in one database transaction.
 
-    Their number and checksum by transaction, without the values, are noted, so that what stays can be verified. A
-    transaction of which rows are erased is not revised any more: they would come back. Raises SettingsError where the
-    sink keeps no rows, a column is not its own, a value is none of its type, or a partition is named without its topic
-    where there are several; IllegalMove where there is no line.
+    The ledger records their count and checksum by transaction, without values, so that the remaining rows can be
+    verified. Affected transactions can no longer be replayed, because that would restore the rows.
+
+    Raises:
+        SettingsError: The sink stores no individual rows, a column or value is invalid, or a partition is ambiguous.
+        IllegalMove: The pipeline is not in the ledger, or has undelivered rows.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         of = _sink(conn, spec, sink, key)
-        # A revision comes before, or finds that it is not to be applied any more; readers and commits are not held up.
+        # A concurrent replay either commits first or is refused. Readers and live commits are not blocked.
         lock_rows(conn, spec.name)
-        # What is decided meanwhile must not lose rows before a destination has them.
+        # A concurrent commit must not lose rows before they are delivered.
         is_sent = any(each.sink == of.name for each in steps.destinations_of(conn, spec.name))
         line = lock_pipeline(conn, spec.name) if is_sent else read_line(conn, spec.name)
         if line is None:
@@ -142,7 +144,7 @@ def erase(
                 f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
                 f"`ratchet status {spec.name}` shows that it is up to date."
             )
-        # A moment without a zone is the same one everywhere.
+        # Interpret timestamps without a time zone the same way in every session.
         conn.execute(text("set local timezone to 'UTC'"))
         deleted = _deleted_elsewhere(conn, of)
         gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
@@ -163,7 +165,7 @@ def record(
     """Record an erasure in the ledger and its history. The caller has called `lock_rows`."""
     check_published(conn, spec.name, gone.keys())
     steps.clear_refusals(conn, spec.name)
-    # Last, since a begin that revises one of these waits for its row.
+    # Lock the transactions last, because a begin task that replays one waits for its row.
     for txid in sorted(txid for txid in gone if txid > line.pruned):
         row = read_transaction(conn, spec.name, txid, lock=True)
         detail = {"why": reason, "sink": of.name, "columns": sorted(key), "rows": gone[txid][0]}
@@ -215,7 +217,7 @@ def check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> 
 
 
 def _under_way(pipeline: str) -> tuple[ColumnElement[bool], ...]:
-    """What may still bring rows: transactions behind the head, and revisions that are not given up."""
+    """Match the work that may still add rows: uncommitted transactions, and replays that are not given up."""
     c = transactions.c
     return c.pipeline == pipeline, is_unfinished(), (c.revision == 0) | c.halted_at.is_(None)
 

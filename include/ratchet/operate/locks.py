@@ -1,4 +1,4 @@
-"""Changes of tables that others use: the locks that they need are waited for briefly, and who has them is said."""
+"""Runs DDL with a short lock timeout and retries, and reports the blocking sessions."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import utc
 
 WAIT_SECONDS = 1
-"""So long a lock is waited for."""
+"""The lock timeout of one attempt."""
 TRIES = 300
-"""So often all is tried before it is given up, which is minutes."""
+"""The default number of attempts, which take several minutes in total."""
 
 T = TypeVar("T")
 
@@ -29,10 +29,10 @@ def patiently(
     dry_run: bool = False,
     tries: int | None = None,
 ) -> T:
-    """Make a change in one database transaction, as soon as nobody else has locked what it needs.
+    """Run `change` in one database transaction, and retry it while another session holds a lock that it needs.
 
-    Who waits for a lock on a table holds up all who come after. So each lock is waited for a second, `say` is told who
-    holds it, and everything is tried again. Raises Locked when that does not end.
+    A session that waits for a table lock blocks all later ones, so each attempt waits only briefly. `say` receives the
+    blocking sessions. Raises Locked after the last attempt.
     """
     holders = ""
     for _ in range(tries or TRIES):
@@ -41,7 +41,7 @@ def patiently(
                 conn.execute(text("select set_config('lock_timeout', :limit, true)"), {"limit": f"{WAIT_SECONDS}s"})
                 return change(conn)
         except (OperationalError, LockNotAvailable, DeadlockDetected) as error:
-            # Statements about names are the driver's own, and so is what they say.
+            # Some DDL runs directly on psycopg, whose errors SQLAlchemy then does not wrap.
             if not isinstance(getattr(error, "orig", error), (LockNotAvailable, DeadlockDetected)):
                 raise
         holders = _holders(ledger)
@@ -52,7 +52,7 @@ def patiently(
 
 
 def _holders(ledger: Ledger) -> str:
-    """Who holds locks on tables of this database, in a few words; what they do may hold up a change of a table."""
+    """Describe the oldest transactions that hold table locks in this database."""
     asked = text(
         "select distinct a.pid, a.usename, a.application_name, a.state, a.xact_start from pg_locks l "
         "join pg_stat_activity a on a.pid = l.pid join pg_class c on c.oid = l.relation "

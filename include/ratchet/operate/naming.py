@@ -1,4 +1,4 @@
-"""A partition as a person names it: by Kafka's number of it and, where a line is of several topics, the topic."""
+"""Translates a Kafka topic and partition number into the pipeline's internal partition number."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.topics import PER_TOPIC, Topics, of_line
 
 TOPIC, PARTITION = "_topic", "_partition"
-"""The columns by which a row's record is named; the first one is the views' alone."""
+"""The columns that identify a row's partition. `_topic` exists only in views."""
 
 
 def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[str, str]:
-    """{column: value} of rows with the line's partition in place of Kafka's and its topic.
+    """Replace `_topic` and `_partition` in row conditions with the internal partition number.
 
-    SettingsError where a topic has no partition beside it, and where a partition may be of several topics.
+    Raises SettingsError if a topic has no partition, or the partition is ambiguous.
     """
     given = dict(key)
     topic, partition = given.pop(TOPIC, None), given.pop(PARTITION, None)
@@ -34,7 +34,7 @@ def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[s
 
 
 def partition_of(pipeline: str, topics: Topics, topic: str | None, partition: int) -> int:
-    """The partition of the line that a person means; SettingsError where that is not clear."""
+    """Return the internal partition number. Raises SettingsError if the input is ambiguous or invalid."""
     if topic is None and len(topics) > 1:
         raise SettingsError(f"{pipeline}: the pipeline reads {topics.title}. Choose one with --topic.")
     number = 0 if topic is None else topics.number(topic)

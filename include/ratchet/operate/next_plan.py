@@ -1,4 +1,4 @@
-"""The next transaction of a line: what a run would be given now, and what of the tables does not fit."""
+"""`ratchet plan`: preview the next transaction and the pending table changes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
 _RUN = Run("ratchet", "plan")
-"""No run of Airflow has this name, so it resumes nothing."""
+"""No Airflow run has this id, so the preview never resumes a run's transaction."""
 
 
 @dataclass(frozen=True)
@@ -32,11 +32,11 @@ class Tables:
     """The differences between the spec and the ledger or sink tables. `ratchet migrate` creates missing objects."""
 
     changes: tuple[str, ...]
-    """What a migration would do, a line for each change."""
+    """One line for each change that a migration would make."""
     refused: str | None
-    """What it would refuse, and why; then it would do nothing else."""
+    """The reason that a migration would be refused, in which case it changes nothing."""
     unseen: tuple[str, ...] = ()
-    """Tables whose rows this role may not see, each with the grants that it lacks; what is said may leave them out."""
+    """The tables that this role cannot read, with the missing privileges. `changes` may omit them."""
 
     @property
     def fit(self) -> bool:
@@ -49,29 +49,31 @@ class Upcoming:
 
     pipeline: str
     how: str
-    """`allocated`, `adopted` or `replayed`, as begin has it; `skipped` or `refused`."""
+    """`allocated`, `adopted` or `replayed` as returned by `begin`, or else `skipped` or `refused`."""
     code: str | None
-    """Of a skip its reason, of a refusal its error code."""
+    """The reason for a skip, or the error code of a refusal."""
     why: str
     txid: int | None
     revision: int | None
     epoch: int | None
     slices: tuple[Slice, ...]
     waiting: Mapping[int, int] | Mapping[str, int]
-    """{partition: so many offsets that Kafka has decided and this transaction leaves}, of a line of several topics by
-    `topic-partition`; empty if Kafka was not asked."""
+    """The number of stable offsets left after this transaction, or empty if Kafka was not queried.
+
+    The keys are partition numbers, or `topic-partition` if the pipeline reads several topics.
+    """
     begins: str | None
-    """Where the line begins, and by which rule of the spec; None where Kafka was not asked, or it has transactions."""
+    """The starting offsets and their rule. None if the pipeline has transactions or Kafka was not queried."""
     not_due: str | None
-    """Why the runs that start by themselves would leave the records until somebody asks for them."""
+    """The reason that follow-up runs would leave the records to a scheduled or manual run."""
     silent: tuple[str, ...]
-    """Runs whose leases have run out: if Airflow does not have them any more, the next run adopts their work."""
+    """The runs with expired leases. The next run adopts their work if they are no longer active in Airflow."""
     gates: tuple[str, ...]
     tables: Tables
 
     @property
     def offsets(self) -> int:
-        """So many records at most."""
+        """An upper bound on the number of records."""
         return sum(map(len, self.slices))
 
 
@@ -82,11 +84,12 @@ def upcoming(
     interval_end: datetime | None = None,
     record_size: RecordSize | None = None,
 ) -> Upcoming:
-    """What the next run would do, by the steps of a begin that are undone.
+    """Preview the next run by calling `begin` and rolling it back.
 
-    It holds the pipeline's lock for a moment, as a begin does; tables are compared with the spec by the catalog, and
-    nobody who reads or writes them is held up. Airflow is not asked: a run that is silent counts as one that works.
-    Raises LedgerUnreachable, BrokerUnreachable, and Locked.
+    This briefly holds the pipeline's lock. Tables are compared through the catalog, without blocking readers or
+    writers. Airflow is not queried, so a run with an expired lease counts as active.
+
+    Raises LedgerUnreachable, BrokerUnreachable or Locked.
     """
     fit = _tables(ledger, spec)
     silent: list[str] = []
@@ -136,7 +139,7 @@ def upcoming(
 
 
 def lines_of(found: Upcoming) -> Iterator[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     name = found.pipeline
     if found.txid is None:
         said = f"error {found.code}: {found.why}" if found.how == "refused" else found.why
@@ -146,7 +149,7 @@ def lines_of(found: Upcoming) -> Iterator[str]:
         size = f"{counted(found.offsets, 'offset')} in {counted(len(found.slices), 'slice')}"
         yield f"{name}: the next run processes {what}, {found.how}: {size}"
     if found.begins and found.txid is not None:
-        # A skip says it itself.
+        # A skip message already includes the starting offsets.
         yield f"  {found.begins}"
     yield from (f"  slice {part.number}: {_ranges(part.ranges)}" for part in found.slices)
     left = sum(found.waiting.values())
@@ -196,7 +199,7 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
 
 
 def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, Beginning | None]:
-    """Where plans go on, and where the line begins, None where it has transactions."""
+    """Return where planning continues, and the starting offsets if the pipeline has no transactions yet."""
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is not None:
@@ -209,7 +212,7 @@ def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Cour
 
 
 def _left(course: Course, offsets: TopicOffsets, begun: Begun | None) -> dict[int, int] | dict[str, int]:
-    """{partition: offsets that are decided and not planned}, beside what `begun` would take."""
+    """Count the stable offsets by partition that remain unplanned after `begun`."""
     at = starts(course.previous, offsets)
     for r in (r for part in (begun.slices if begun else ()) for r in part.ranges):
         at[r.partition] = max(at.get(r.partition, 0), r.until_offset)

@@ -1,4 +1,4 @@
-"""What a person's move has done: a value for programs and pages, and the lines that people read of it."""
+"""The result of an operator action, and its command output."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ class Outcome:
 
 
 def lines_of(outcome: Outcome) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     said = [line for change in outcome.changes for line in _change(outcome, change)]
     said += left_lines(outcome.pipeline, outcome.left)
     said += opened_lines(outcome.pipeline, outcome.opened) if outcome.opened else []
@@ -118,20 +118,20 @@ def lines_of(outcome: Outcome) -> list[str]:
 
 
 def losses_of(pipeline: str, change: Change) -> list[str]:
-    """A line for each range that is accepted as lost."""
+    """Describe each range that is accepted as lost."""
     where = f"{change} is VOIDED" if change.slice is None else f"{pipeline}: {change}, slice {change.slice}"
     return [f"{where}: {r}, {len(r):,} offsets, are accepted as lost" for r in change.ranges]
 
 
 def left_of(pipeline: str, change: Change) -> list[str]:
-    """A line for each range that a slice leaves to the next source."""
+    """Describe each range that a slice defers to the next source generation."""
     return [
         f"{pipeline}: {change}, slice {change.slice}, defers {r} to the next source generation" for r in change.ranges
     ]
 
 
 def left_lines(pipeline: str, left: Iterable[Left]) -> list[str]:
-    """A line for each topic that a line leaves."""
+    """Describe each topic that the pipeline stops reading."""
     lines: list[str] = []
     for of in left:
         ends = ", ".join(f"{of.topic}-{partition} at {at}" for partition, at in sorted(of.planned.items()))
@@ -141,7 +141,7 @@ def left_lines(pipeline: str, left: Iterable[Left]) -> list[str]:
 
 
 def opened_lines(pipeline: str, opened: Opened) -> list[str]:
-    """What has become of the source, and where partitions go on."""
+    """Describe a new source generation and its starting offsets."""
     number = opened.source
     stays = f"source generation {number} starts, and previously committed rows remain"
     again = [
@@ -160,7 +160,7 @@ def opened_lines(pipeline: str, opened: Opened) -> list[str]:
     lines = [f"{pipeline}: {said[opened.cause]}"]
     if opened.passed_over:
         again = f"; declare the repartitioning again with `ratchet repartitioned {pipeline} --reason …`"
-        # In a topic that was made again keys are where they are.
+        # A recreated topic has no records from before the repartitioning.
         again = again if opened.cause == Cause.CUT else ""
         lines.append(f"{pipeline}: pending source generation {opened.passed_over} is cancelled{again}")
     for at in opened.starts:
@@ -173,7 +173,7 @@ _MOVE_THE_HEAD = (Move.VOID, Move.ACCEPT_LOSS, Move.PAUSE_AT, Move.RESUME)
 
 
 def _pause(outcome: Outcome) -> list[str]:
-    """What has become of the pause; a dry run's is nobody's, and since never."""
+    """Describe the pause. A dry run omits its author and time."""
     name, pause, dry = outcome.pipeline, outcome.pause, outcome.dry_run
     if pause is None:
         said = [f"{name} would be resumed" if dry else f"{name} is resumed"]
@@ -206,7 +206,7 @@ def _change(outcome: Outcome, change: Change) -> list[str]:
         case Move.VOID if _is_done_before(change):
             return [f"{change} is already VOIDED: {change.reason}"]
         case Move.VOID:
-            # Not each offset is a record's: some are those of Kafka's own marks.
+            # Kafka's control records also occupy offsets.
             lost = f"up to {counted(sum(map(len, change.ranges)), 'record')}"
             return [f"{change} is VOIDED, skipping {lost} in {', '.join(map(str, change.ranges))}"]
         case Move.ACCEPT_LOSS:

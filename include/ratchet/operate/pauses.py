@@ -1,4 +1,4 @@
-"""Pauses: a person stops a line behind a transaction, and lets it go on."""
+"""`ratchet pause-at` and `ratchet resume`: pause a pipeline after a transaction, and resume it."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ from ratchet.spec.pipeline import Pipeline
 def pause_at(
     ledger: Ledger, spec: Pipeline, txid: int | None, reason: str, who: str, *, dry_run: bool = False
 ) -> Outcome:
-    """Stop a line behind transaction `txid`: all up to it are committed, and none after it is begun or committed.
+    """Let transactions up to `txid` commit, and keep later ones from starting or committing.
 
-    Without `txid` behind the last one that is begun now. A pause that is there is moved. Raises IllegalMove where a
-    later one is committed already.
+    `txid` defaults to the latest transaction started. An existing pause is replaced. Raises IllegalMove if a later
+    transaction has already committed.
     """
 
     def decide(conn: Connection) -> Decided:
@@ -51,7 +51,7 @@ def pause_at(
 
 
 def resume(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bool = False) -> Outcome:
-    """Let a paused line go on; whoever waits is told. Raises IllegalMove where it is not paused."""
+    """Resume a pipeline, and notify waiting tasks. Raises IllegalMove if it is not paused."""
 
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
@@ -74,18 +74,18 @@ def _set(
     who: str,
     dry_run: bool,
 ) -> Decided:
-    """Put the pause, or none, in place of what was there, and write it into the history; the caller holds the lock."""
+    """Set or clear the pause, and record that in the history. The caller holds the pipeline's lock."""
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
     now = lock(conn, spec)
     pause = now.pause or before.pause
     assert pause, "it is set, or was there"
-    # The history is one of transactions: of the one behind which the line stops, where there is that one.
+    # Every event belongs to a transaction. Use the one at the pause if it exists.
     at = pause.txid if now.pruned < pause.txid <= now.last_txid else now.last_txid
     if at:
         row = read_transaction(conn, spec.name, at, lock=True)
         history.record(conn, row, who=who, move=str(move), detail={"why": reason, "behind": pause.txid})
     losses = [] if now.is_paused_before(now.turn) else abandon(conn, spec, reason, who)
-    # Those that wait beyond the pause of before may have their turn now.
+    # Tasks that waited for the previous pause may now be able to commit.
     notify(conn, spec.name)
     outcome, has_met_leftovers = Outcome(move, spec.name, (), now.head, pause=now.pause), False
     if is_voided(conn, now):

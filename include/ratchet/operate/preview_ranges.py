@@ -1,4 +1,4 @@
-"""An excerpt of a topic: the records that come next, or those at an offset, as a slice that nobody has planned."""
+"""Selects the records for `ratchet preview`, as a slice that is not stored in the ledger."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from ratchet.spec.pipeline import Pipeline
 
 
 def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: int) -> SliceWork:
-    """The next `most` offsets of the line, shared among its partitions as a plan shares them.
+    """Select the next `most` offsets, distributed across partitions as in a plan.
 
-    Of a line that has not begun, those with which it would begin: `offsets` is asked with the time that its spec names.
-    Raises SpecError, TopicChanged and RecordsLost as a begin would.
+    A new pipeline uses its starting offsets, so `offsets` must have been queried with the spec's start time. Raises
+    SpecError, TopicChanged or RecordsLost as `begin` would.
     """
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
@@ -46,9 +46,9 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
 def records_at(
     spec: Pipeline, offsets: TopicOffsets, partition: int, offset: int, most: int, topic: str | None = None
 ) -> SliceWork:
-    """`most` offsets of one partition from `offset` on; SettingsError or RecordsLost where there is no such record.
+    """Select up to `most` offsets of one partition. `topic` may be omitted if the pipeline has only one.
 
-    Without a `topic` it is the only one.
+    Raises SettingsError or RecordsLost if `offset` is not readable.
     """
     place = partition_of(spec.name, offsets.topics, topic, partition)
     where, until = f"{spec.name}: {offsets.topics.said(place)}", offsets.stable.get(place)
@@ -63,7 +63,7 @@ def records_at(
 
 
 def _work(spec: Pipeline, offsets: TopicOffsets, ranges: list[OffsetRange], txid: int) -> SliceWork:
-    """Nobody has claimed it, so nothing could be written with its token."""
+    """Build an unclaimed slice, whose token permits no writes."""
     now = datetime.now(UTC)
     return SliceWork(
         token=SliceToken(spec.name, txid, epoch=0, slice=0, try_number=0),

@@ -1,7 +1,7 @@
-"""`ratchet prune`: take the rows of old transactions out of the ledger; what they have done in the sinks stays.
+"""`ratchet prune`: delete old transactions from the ledger, without changing the sinks.
 
-Of them stay the runs, by which a task or a clear that comes late finds that its transaction is done with, what a person
-has accepted as lost, the sources, and a row that says what is gone and what the rest is held against.
+Runs are kept, so that a late or cleared task finds its transaction finished. Accepted losses and source generations are
+kept too. A row in `prunes` records the deleted range and the hash that anchors the remaining history.
 """
 
 from __future__ import annotations
@@ -56,9 +56,9 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 KEPT = 1_000
-"""So many of the newest transactions stay, however old: a gate compares with as many of them at most."""
+"""The number of recent transactions that are never pruned. A gate looks back at most this far."""
 BATCH = 1_000
-"""The rows of so many transactions go in one database transaction."""
+"""The number of transactions to delete in one database transaction."""
 FIRST_SEEN = ranges.c.txid == literal_column("0")
 
 
@@ -76,7 +76,7 @@ class Pruned:
 
 
 def lines_of(done: Pruned) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in done.rows.items())
     said = f"{done.pipeline}: transactions {done.first} to {done.last} are pruned from the ledger: {rows}"
     lines = [said]
@@ -96,14 +96,16 @@ def prune(
     *,
     dry_run: bool = False,
 ) -> Pruned:
-    """Prune the transactions that nothing can revise any more, but for the newest.
+    """Prune the transactions that can no longer be replayed, except the newest.
 
-    1. Under the commit lock, decide up to which txid, and record that with the hash of the last commit before those
-       that stay. From here on nobody looks at those rows but a prune.
-    2. Without that lock, take them away, the oldest first, some transactions in one database transaction: where their
-       ranges end, their partitions start from then on. Broken off, the next prune goes on.
+    1. Under the commit lock, record the last txid to prune and the hash of the last pruned commit. From then on, only
+       pruning reads those rows.
+    2. Without the lock, delete them in batches, oldest first, and advance each partition's start past their ranges. If
+       this is interrupted, the next prune continues it.
 
-    Raises IllegalMove where nothing is old enough, SettingsError where the caller does not own the ledger.
+    Raises:
+        IllegalMove: No transaction can be pruned.
+        SettingsError: The caller does not own the ledger.
     """
     with ledger.begin(dry_run=dry_run) as conn:
         # Step 1
@@ -111,12 +113,12 @@ def prune(
         going = _decide(conn, spec, reason, who)
         stranded = _stranded(conn, going)
     if dry_run:
-        # Without the commit lock, which the decision had.
+        # Count after releasing the commit lock.
         with ledger.snapshot() as conn:
             counts = {table.name: _count(conn, table, going) for table in (events, ranges, slices, transactions)}
         return Pruned(spec.name, going.first_txid, going.last_txid, counts, dry_run=True, stranded=stranded)
     with ledger.begin() as conn:
-        # Else PostgreSQL might look for each range's successor among all of its partition.
+        # With stale statistics, PostgreSQL may scan a whole partition's ranges for each range's successor.
         conn.execute(text("analyze ratchet.ranges"))
     # Step 2
     while going.finished_at is None:
@@ -127,13 +129,13 @@ def prune(
 
 
 def newest(conn: Connection, pipeline: str) -> Prune | None:
-    """The latest prune of a pipeline, which may be unfinished."""
+    """Return the pipeline's latest prune, which may be unfinished."""
     mine = select(prunes).where(prunes.c.pipeline == pipeline).order_by(prunes.c.id.desc()).limit(1)
     return Prune.one_or_none(conn.execute(mine))
 
 
 def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
-    # A revision that is about to exchange rows comes first, or finds that its transaction is too old.
+    # A concurrent replay either commits first or finds that its transaction is too old.
     lock_rows(conn, spec.name)
     line = lock_pipeline(conn, spec.name)
     if line is None:
@@ -151,7 +153,7 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
         )
     values = {"pruned": until}
     if not merges:
-        # There are no deltas to be merged; what can be revised is decided here.
+        # Compaction never runs for this pipeline, so pruning sets the replay horizon.
         values |= {"compacted": max(line.compacted, until), "merged": max(line.merged, until)}
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
     border = history.first_commit(conn, spec.name, until + 1)
@@ -176,31 +178,31 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
 
 
 def _until(conn: Connection, spec: Pipeline, line: Line, *, merges: bool) -> int:
-    """The last txid of those that can be pruned."""
+    """Return the highest txid that can be pruned."""
     c = transactions.c
     mine = c.pipeline == spec.name
     until = min(line.merged if merges else old_until(conn, line, line.compacted, spec.keep_deltas), line.head - KEPT)
     committed = select(c.txid).where(mine, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
     until = min(until, published_until(conn, line), delivered_until(conn, line))
-    # The first commit that stays names the last that does not.
+    # Keep one commit, because it has the hash of the last pruned one.
     until = min(until, (conn.execute(committed).scalar_one_or_none() or 0) - 1)
-    # Somebody may still do something with a revision, or remove what it has written.
+    # Keep transactions with an unfinished revision, or with output that awaits cleanup.
     left = (
         select(func.min(c.txid)).where(mine, is_unfinished(), c.halted_at.is_(None)),
         select(func.min(writers.c.txid)).where(writers.c.pipeline == spec.name),
         select(func.min(stages.c.txid)).where(stages.c.pipeline == spec.name),
-        # A run that comes to it gives it up, and notes that in the transaction's history.
+        # The run that gives up a queued replay records that in the transaction's history.
         select(func.min(replays.c.txid)).where(replays.c.pipeline == spec.name),
     )
     found = [conn.execute(query).scalar_one() for query in left]
-    # Rows expire by the time of their commit, which nothing would say any more.
+    # Expiry needs the commit times, which pruning deletes.
     alive = [sink.table for sink in sinks_of(spec) if sink.expires_after is not None]
     expired = [retention.until(conn, spec.name, [table]) for table in alive]
     return min([until, *(txid - 1 for txid in found if txid is not None), *expired])
 
 
 def _take_away(conn: Connection, number: int) -> Prune:
-    """Take the rows of the next transactions away; the last time, what is left of commits before the border."""
+    """Delete the next batch of transactions. The last batch also deletes the commit events before the border."""
     of = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
     if of is None:
         raise IllegalMove("the pipeline was dropped while it was being pruned")
@@ -215,7 +217,7 @@ def _take_away(conn: Connection, number: int) -> Prune:
     for table in (transactions, slices):
         take(table, *_between(table, of, of.reached, until))
     conn.execute(delete(time_ranges).where(*_between(time_ranges, of, of.reached, until)))
-    # That at which a destination is tells its mark, and those behind it are still to be sent.
+    # Keep the commit that matches a destination's marker, and the later ones that await delivery.
     places = select(func.min(destinations.c.step)).where(destinations.c.pipeline == of.pipeline).scalar_subquery()
     conn.execute(delete(steps).where(*_between(steps, of, of.reached, until), steps.c.step < places))
     rows[ranges.name] += _move_starts(conn, of, until)
@@ -236,8 +238,9 @@ def _take_away(conn: Connection, number: int) -> Prune:
 
 
 def _move_starts(conn: Connection, of: Prune, until: int) -> int:
-    """Let each partition start where its last range up to `until` ends, so that those after it still follow one; how
-    many starts went.
+    """Move each partition's start to the end of its last range up to `until`, so that the ranges stay contiguous.
+
+    Returns the number of start rows deleted.
     """
     c = ranges.c
     span = _between(ranges, of, of.reached, until)

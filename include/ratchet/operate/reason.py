@@ -1,4 +1,4 @@
-"""The reason for a person's move, which the history keeps."""
+"""Validates the reason that an operator gives for an action."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from ratchet.errors import SettingsError
 
 
 def reason_given(said: str) -> str:
-    """The reason for a move; SettingsError where the history cannot keep it."""
+    """Return the trimmed reason. Raises SettingsError if it has no words or the history cannot store it."""
     if not said.strip():
         raise SettingsError("the reason is empty. Give a reason to record in the history.")
     if re.search("[\x00\ud800-\udfff]", said):
         raise SettingsError("the reason is not valid UTF-8 or contains U+0000, so the history cannot store it")
-    # A command that is pasted as a message shows it has `--reason …`.
+    # A command pasted from an error message has the placeholder `--reason …`.
     if not any(sign.isalnum() for sign in said):
         raise SettingsError(f"the reason {said.strip()!r} has no words. Give a reason to record in the history.")
     return said.strip()

@@ -1,4 +1,4 @@
-"""`ratchet release`: ask that dead letters be processed once more, or try what today's code makes of them."""
+"""`ratchet release`: queue dead letters for reprocessing, or preview the result with the current code."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 
 STEP = 50
-"""So many transactions are asked for under the commit lock at once."""
+"""The number of transactions to queue per acquisition of the commit lock."""
 
 Failing = Callable[[Sequence[SliceWork]], Mapping[str, int]]
-"""{error: number} of the dead letters of slices that today's code would give up again."""
+"""Counts, by error, the dead letters in the given slices that would fail again."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class Released:
     left_out: tuple[tuple[int, str], ...]
     waiting: int
     code: str
-    """That of the process which has asked."""
+    """The code version of the requesting process."""
     dry_run: bool = False
 
 
@@ -55,17 +55,17 @@ class Trial:
     txid: int
     letters: int
     again: Mapping[str, int]
-    """{error: number}."""
+    """The number of dead letters by error."""
     fails: str | None = None
 
     @property
     def good(self) -> int:
-        """How many would take effect."""
+        """The number of dead letters that would succeed."""
         return self.letters - sum(self.again.values())
 
 
 def lines_of(done: Released) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     said = left_out_lines(done.pipeline, done.left_out)
     if done.before:
         said.append(f"{done.pipeline}: {spans(done.before)}: a revision or release is already queued")
@@ -81,7 +81,7 @@ def lines_of(done: Released) -> list[str]:
 
 
 def trial_lines(found: Trial) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     where = f"transaction {found.txid}"
     if found.fails:
         return [f"{where}: a release would fail: {found.fails}"]
@@ -93,7 +93,7 @@ def trial_lines(found: Trial) -> list[str]:
 
 
 def left_out_lines(pipeline: str, left_out: Sequence[tuple[int, str]]) -> list[str]:
-    """Which transactions are left out, a line for each reason."""
+    """Describe the skipped transactions, with one line per reason."""
     reasons: dict[str, list[int]] = {}
     for txid, why in left_out:
         reasons.setdefault(why, []).append(txid)
@@ -111,10 +111,9 @@ def ask(
     *,
     dry_run: bool = False,
 ) -> Released:
-    """Ask for a release of the dead letters of the transactions `first` to `last` whose errors contain a text.
+    """Queue a release of the dead letters in transactions `first` to `last` whose error contains `errors`.
 
-    Runs begin them, one at a time. Raises NotRevisable, and asks for nothing, where no dead letter is left to be
-    released.
+    Later runs process the releases. Raises NotRevisable, and queues nothing, if no dead letter can be released.
     """
     released: dict[int, int] = {}
     before: list[int] = []
@@ -145,10 +144,9 @@ def trials(
     errors: str,
     reports: row_limits.Reports | None = None,
 ) -> Iterator[Trial | tuple[int, str]]:
-    """What today's code makes of the dead letters that a release would take, one transaction after the other.
+    """Preview each transaction's release with the current code, without writing anything.
 
-    Nothing is written. Those that a release would leave out are given as (txid, why). Raises NotRevisable, as a release
-    would, where no dead letter is there.
+    Yields (txid, reason) for a transaction that would be skipped. Raises NotRevisable if no dead letter matches.
     """
     for txid in _with_letters(ledger, spec, first, last, errors):
         try:
@@ -169,7 +167,7 @@ def trials(
 
 
 def _with_letters(ledger: Ledger, spec: Pipeline, first: int | None, last: int | None, errors: str) -> list[int]:
-    """The committed transactions of a range that have such dead letters, in order."""
+    """Return the committed transactions in the range that have matching dead letters, in order."""
     with ledger.begin() as conn:
         validation.probe(conn, spec)
         line = read_line(conn, spec.name)
@@ -189,7 +187,7 @@ def _with_letters(ledger: Ledger, spec: Pipeline, first: int | None, last: int |
 def _releasable(
     conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], errors: str
 ) -> tuple[dict[int, int], list[tuple[int, str]]]:
-    """{txid: its dead letters} of those that can be released, and those that are left out, and why."""
+    """Return the dead letter counts of releasable transactions, and the reasons for skipping the others."""
     wanted: dict[int, int] = {}
     left_out: list[tuple[int, str]] = []
     for txid in txids:

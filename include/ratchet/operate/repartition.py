@@ -1,4 +1,4 @@
-"""The decision of a person from where on keys are in other partitions, by which their later records are told."""
+"""`ratchet repartitioned`: declare the offsets at which keys changed partitions, so that later records win."""
 
 from __future__ import annotations
 
@@ -46,16 +46,18 @@ def repartitioned(
     *,
     dry_run: bool = False,
 ) -> Outcome:
-    """Decide from which offsets on keys are in other partitions: there the next source starts.
+    """Start a new source generation at the offsets where keys changed partitions.
 
-    Without `at` that is where the partitions of before end now, and where the new ones begin. With it, in each
-    partition, the first record of that time or later. The next source waits until all before these offsets is planned,
-    so no transaction has records of both, and every record before them is committed first. What unfinished
-    transactions have planned beyond is left to the next source: they are aborted and begun anew without it.
+    Without `at`, these are the current ends of the old partitions and the starts of the new ones. With `at`, they are
+    each partition's first record at or after that time.
 
-    Raises IllegalMove where no sink needs to know, where no partition is new and no time is given, where it is not yet
-    certain which records are of before, and where a run has planned meanwhile; RecordsLost and TopicChanged where a
-    loss has to be accepted first.
+    The generation waits until all earlier offsets are planned, so no transaction spans both generations and earlier
+    records commit first. Unfinished transactions with later offsets are aborted and retried without them.
+
+    Raises:
+        IllegalMove: No sink is affected, the offsets cannot be determined, or a run planned concurrently.
+        RecordsLost: A loss must be accepted first.
+        TopicChanged: A changed topic must be accepted first.
     """
     if not needs_partitions(spec):
         raise IllegalMove(
@@ -77,7 +79,7 @@ def repartitioned(
                 "partitions."
             )
         if since is not None:
-            # What is committed stays where it is, so it need not be looked at.
+            # Committed records stay in their generation, so the search skips them.
             since = replace(since, starts=_taken(conn, line, _chain(conn, line)))
     offsets = kafka_offsets(since, seen.logs)
 
@@ -90,14 +92,14 @@ def repartitioned(
             )
         course = plan.course_of(conn, line)
         plan.check_readable(spec.name, course, offsets)
-        # Where the next source begins is an offset of the logs as they are now.
+        # The new starting offsets refer to the current leader epochs.
         remember(conn, line, seen, offsets.lineages)
         first = _chain(conn, line)
         taken = _taken(conn, line, first)
         starts = {p: max(start, taken.get(p, 0)) for p, start in _starts(conn, line, course, offsets, at).items()}
         number = announce(conn, line, offsets, starts, Cause.REPARTITIONED)
         changes = _leave(conn, spec, line, first, starts, reason, who)
-        # The run that met the new partitions could not ask.
+        # The run that failed on the new partitions could not mark their records as due.
         due.ask(conn, line, offsets)
         at_ = [(offsets.topics.place(p), start, course.previous.get(p, 0)) for p, start in sorted(starts.items())]
         places = tuple(Start(*place, start, planned) for place, start, planned in at_)
@@ -112,7 +114,7 @@ def repartitioned(
 
 
 def _starts(conn: Connection, line: Line, course: Course, offsets: TopicOffsets, at: datetime | None) -> dict[int, int]:
-    """{partition: the first offset whose record's key may have been in another partition before}."""
+    """Return each partition's first offset whose key may previously have been in another partition."""
     ends_now = {p: offsets.end.get(p, stable) for p, stable in offsets.stable.items()}
     if offsets.wanted is not None:
         for p, wanted in sorted(offsets.wanted.items()):
@@ -133,7 +135,7 @@ def _starts(conn: Connection, line: Line, course: Course, offsets: TopicOffsets,
 
 
 def _chain(conn: Connection, line: Line) -> int:
-    """The first of the sources, up to the present one, that are of the same logs, so that their offsets compare."""
+    """Return the earliest source generation that shares the current one's logs, and so has comparable offsets."""
     c = sources.c
     other = select(func.max(c.source)).where(
         c.pipeline == line.pipeline, c.source <= line.source, c.cause != Cause.REPARTITIONED
@@ -142,9 +144,9 @@ def _chain(conn: Connection, line: Line) -> int:
 
 
 def _taken(conn: Connection, line: Line, first: int) -> dict[int, int]:
-    """{partition: up to where records are committed or voided} by the sources from `first` on."""
+    """Return each partition's committed or voided end offset, across the source generations from `first` on."""
     c = sources.c
-    # Where a later one starts says something once it has committed: all before that is then, or is pruned.
+    # A later generation's start counts only after its first commit, when all earlier offsets are committed or pruned.
     those = or_(c.source == first, c.first_txid <= line.head)
     mine = (c.pipeline == line.pipeline, c.source.between(first, line.source), those)
     found: dict[int, int] = {}
@@ -158,7 +160,7 @@ def _taken(conn: Connection, line: Line, first: int) -> dict[int, int]:
 def _leave(
     conn: Connection, spec: Pipeline, line: Line, first: int, starts: dict[int, int], reason: str, who: str
 ) -> list[Change]:
-    """Take what lies beyond the starts out of the plans that are behind the head."""
+    """Remove the offsets at or after `starts` from the plans of uncommitted transactions."""
     c = transactions.c
     found = conn.execute(
         select(transactions)
@@ -197,5 +199,5 @@ def _leave_of(
 
 
 def _beyond(part: SliceRow, topics: Topics, starts: dict[int, int]) -> list[OffsetRange]:
-    """What of a slice's ranges the next source takes."""
+    """Return the parts of a slice's ranges that belong to the next source generation."""
     return [gone for r in plan.read_ranges(topics, part.ranges) for gone in plan.outside(r, 0, starts[r.partition])]

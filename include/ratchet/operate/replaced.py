@@ -1,4 +1,4 @@
-"""What a replay would put other results in place of: those that stand, as far as the ledger alone knows them."""
+"""Summarizes, from the ledger alone, the committed results that a replay would replace."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ from ratchet.spec.pipeline import Pipeline
 
 @dataclass(frozen=True)
 class Replaced:
-    """Results that stand: how many records they were made of, how many rows they are by sink, and with which code.
+    """The record count, row counts by sink and code versions of committed results.
 
-    `codes` are {code: the transactions whose result was made with it}. Rows of a keyed sink are those of the delta.
+    `codes` maps each code version to its txids. For a keyed sink, `rows` counts delta rows.
     """
 
     records: int
@@ -31,7 +31,7 @@ class Replaced:
 
 
 def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
-    """What stands of these transactions; nothing of those that are voided."""
+    """Summarize the current results of these transactions, omitting voided ones."""
     c = transactions.c
     records, rows, codes = 0, dict[str, int](), dict[str, tuple[int, ...]]()
     wanted = set(txids)
@@ -50,14 +50,14 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
                     taken = applied["taken"]["rows"] if "taken" in applied else 0
                     rows[sink] = rows.get(sink, 0) + applied["rows"] - taken
                 if row.releases is None:
-                    # Those of a release are among them.
+                    # This count includes the records of later releases.
                     records += row.records or 0
                     break
     return Replaced(records, rows, codes)
 
 
 def lines_of(found: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
-    """What a person reads of it, and the command that says the rest."""
+    """Format the summary, followed by the command for a full comparison."""
     rows = ", ".join(f"{count:,} in {sink}" for sink, count in sorted(found.rows.items()) if count)
     said = [f"{spec.name}: the current results come from {counted(found.records, 'record')}; rows: {rows or 'none'}"]
     for code, txids in found.codes.items():

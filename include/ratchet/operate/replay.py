@@ -1,4 +1,4 @@
-"""`ratchet replay`: ask for revisions of a range of transactions, also of voided ones, or take that back."""
+"""`ratchet replay`: queue or cancel replays of committed or voided transactions."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from ratchet.protocol.revise import check_cut, check_place, check_sent, erased_o
 from ratchet.spec.pipeline import Pipeline
 
 STEP = 200
-"""So many transactions are asked for under the commit lock at once."""
+"""The number of transactions to queue per acquisition of the commit lock."""
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class Asked:
     waiting: int
     is_taken_back: bool = False
     code: str | None = None
-    """That of the process which has asked; None where something was taken back."""
+    """The code version of the requesting process, or None for a cancellation."""
     dry_run: bool = False
     repairs: tuple[str, ...] = ()
     """The detached direct sinks that the revisions are limited to, if a full replay is impossible."""
@@ -61,7 +61,7 @@ class Asked:
 
 
 def lines_of(done: Asked) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     period = [f"{done.pipeline}: period {done.period.describe(done.timezone or 'UTC')}"] if done.period else []
     said = [*period, *_lines_of(done), *describe_gaps(done.pipeline, done.notes, done.problems)]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
@@ -103,7 +103,7 @@ def describe_repair(sinks: Iterable[str]) -> str:
 
 
 def spans(txids: Iterable[int]) -> str:
-    """How people read txids: `transaction 3`, `transactions 3, 5 to 9`."""
+    """Format txids as `transaction 3` or `transactions 3, 5 to 9`."""
     found: list[list[int]] = []
     for txid in sorted(txids):
         if found and found[-1][1] == txid - 1:
@@ -125,10 +125,10 @@ def ask(
     voided: bool = False,
     dry_run: bool = False,
 ) -> Asked:
-    """Ask for a revision of each of the transactions `first` to `last`.
+    """Queue a replay of each transaction from `first` to `last`.
 
-    A voided one is left out unless `voided`: whoever voided it did not want its records. Raises NotRevisable, and asks
-    for nothing, where the range goes beyond the head or into what is merged or expired, or nothing of it is left.
+    Voided transactions were skipped deliberately, so they are included only with `voided`. Raises NotRevisable, and
+    queues nothing, if the range passes the head, is partly compacted or expired, or has nothing to replay.
     """
     asked = ask_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
     if not asked.txids and not asked.before:
@@ -206,7 +206,7 @@ def cancellable(conn: Connection, pipeline: str) -> list[int]:
 def cancel_each(
     ledger: Ledger, spec: Pipeline, txids: Sequence[int], reason: str, who: str, *, dry_run: bool = False
 ) -> Asked:
-    """Like `take_back`, for any sorted txids."""
+    """Cancel the queued replays of the sorted txids, and dismiss those that were given up."""
     cancelled, dismissed, c = list[int](), list[int](), transactions.c
     with ledger.begin() as conn:
         waiting = replays.waiting(conn, spec.name)
@@ -230,9 +230,9 @@ def cancel_each(
 def revisable(
     conn: Connection, spec: Pipeline, line: Line, first: int, last: int, *, voided: bool = False
 ) -> tuple[list[int], list[tuple[int, str]]]:
-    """The transactions of a range that can be revised, and those that are left out, and why.
+    """Return the replayable txids of a range, and the reasons for skipping the others.
 
-    Raises NotRevisable where the range goes beyond the head or into what is merged.
+    Raises NotRevisable if the range passes the head or is partly compacted.
     """
     check_place(conn, spec, line, first)
     check_place(conn, spec, line, last)

@@ -1,4 +1,4 @@
-"""What a replay would change: today's rows of committed transactions beside those that are there. Nothing is kept."""
+"""Previews a replay by comparing the current code's rows with the committed ones."""
 
 from __future__ import annotations
 
@@ -27,9 +27,9 @@ from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 
 Take = Callable[[Sink, Iterator[bytes]], None]
-"""Is given what a sink would keep, as rows of a binary COPY, in parts."""
+"""Receives a sink's rows as chunks of binary COPY data."""
 Again = Callable[[Sequence[SliceWork], Take], None]
-"""Processes slices once more; the taker is called for each sink that is given anything."""
+"""Reprocesses slices, and calls the consumer for each sink that receives rows."""
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Difference:
 
 
 def lines_of(found: Difference) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     if found.fails:
         return [f"transaction {found.txid}: a revision would fail: {found.fails}"]
     said: list[str] = []
@@ -67,11 +67,11 @@ def lines_of(found: Difference) -> list[str]:
 def differences(
     ledger: Ledger, spec: Pipeline, again: Again, first: int, last: int, *, voided: bool = False
 ) -> Iterator[Difference | tuple[int, str]]:
-    """What a replay of the transactions `first` to `last` would change, one after the other; nothing is written.
+    """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
-    Those that a replay would leave out are given as (txid, why). Rows that a task sends are held in temporary tables
-    of the database, so memory is bounded by what one of Spark's tasks keeps. Gates, and rules that hold across
-    transactions, are not asked. Raises NotRevisable and IllegalMove, as a replay would.
+    Yields (txid, reason) for a transaction that would be skipped. New rows go into temporary tables, so memory is
+    bounded by one Spark task's output. Gates and rules that span transactions are not evaluated. Raises NotRevisable or
+    IllegalMove as a replay would.
     """
     with ledger.begin() as conn:
         validation.probe(conn, spec)
@@ -139,7 +139,7 @@ def _replaced(
 
 
 def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
-    """NotRevisable where the deltas are not those of before any more: merged, expired, or revised meanwhile."""
+    """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
     line = read_line(conn, spec.name)
     assert line is not None, "a line that has begun stays"
     check(conn, spec, line, txid)

@@ -5,7 +5,7 @@ for a keyed sink, and for a transaction whose votes include a skipped row or a c
 """
 
 # pyarrow has no type stubs.
-# pyright: reportUnknownMemberType=false, reportUnknownVariableType=false, reportUnknownArgumentType=false
+# pyright: reportUnknownVariableType=false, reportUnknownArgumentType=false
 
 from __future__ import annotations
 

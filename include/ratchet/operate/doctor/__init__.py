@@ -1,1 +1,1 @@
-"""`ratchet doctor`: what of the servers, versions, rights, topics and lines is not as it should be, with the remedy."""
+"""`ratchet doctor`: checks of servers, versions, privileges, topics and pipelines, with remedies."""

@@ -1,4 +1,4 @@
-"""Checks of the ledger's database: the server, its settings, the ledger's schema, rights, clock, and poolers."""
+"""Checks of the ledger database: server, settings, schema, privileges, clock and pooler."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.roles import lacking
 
 SECURITY_RELEASES = {15: 18, 16: 14, 17: 10, 18: 4}
-"""{major version of PostgreSQL: the first minor one without known security defects}."""
+"""The first minor release without known security defects, by PostgreSQL major version."""
 MUST_BE_ON = ("fsync", "full_page_writes", "synchronous_commit")
 SKEW_SECONDS = 2.0
-"""Clocks that differ by more are not kept by the same time servers."""
+"""A larger difference means that the clocks are not synchronized."""
 FREE = 0.1
-"""Of its connections a server should have so many left."""
+"""The fraction of `max_connections` that should be free."""
 
 
 def checks(ledger: Ledger) -> Iterator[Check]:
-    """Those of the database, whatever pipelines there are."""
+    """Yield the database checks, which do not depend on any pipeline."""
     yield Check("ledger", partial(_server, ledger))
     for code, look in _LOOKS.items():
         needs = frozenset({"ledger", "ledger-schema"} if code == "rights" else {"ledger"})
@@ -44,7 +44,7 @@ def _version(ledger: Ledger) -> Iterator[Finding]:
 
 
 def judged_version(number: int) -> Finding:
-    """Of a version as libpq has it, 180004 for 18.4."""
+    """Evaluate a version number in libpq's format, such as 180004 for 18.4."""
     code, (major, minor) = "ledger-version", divmod(number, 10_000)
     finding = check_version(code, "PostgreSQL", f"{major}.{minor}")
     if minor < (patched := SECURITY_RELEASES.get(major, 0)):
@@ -61,7 +61,7 @@ def _settings(ledger: Ledger) -> Iterator[Finding]:
 
 
 def judged_settings(found: Mapping[str, str]) -> Iterator[Finding]:
-    """Of {setting: value}, as they are for this role."""
+    """Evaluate the settings in effect for the current role."""
     wrong = False
     for name in MUST_BE_ON:
         if found.get(name) in ("off", "local"):
@@ -127,7 +127,7 @@ def _clock(ledger: Ledger) -> Iterator[Finding]:
 
 
 def judged_clock(there: float, before: float, after: float) -> Finding:
-    """Of the ledger's clock, asked between two moments of this machine's."""
+    """Evaluate a reading of the ledger's clock, taken between two readings of the local one."""
     ahead = there - after if there > after else min(0.0, there - before)
     said = f"the ledger's clock is {abs(ahead):.1f} s {'ahead of' if ahead > 0 else 'behind'} this machine's"
     if abs(ahead) > SKEW_SECONDS:

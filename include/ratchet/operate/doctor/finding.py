@@ -1,4 +1,4 @@
-"""Findings: what a check has seen, how bad that is, and what to do about it; and the checks, each bounded in time."""
+"""Checks, their findings, and a runner that limits the duration of each check."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from threading import Thread
 from ratchet.errors import RatchetError
 
 SECONDS = 30.0
-"""So long one check may take; most of it is the patience with a server that does not answer."""
+"""The timeout for one check, which must allow for the retries against an unresponsive server."""
 
 
 class Severity(StrEnum):
@@ -19,9 +19,9 @@ class Severity(StrEnum):
 
     OK = "ok"
     WARNING = "warning"
-    """Nothing fails by it now; or it could not be seen."""
+    """Nothing fails yet, or the check could not be completed."""
     FAULT = "fault"
-    """Runs fail by it, a line stands still, or a promise does not hold."""
+    """Runs fail, a pipeline is blocked, or a guarantee does not hold."""
 
 
 CODES = {
@@ -54,7 +54,7 @@ CODES = {
     "topic-id": "The topic's id matches the one in the ledger",
     "user-code": "Each committer and destination class can be imported and has the right signature",
 }
-"""{code of a finding: what it means that it is ok}; an alert may go by a code."""
+"""The condition that each code checks. Users' alerts may depend on these codes."""
 
 
 @dataclass(frozen=True)
@@ -71,13 +71,13 @@ class Finding:
 
 @dataclass(frozen=True)
 class Check:
-    """One look; whatever it raises is a finding too. Of a pipeline its findings have the name."""
+    """A check whose exceptions are also reported as findings. Each finding is labelled with `pipeline`."""
 
     code: str
     look: Callable[[], Iterable[Finding]]
     pipeline: str | None = None
     needs: frozenset[str] = field(default_factory=frozenset[str])
-    """Checks of servers without which this one would only wait."""
+    """The codes of the checks that must pass first, because this one would otherwise time out."""
 
 
 def ok(code: str, what: str) -> Finding:
@@ -93,7 +93,7 @@ def fault(code: str, what: str, remedy: str) -> Finding:
 
 
 def examine(checks: Iterable[Check], seconds: float = SECONDS) -> Iterator[Finding]:
-    """Make every check, one after the other, and give what each has seen; one that fails stops no other."""
+    """Run the checks in order and yield their findings. A fault skips only the checks that depend on it."""
     down: set[str] = set()
     for check in checks:
         waits_for = sorted(check.needs & down)
@@ -108,7 +108,7 @@ def examine(checks: Iterable[Check], seconds: float = SECONDS) -> Iterator[Findi
 
 
 def _made(check: Check, seconds: float) -> list[Finding]:
-    """What a check gives within its time; the thread of one that takes longer is left behind."""
+    """Run a check in a thread, which is abandoned after the timeout."""
     told: SimpleQueue[list[Finding]] = SimpleQueue()
     Thread(target=lambda: told.put(_looked(check)), daemon=True, name=f"check of {check.code}").start()
     try:
@@ -125,6 +125,6 @@ def _looked(check: Check) -> list[Finding]:
         remedy = f"Run `ratchet explain {error.code}` for the remedy."
         return [Finding(check.code, Severity.FAULT, str(error), remedy, error=error.code)]
     except Exception as error:
-        # A check that cannot be made is no fault of what it looks at.
+        # An unexpected error in a check does not prove a fault in its subject.
         said = f"could not be checked: {type(error).__name__}: {error}".splitlines()[0]
         return [warning(check.code, said, "Check the address and the privileges, and try again.")]

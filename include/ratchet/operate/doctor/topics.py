@@ -1,4 +1,4 @@
-"""Checks of Kafka and of each pipeline's topic: there, the same one, every record there, and for how long."""
+"""Checks of Kafka and of each pipeline's topics: existence, id, lost records and retention."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
 
 NEEDED = (2, 8)
-"""The first version of Kafka that gives topics ids."""
+"""The first Kafka version with topic ids."""
 ENOUGH = 0.25
-"""Of its retention a record should have so much left when it is read."""
+"""The fraction of its retention period that a record should have left when it is read."""
 
 
 def checks(kafka: Mapping[str, str], ledger: Ledger | None, specs: Iterable[Pipeline]) -> Iterator[Check]:
-    """Those of the brokers, and of every pipeline's topic; without a ledger only what Kafka alone tells."""
+    """Yield the checks of the brokers and topics. Without a ledger, omit those that need one."""
     yield Check("kafka", partial(_brokers, kafka))
     needs = frozenset({"kafka"})
     yield Check("kafka-version", partial(_versions, kafka), needs=needs)
@@ -56,7 +56,7 @@ def _versions(kafka: Mapping[str, str]) -> Iterator[Finding]:
 
 
 def judged_versions(found: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
-    """Of {broker: the version of Kafka that its protocol shows, in which bug-fix releases are alike}."""
+    """Evaluate each broker's protocol version, which does not distinguish patch releases."""
     old = {node: held for node, held in sorted(found.items()) if held < NEEDED}
     for node, held in old.items():
         said = f"broker {node} uses the protocol of Kafka {_dotted(held)}, which has no topic ids"
@@ -110,7 +110,7 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
         yield ok("records", "the pipeline has not run yet")
         return
     with ledger.snapshot() as conn:
-        # Before Kafka is asked: what is planned meanwhile is beyond it, and not lost.
+        # Read the ledger before Kafka, so that ranges planned in between do not appear to be lost.
         course, known = course_of(conn, line), lineages(conn, spec.name, line.source)
     asked_at = tombstones.now(ledger, spec)
     with Kafka(dict(kafka)) as client:
@@ -133,7 +133,7 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
 
 
 def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
-    """Of the records that are not committed: until then they may have to be read once more."""
+    """Check the retention of all uncommitted records, because a retry may have to read them again."""
     with ledger.snapshot() as conn:
         names = topics_asked(conn, [spec])
     with Topics(dict(kafka)) as brokers, ledger.snapshot() as conn:
@@ -178,7 +178,7 @@ def _line(ledger: Ledger, spec: Pipeline) -> Line | None:
 
 
 def _span(left: timedelta) -> str:
-    """A time as people say it, in its two largest units."""
+    """Format a duration in its two largest units."""
     minutes = int(left.total_seconds() // 60)
     days, hours = divmod(minutes // 60, 24)
     return f"{days} d {hours} h" if days else f"{hours} h {minutes % 60} min"

@@ -1,7 +1,7 @@
 """Replaces inferred column types that fail to decode the sample."""
 
 # pyarrow has no type annotations.
-# pyright: reportMissingTypeStubs=false, reportUnknownMemberType=false, reportUnknownParameterType=false
+# pyright: reportUnknownMemberType=false, reportUnknownParameterType=false
 # pyright: reportUnknownArgumentType=false, reportUnknownVariableType=false, reportUnknownLambdaType=false
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
 
-import pyarrow as pa
+import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
 from ratchet.formats.port import Decoded
 from ratchet.operate.drafts.inference import decimal_type

@@ -1,4 +1,4 @@
-"""Columns beside the schemas of a registry: what a schema offers to a new spec, and how a spec differs from it."""
+"""Infers columns from a schema registry, and compares a spec's columns with the latest schema."""
 
 from __future__ import annotations
 
@@ -58,11 +58,11 @@ class Compared:
     schema_id: int
     drifts: tuple[Drift, ...]
     remarks: tuple[str, ...]
-    """What there is to say of fields that are new."""
+    """Notes about the new fields."""
 
 
 def lines_of(found: Compared) -> list[str]:
-    """What a person reads of it."""
+    """Format the result as command output."""
     about = f"{found.pipeline}: the {found.part} columns"
     beside = f"version {found.version} of subject {found.subject} (schema {found.schema_id})"
     if not found.drifts and not found.remarks:
@@ -72,9 +72,9 @@ def lines_of(found: Compared) -> list[str]:
 
 
 def offer_of(version: Version, message: str | None = None) -> InferredSchema:
-    """What a version's schema offers; of Protobuf its first message type, or the one of this full name.
+    """Infer columns from a schema version. For Protobuf, `message` defaults to the first message type.
 
-    SpecError where it cannot be used, or its values are none that columns hold.
+    Raises SpecError if the schema is invalid or no column can hold its values.
     """
     from ratchet.formats.avro import inference as avro_offer
     from ratchet.formats.avro.schema import parse_unmodified
@@ -100,7 +100,7 @@ def offer_of(version: Version, message: str | None = None) -> InferredSchema:
 
 
 def format_of(version: Version) -> str:
-    """The name of the format that reads values by such a schema; SpecError where there is none."""
+    """Return the name of the format that reads this schema. Raises SpecError if there is none."""
     kind = version.schema.kind
     if kind not in _FORMATS:
         raise SpecError(f"{version} has the unsupported schema type {kind}. Use one of {', '.join(_FORMATS)}.")
@@ -108,9 +108,7 @@ def format_of(version: Version) -> str:
 
 
 def messages_of(version: Version) -> tuple[str, ...]:
-    """The full names of the message types of a schema of Protobuf, SpecError where it cannot be used; of another one
-    none.
-    """
+    """Return the full names of a schema's Protobuf message types, if any. Raises SpecError if it is invalid."""
     from ratchet.formats.protobuf.schema import from_registry
 
     if version.schema.kind != "PROTOBUF":
@@ -124,10 +122,10 @@ def messages_of(version: Version) -> tuple[str, ...]:
 def compared(
     spec: Pipeline, endpoints: Mapping[str, Endpoint], subjects: Mapping[Part, str], since: Mapping[Part, int]
 ) -> list[Compared]:
-    """Each part of a pipeline's records that a registry has schemas of, beside the newest one.
+    """Compare the value and key columns with their latest registered schemas.
 
-    `subjects` has the subjects that are not called `TOPIC-value` and `TOPIC-key`. Fields that the version `since` of a
-    subject had already are not new. SettingsError where no part has a registry, or the registry has no such subject.
+    `subjects` overrides the defaults `TOPIC-value` and `TOPIC-key`. Fields that existed in version `since` are not
+    reported as new. Raises SettingsError if neither format uses a registry, or a subject does not exist.
     """
     source = spec.source
     given: dict[Part, DeclaredFormat | str | None] = {"value": source.value, "key": source.key}
@@ -184,7 +182,7 @@ def _compared(
 
 
 def _untaken(offer: InferredSchema, taken: Mapping[Path, Column]) -> list[Path]:
-    """The fields that no column takes, those within records of which columns take others among them."""
+    """Return the fields that no column reads, including those in partly read records."""
     kept = [path for path in taken if path]
     for path, column in taken.items():
         kept += _declared_within(path, column.type)
@@ -207,7 +205,7 @@ def _declared_within(path: Path, kind: Type) -> Iterator[Path]:
 
 
 def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
-    """A column for a field, of a name that no other column has."""
+    """Return a uniquely named column for a field."""
     member = offer.at(path)
     assert member is not None, "the schema has it"
     name = column_name(path[-1])
@@ -219,7 +217,7 @@ def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
 
 def _drift(offer: InferredSchema, path: Path, column: Column, declared: Registered) -> Drift | None:
     if offer.leaves_out(path):
-        # A person has chosen the type of what none holds exactly.
+        # No type holds this field exactly, so accept the user's choice.
         return None
     found, field = offer.at(path), str(FieldPath(path))
     if found is None:
