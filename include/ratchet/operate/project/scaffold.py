@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import importlib
-import json
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
 from ratchet.errors import SettingsError
+from ratchet.operate.project.rendering import Call, Columns, render
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
 
@@ -46,47 +46,46 @@ class Draft:
     def spec(self) -> str:
         """Return the source code of the spec module."""
         kind = self.sink.capitalize()
-        transform = [f'    transform="{self.jobs}.{self.name}:transform",'] if self.has_transform else []
-        imports, columns, key = {self.format, "Pipeline", "Topic", kind}, self.columns, ""
+        imports, columns = {self.format, "Pipeline", "Topic", kind}, self.columns
+        formats: dict[str, object] = {}
         if self.format == "Debezium" and self.key:
             fields, keys = parse_columns(columns), parse_columns(self.key)
             # Without an order column, Kafka orders the events of each Kafka key. That key may also have its own fields.
             if not self.order or (self.has_kafka_key and not _is_subset(keys, fields)):
                 names = {column.name for column in keys}
                 columns = ", ".join(str(column) for column in fields if column.name not in names)
-                key = f", key=KafkaConnect({_literal(self.key)})"
+                formats["key"] = Call("KafkaConnect", [Columns(self.key)], {})
                 imports.add("KafkaConnect")
-        arguments = [_literal(columns)] if columns else []
-        arguments += [f"{name}={_literal(value)}" for name, value in self.format_arguments.items()]
+        formats["value"] = Call(self.format, [Columns(columns)] if columns else [], self.format_arguments)
+        arguments: dict[str, object] = {"name": self.name, "source": Call("Topic", [self.topic], formats)}
+        if self.has_transform:
+            arguments["transform"] = f"{self.jobs}.{self.name}:transform"
+        arguments |= {"sinks": [Call(kind, [self.name], self._sink_arguments())], "on_bad_row": "dead_letter"}
         lines = [
             f"from ratchet import {', '.join(sorted(imports))}",
             "",
             *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
-            f"    name={_literal(self.name)},",
-            f"    source=Topic({_literal(self.topic)}{key}, value={self.format}({', '.join(arguments)})),",
-            *transform,
-            f"    sinks=[{kind}({_literal(self.name)}, {self._sink_arguments()})],",
-            '    on_bad_row="dead_letter",',
+            *(line for name, value in arguments.items() for line in render(value, "    ", f"{name}=")),
             ")",
         ]
         return "\n".join(lines) + "\n"
 
-    def _sink_arguments(self) -> str:
+    def _sink_arguments(self) -> Mapping[str, object]:
         columns = parse_columns(self.columns)
         if self.sink == "append":
-            return f"columns={_literal(_sink_columns(columns))}"
+            return {"columns": Columns(_sink_columns(columns))}
         if not self.key:
             raise SettingsError(f"{self.sink} needs --key, such as --key 'id bigint'")
         own_key = ", ".join(str(replace(column, origin=None)) for column in parse_columns(self.key))
-        key = f"key={_literal(own_key)}"
+        key = {"key": Columns(own_key)}
         if self.sink == "accumulate":
-            total = f"sum={_literal(self.total)}, " if self.total else ""
-            return f'{key}, {total}count="records"'
+            total = {"sum": Columns(self.total)} if self.total else {}
+            return {**key, **total, "count": "records"}
         names = {column.name for column in parse_columns(self.key)}
         rest = _sink_columns(c for c in columns if c.name not in names)
-        optional = {"columns": rest, "order": self.order}
-        return key + "".join(f", {name}={_literal(value)}" for name, value in optional.items() if value)
+        optional = {"columns": Columns(rest), "order": self.order}
+        return key | {name: value for name, value in optional.items() if value}
 
     def transform(self) -> str:
         """Return the source code of a pass-through transform."""
@@ -128,11 +127,6 @@ def _is_subset(columns: Iterable[Column], others: Iterable[Column]) -> bool:
 def _sink_columns(columns: Iterable[Column]) -> str:
     """Declare sink columns with only the names and types of the source columns."""
     return ", ".join(f"{column.name} {column.type}" for column in columns)
-
-
-def _literal(value: object) -> str:
-    """Format a value as a literal for the generated module."""
-    return json.dumps(value, ensure_ascii=False)
 
 
 def printable(text: str) -> str:

@@ -1,0 +1,54 @@
+"""Formats the arguments of a generated spec as Python source, wrapping long lines."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import cast
+
+WIDTH = 120
+_INDENT = "    "
+
+
+class Columns(str):
+    """A column list, which may be split into adjacent string literals."""
+
+
+@dataclass(frozen=True)
+class Call:
+    name: str
+    positional: Sequence[object]
+    keywords: Mapping[str, object]
+
+
+def render(value: object, indent: str, prefix: str = "") -> list[str]:
+    """Return the lines of one argument, including its trailing comma."""
+    line, inner = f"{indent}{prefix}{_inline(value)},", indent + _INDENT
+    if len(line) <= WIDTH:
+        return [line]
+    if isinstance(value, Columns):
+        return [f"{indent}{prefix}(", *(inner + _inline(part) for part in re.split("(?<=, )", value)), f"{indent}),"]
+    if (container := _container(value)) is None:
+        return [line]
+    opening, items, closing = container
+    body = [each for keyword, item in items for each in render(item, inner, keyword)]
+    return [f"{indent}{prefix}{opening}", *body, f"{indent}{closing},"]
+
+
+def _inline(value: object) -> str:
+    if (container := _container(value)) is None:
+        return json.dumps(value, ensure_ascii=False)
+    opening, items, closing = container
+    return opening + ", ".join(keyword + _inline(item) for keyword, item in items) + closing
+
+
+def _container(value: object) -> tuple[str, list[tuple[str, object]], str] | None:
+    """Split a call or list into its opening, its items with their keywords, and its closing."""
+    if isinstance(value, Call):
+        keywords = [(f"{name}=", item) for name, item in value.keywords.items()]
+        return f"{value.name}(", [*(("", item) for item in value.positional), *keywords], ")"
+    if isinstance(value, list):
+        return "[", [("", item) for item in cast("list[object]", value)], "]"
+    return None
