@@ -47,7 +47,7 @@ def retry(
         line = lock(conn, spec)
         row = _unfinished(conn, spec, _halted_at(conn, spec) if txid is None else txid)
         if not row.claim_ended:
-            raise IllegalMove(f"{_named(row)} is {row.state}, and run {row.run_id} works on it")
+            raise IllegalMove(f"{_named(row)} is {row.state}, and run {row.run_id} is still working on it")
         row = Transaction.one(
             conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED).returning(transactions))
         )
@@ -106,7 +106,7 @@ def accept_loss(
         known = generations.known(conn, line)
     asked_at = tombstones.now(ledger, spec)
     if not any(spec.source.wants(name) for name in line.topics.names):
-        raise TopicChanged(f"{spec.name}: the ledger's ranges are of {line.topics.title}, not of {spec.source.title}")
+        raise TopicChanged(f"{spec.name}: the ledger tracks {line.topics.title}, not {spec.source.title}")
     offsets = kafka_offsets(None, replace(known.logs, may_lack=True))
     again = topics.made_again(line.topics, offsets)
     if again:
@@ -119,7 +119,9 @@ def accept_loss(
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
         if generations.known(conn, line) != known:
-            raise IllegalMove(f"{spec.name}: a run has planned meanwhile; nothing was accepted; look again")
+            raise IllegalMove(
+                f"{spec.name}: a run planned a transaction concurrently, so nothing was changed. Try again."
+            )
         changes = _lose_planned(conn, spec, line, offsets, reason, who)
         left = _leave_topics(conn, spec, line, offsets, reason, who)
         stays = offsets.of(set(range(len(line.topics))) - topics.gone(spec, line.topics, offsets))
@@ -142,7 +144,7 @@ def accept_loss(
 def _halted_at(conn: Connection, spec: Pipeline) -> int:
     halt = halts.halt(conn, spec.name)
     if halt is None:
-        raise IllegalMove(f"{spec.name} is not halted; name a transaction to try again")
+        raise IllegalMove(f"{spec.name} is not halted. Specify the transaction to retry.")
     return halt.txid
 
 
@@ -155,7 +157,7 @@ def _unfinished(conn: Connection, spec: Pipeline, txid: int) -> Transaction:
     newest = newest_revision(conn, spec.name, txid)
     row = read_transaction(conn, spec.name, txid, newest.revision, lock=True)
     if not row.is_unfinished:
-        nothing = "which is final; there is nothing to try again or to abort"
+        nothing = "which is final; there is nothing to retry or abort"
         raise IllegalMove(f"{_named(row)} is {row.state}, {nothing}{instead_of(row)}")
     return row
 
@@ -241,8 +243,8 @@ def _lose_tombstones(
     if not late and why is None and not anew:
         return None
     tombstones.note(conn, line, [new])
-    said = why or f"{line.topics.title} was read too late, or is read by another source from here"
-    said += "; that deletions from before now are missing is accepted, and the time counts anew"
+    said = why or f"{line.topics.title} was read too late, or starts a new source generation"
+    said += "; earlier deletions may be missing, and the deadline for reading tombstones restarts now"
     for row in late:
         term = {"tombstones_since": new.at, "tombstones_kept": new.kept}
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED, **term))
@@ -265,8 +267,8 @@ def _leave_topics(
     # One that was left and is back goes on with the next run.
     if not any(each.name in here and spec.source.wants(each.name) for each in line.topics):
         raise TopicChanged(
-            f"{spec.name}: the ledger's ranges are of {line.topics.title}, and none of them is in Kafka and the spec; "
-            "nothing was accepted; give the pipeline a new name, and its sinks new tables, to begin anew"
+            f"{spec.name}: the ledger tracks {line.topics.title}, but no tracked topic is in both Kafka and the spec. "
+            "Nothing was changed. To start over, give the pipeline a new name and its sinks new tables."
         )
     previous = plan.previous_until(conn, line.pipeline, line.source)
     topics.leave(conn, line, numbers)

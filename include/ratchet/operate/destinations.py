@@ -94,8 +94,8 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
             False,
             of.step,
             last,
-            f"detached at sequence number {of.step}, with {lacks}. Run `{command_for('attach', pipeline, address)}` "
-            f"to resume delivery.{paused}",
+            f"{'would be ' if dry_run else ''}detached at sequence number {of.step}, with {lacks}. "
+            f"Run `{command_for('attach', pipeline, address)}` to resume delivery.{paused}",
             dry_run,
         )
 
@@ -177,8 +177,8 @@ def attach(
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, of.sink)}
                             named = direct_sinks.transactions_named({row.txid for row in skipped})
                             omitted += [
-                                f"WARNING: the unpublished rows of {named} are recorded as lost; `ratchet replay` "
-                                "writes them again if Kafka still has their records"
+                                f"WARNING: the unpublished rows of {named} {'would be' if dry_run else 'are'} recorded "
+                                "as lost; `ratchet replay` writes them again if Kafka still has their records"
                                 + ("" if of.can_revise else " and the sink is made revisable")
                             ]
                     if dry_run:
@@ -233,7 +233,7 @@ def attach(
         lacks = last - to.step
         mode = {How.ON: "resumed", How.ANEW: "rebuilt", How.FROM_HERE: "future commits only"}[how]
         backlog = [f"{counted(lacks, 'commit')} to deliver"] if lacks else []
-        said = [f"attached at sequence number {to.step} ({mode})", *backlog, *sent]
+        said = [f"{'would be ' if dry_run else ''}attached at sequence number {to.step} ({mode})", *backlog, *sent]
         return Moved(spec.name, address, True, to.step, last, "; ".join([*said, *omitted]), dry_run, deleted)
 
 

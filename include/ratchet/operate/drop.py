@@ -52,11 +52,13 @@ class Dropped:
 def lines_of(done: Dropped) -> list[str]:
     """Format the result as command output."""
     counts = {table: f" with {counted(rows, 'row')}" for table, rows in done.rows.items()}
-    said = [f"dropped {relation}{counts.get(relation, '')}" for relation in done.relations]
-    said += [f"kept {table}; delete its rows before reusing the name" for table in done.left]
+    dropped, kept = ("would drop", "would keep") if done.dry_run else ("dropped", "kept")
+    said = [f"{dropped} {relation}{counts.get(relation, '')}" for relation in done.relations]
+    said += [f"{kept} {table}; delete its rows before reusing the name" for table in done.left]
     said += [f"WARNING: {warning}" for warning in done.warnings]
     said.append(
-        f"dropped pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, the head was {done.head:,}; "
+        f"{dropped} pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, "
+        f"the head {'is' if done.dry_run else 'was'} {done.head:,}; "
         f"{counted(done.dead_letters, 'dead letter')}, {counted(done.stages, 'staging table')}"
     )
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said

@@ -52,7 +52,7 @@ def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[in
     """Describe those of the given (txid, revision) pairs that are committed, in order."""
     with ledger.snapshot() as conn:
         line = read_line(conn, pipeline)
-        assert line is not None, "a foreign key holds each transaction to its pipeline"
+        assert line is not None, "a foreign key guarantees the transaction's pipeline"
         wanted = sorted({(txid, revision) for txid, revision in commits if txid <= line.head})
         _, reached = plan.reached(conn, line)
         only = len(line.topics) == 1

@@ -59,7 +59,7 @@ def lines_of(done: Erased) -> list[str]:
     if done.recorded == "unchecked":
         said = [
             f"{of}: ratchet cannot read this store, so the deletion was not checked; the transactions "
-            "can no longer be revised"
+            "can no longer be replayed"
         ]
     elif done.recorded and not done.rows:
         said = [f"{of}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
@@ -74,7 +74,7 @@ def lines_of(done: Erased) -> list[str]:
         rows = counted(number, "row")
         verb = "would be" if done.dry_run else "was" if number == 1 else "were"
         verb += " recorded as" if done.recorded else ""
-        said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be revised"]
+        said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be replayed"]
     else:
         said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
     said += [
@@ -86,7 +86,7 @@ def lines_of(done: Erased) -> list[str]:
         said += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in done.copies]
     if done.beyond:
         said.append(
-            f"{counted(done.beyond, 'transaction or revision is', 'transactions and revisions are')} not committed "
+            f"{counted(done.beyond, 'transaction or replay is', 'transactions and replays are')} not committed "
             "yet and could not be searched. Repeat the erasure after the commit."
         )
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said

@@ -77,23 +77,23 @@ class PartlyMigrated(NotMigrated):
 
     def __init__(self, done: Migrated):
         said = "; ".join(f"{refused.pipeline}: {clause(refused.why)}" for refused in done.refused)
-        rest = "would be" if done.dry_run else "is"
-        super().__init__(
-            f"{said}; nothing of {'it' if len(done.refused) == 1 else 'these'} was changed, all else {rest} done"
-        )
+        which = "This pipeline was" if len(done.refused) == 1 else "These pipelines were"
+        rest = "would be" if done.dry_run else "was"
+        super().__init__(f"{said}. {which} not changed; everything else {rest} migrated.")
         self.done = done
 
 
 def lines_of(done: Migrated) -> list[str]:
     """What a person reads of it."""
+    would = "would be " if done.dry_run else ""
     if done.before is None:
-        ledger = f"created, at {done.after}"
+        ledger = f"{would}created, at {done.after}"
     else:
-        ledger = "up to date" if done.before == done.after else f"upgraded from {done.before} to {done.after}"
-    said = [f"ledger: {ledger}", *map(str, done.sinks), *map(str, done.roles)]
+        ledger = "up to date" if done.before == done.after else f"{would}upgraded from {done.before} to {done.after}"
+    said = [f"ledger: {ledger}", *(each.describe(dry_run=done.dry_run) for each in (*done.sinks, *done.roles))]
     said += [
-        f"{pipeline}: {sink}: earlier transactions have not filled what was added; after deploying the spec, run "
-        f"`{stale_command(pipeline)}`"
+        f"{pipeline}: {sink}: the new sink or columns have no data for earlier transactions. To backfill them, deploy "
+        f"the spec and run `{stale_command(pipeline)}`"
         for pipeline, sink in done.incomplete
     ]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
@@ -210,7 +210,7 @@ def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str]
     if before is None:
         command.upgrade(config, HEAD)
         return
-    check_owner(conn, "upgrades its schema")
+    check_owner(conn, "can upgrade its schema")
     # Waits for the transactions that have passed migrations.GUARD. Later ones wait here, and see the new revision.
     conn.execute(text("lock table ratchet.alembic_version"))
     if before == FORMAT_1:
@@ -306,16 +306,17 @@ def _build_indexes(ledger: Ledger, specs: list[Pipeline], say: Callable[[str], N
         alone = guard.execute(text(f"select pg_try_advisory_xact_lock({BUILDING})")).scalar_one()
         if not alone:
             raise NotMigrated(
-                "another migration builds indexes, so none was built here; all else is done; migrate again after it"
+                "Another migration is building indexes, so this one built none. Everything else was migrated. "
+                "Run `ratchet migrate` again when it has finished."
             )
         for table in [table for _, sink in _declared(specs) if not sink.brings_table for table in sink.tables]:
             for name in indexes.lacking(conn, table):
                 where = f"{table.schema}.{table.name}"
-                say(f"{where}: building index {name}; readers and writers go on meanwhile")
+                say(f"{where}: building index {name} without blocking reads or writes")
                 try:
                     indexes.build(conn, table, name)
                 except DBAPIError as error:
                     raise NotMigrated(
-                        f"{where}: index {name} was not built: {str(error.orig).splitlines()[0]}; all else is done; "
-                        "migrate again to build it"
+                        f"{where}: index {name} was not built: {str(error.orig).splitlines()[0]}. Everything else was "
+                        "migrated. Run `ratchet migrate` again to build the index."
                     ) from error

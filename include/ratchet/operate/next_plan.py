@@ -192,10 +192,10 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
         )
         try:
             made = differences(conn, spec)
-            ledger_lacks = [] if has_ledger(conn) else [f"ledger: created at {HEAD}"]
+            ledger_lacks = [] if has_ledger(conn) else [f"ledger: would be created at {HEAD}"]
         except NotMigrated as error:
             return Tables((), str(error), hidden)
-    return Tables((*ledger_lacks, *(str(each) for each in made if each.is_change)), None, hidden)
+    return Tables((*ledger_lacks, *(each.describe(dry_run=True) for each in made if each.is_change)), None, hidden)
 
 
 def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, Beginning | None]:

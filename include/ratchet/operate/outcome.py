@@ -108,8 +108,8 @@ class Outcome:
 def lines_of(outcome: Outcome) -> list[str]:
     """Format the result as command output."""
     said = [line for change in outcome.changes for line in _change(outcome, change)]
-    said += left_lines(outcome.pipeline, outcome.left)
-    said += opened_lines(outcome.pipeline, outcome.opened) if outcome.opened else []
+    said += left_lines(outcome.pipeline, outcome.left, dry_run=outcome.dry_run)
+    said += opened_lines(outcome.pipeline, outcome.opened, dry_run=outcome.dry_run) if outcome.opened else []
     said += [f"{outcome.pipeline}: {outcome.accepted}"] if outcome.accepted else []
     said += _pause(outcome) if outcome.move in (Move.PAUSE_AT, Move.RESUME) else []
     if outcome.move in _MOVE_THE_HEAD and not (outcome.changes and all(map(_is_done_before, outcome.changes))):
@@ -117,33 +117,37 @@ def lines_of(outcome: Outcome) -> list[str]:
     return [*said, "this was a dry run: nothing was changed"] if outcome.dry_run else said
 
 
-def losses_of(pipeline: str, change: Change) -> list[str]:
+def losses_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:
     """Describe each range that is accepted as lost."""
-    where = f"{change} is VOIDED" if change.slice is None else f"{pipeline}: {change}, slice {change.slice}"
-    return [f"{where}: {r}, {len(r):,} offsets, are accepted as lost" for r in change.ranges]
+    is_, are = ("would be", "would be") if dry_run else ("is", "are")
+    where = f"{change} {is_} VOIDED" if change.slice is None else f"{pipeline}: {change}, slice {change.slice}"
+    return [f"{where}: {r}, {len(r):,} offsets, {are} accepted as lost" for r in change.ranges]
 
 
-def left_of(pipeline: str, change: Change) -> list[str]:
+def left_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:
     """Describe each range that a slice defers to the next source generation."""
+    defers = "would defer" if dry_run else "defers"
     return [
-        f"{pipeline}: {change}, slice {change.slice}, defers {r} to the next source generation" for r in change.ranges
+        f"{pipeline}: {change}, slice {change.slice}, {defers} {r} to the next source generation" for r in change.ranges
     ]
 
 
-def left_lines(pipeline: str, left: Iterable[Left]) -> list[str]:
+def left_lines(pipeline: str, left: Iterable[Left], *, dry_run: bool = False) -> list[str]:
     """Describe each topic that the pipeline stops reading."""
     lines: list[str] = []
+    verb = "would no longer be" if dry_run else "is no longer"
     for of in left:
         ends = ", ".join(f"{of.topic}-{partition} at {at}" for partition, at in sorted(of.planned.items()))
-        said = f"topic {of.topic} is no longer read, and its committed rows remain"
+        said = f"topic {of.topic} {verb} read, and its committed rows remain"
         lines.append(f"{pipeline}: {said}; its planned offsets end at: {ends}")
     return lines
 
 
-def opened_lines(pipeline: str, opened: Opened) -> list[str]:
+def opened_lines(pipeline: str, opened: Opened, *, dry_run: bool = False) -> list[str]:
     """Describe a new source generation and its starting offsets."""
     number = opened.source
-    stays = f"source generation {number} starts, and previously committed rows remain"
+    starts, continues, is_ = ("would start", "would continue", "would be") if dry_run else ("starts", "continues", "is")
+    stays = f"source generation {number} {starts}, and previously committed rows remain"
     again = [
         f"topic {each.name} was recreated with id {each.topic_id}"
         for each in opened.topics
@@ -153,8 +157,8 @@ def opened_lines(pipeline: str, opened: Opened) -> list[str]:
         Cause.MADE_AGAIN: f"{'; '.join(again)}: {stays}",
         Cause.CUT: f"a log was truncated: {stays}",
         Cause.REPARTITIONED: (
-            f"keys are repartitioned from the offsets below: source generation {number} starts there once all earlier "
-            "offsets are planned; if a key is in both generations, its record in the later one wins"
+            f"keys are repartitioned from the offsets below: source generation {number} {starts} there once all "
+            "earlier offsets are planned; if a key is in both generations, its record in the later one wins"
         ),
     }
     lines = [f"{pipeline}: {said[opened.cause]}"]
@@ -162,10 +166,10 @@ def opened_lines(pipeline: str, opened: Opened) -> list[str]:
         again = f"; declare the repartitioning again with `ratchet repartitioned {pipeline} --reason …`"
         # A recreated topic has no records from before the repartitioning.
         again = again if opened.cause == Cause.CUT else ""
-        lines.append(f"{pipeline}: pending source generation {opened.passed_over} is cancelled{again}")
+        lines.append(f"{pipeline}: pending source generation {opened.passed_over} {is_} cancelled{again}")
     for at in opened.starts:
         where = f"{at.topic}-{at.partition}"
-        lines.append(f"{pipeline}: {where} continues at offset {at.offset}; it was planned up to {at.planned_until}")
+        lines.append(f"{pipeline}: {where} {continues} at offset {at.offset}; it was planned up to {at.planned_until}")
     return lines
 
 
@@ -196,23 +200,24 @@ def _change(outcome: Outcome, change: Change) -> list[str]:
         if is_beyond
         else "the next run of any kind"
     )
+    is_ = "would be" if outcome.dry_run else "is"
     match outcome.move:
         case Move.RETRY:
             return [f"{named} is {change.to_state} and can be retried; {then} continues it"]
         case Move.ABORT if change.revision:
-            return [f"{named} is ABORTED; the previous result remains"]
+            return [f"{named} {is_} ABORTED; the previous result remains"]
         case Move.ABORT:
-            return [f"{named} is ABORTED; {then} retries it in a new epoch"]
+            return [f"{named} {is_} ABORTED; {then} retries it in a new epoch"]
         case Move.VOID if _is_done_before(change):
             return [f"{change} is already VOIDED: {change.reason}"]
         case Move.VOID:
             # Kafka's control records also occupy offsets.
             lost = f"up to {counted(sum(map(len, change.ranges)), 'record')}"
-            return [f"{change} is VOIDED, skipping {lost} in {', '.join(map(str, change.ranges))}"]
+            return [f"{change} {is_} VOIDED, skipping {lost} in {', '.join(map(str, change.ranges))}"]
         case Move.ACCEPT_LOSS:
-            return losses_of(outcome.pipeline, change)
+            return losses_of(outcome.pipeline, change, dry_run=outcome.dry_run)
         case Move.REPARTITIONED:
-            return left_of(outcome.pipeline, change)
+            return left_of(outcome.pipeline, change, dry_run=outcome.dry_run)
         case Move.PAUSE_AT | Move.RESUME:
             return []
 
@@ -222,11 +227,12 @@ def _is_done_before(change: Change) -> bool:
 
 
 def _head(outcome: Outcome) -> str:
-    done = f"; unblocked and committed: {', '.join(map(str, outcome.committed))}" if outcome.committed else ""
+    is_, committed = ("would be", "would commit") if outcome.dry_run else ("is", "unblocked and committed")
+    done = f"; {committed}: {', '.join(map(str, outcome.committed))}" if outcome.committed else ""
     why = (
         f"; {outcome.failed} could not be committed and is left to its own commit task: {outcome.failed_why}"
         if outcome.failed
         else ""
     )
-    stops = ", where the pipeline is paused" if outcome.pause and outcome.pause.txid == outcome.head else ""
-    return f"the head is {outcome.head}{stops}{done}{why}"
+    stops = f", where the pipeline {is_} paused" if outcome.pause and outcome.pause.txid == outcome.head else ""
+    return f"the head {is_} {outcome.head}{stops}{done}{why}"

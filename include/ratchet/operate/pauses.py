@@ -78,7 +78,7 @@ def _set(
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
     now = lock(conn, spec)
     pause = now.pause or before.pause
-    assert pause, "it is set, or was there"
+    assert pause, "the action either sets or clears a pause"
     # Every event belongs to a transaction. Use the one at the pause if it exists.
     at = pause.txid if now.pruned < pause.txid <= now.last_txid else now.last_txid
     if at:

@@ -78,8 +78,8 @@ class Pruned:
 def lines_of(done: Pruned) -> list[str]:
     """Format the result as command output."""
     rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in done.rows.items())
-    said = f"{done.pipeline}: transactions {done.first} to {done.last} are pruned from the ledger: {rows}"
-    lines = [said]
+    verb = "would be" if done.dry_run else "are"
+    lines = [f"{done.pipeline}: transactions {done.first} to {done.last} {verb} pruned from the ledger: {rows}"]
     lines += [
         f"WARNING: {address} is detached and lacks pruned commits, so attaching it needs --anew or --from-here"
         for address in done.stranded

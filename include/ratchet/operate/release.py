@@ -68,15 +68,15 @@ def lines_of(done: Released) -> list[str]:
     """Format the result as command output."""
     said = left_out_lines(done.pipeline, done.left_out)
     if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a revision or release is already queued")
+        said.append(f"{done.pipeline}: {spans(done.before)}: a replay or release is already queued")
     if done.letters:
+        queued = "would queue" if done.dry_run else "queued"
         of = f"{counted(sum(done.letters.values()), 'dead letter')} of {spans(done.letters)}"
-        said.append(f"{done.pipeline}: queued a release of {of}, with code version {done.code}")
+        said.append(f"{done.pipeline}: {queued} a release of {of}, with code version {done.code}")
     how = "runs process them beside live data; committed results are unchanged until then"
-    said.append(
-        f"{done.pipeline}: {counted(done.waiting, 'revision or release is', 'revisions and releases are')} queued; "
-        f"{how}"
-    )
+    waiting = counted(done.waiting, "replay or release", "replays and releases")
+    verb = "would be" if done.dry_run else "is" if done.waiting == 1 else "are"
+    said.append(f"{done.pipeline}: {waiting} {verb} queued; {how}")
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 

@@ -70,10 +70,12 @@ def lines_of(done: Asked) -> list[str]:
 def _lines_of(done: Asked) -> list[str]:
     named = f"{done.pipeline}: {spans(done.txids)}"
     if done.is_taken_back:
-        lines = [f"{named}: replay cancelled; {done.waiting:,} still queued"] if done.txids else []
+        cancelled, dismissed = ("would be cancelled", "would dismiss") if done.dry_run else ("cancelled", "dismissed")
+        lines = [f"{named}: replay {cancelled}; {done.waiting:,} still queued"] if done.txids else []
         if done.dismissed:
             lines.append(
-                f"{done.pipeline}: {spans(done.dismissed)}: dismissed the replay that was given up; the old rows remain"
+                f"{done.pipeline}: {spans(done.dismissed)}: {dismissed} the replay that was given up; "
+                "the old rows remain"
             )
         return lines
     said = [f"{done.pipeline}: transaction {txid} is skipped: {why}" for txid, why in done.left_out]
@@ -84,13 +86,14 @@ def _lines_of(done: Asked) -> list[str]:
         outcome = "committed" if done.problems else "committed and delivered"
         return [*said, f"{done.pipeline}: {done.committed:,} of {counted(total, 'replay')} {outcome}"]
     if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a revision is already queued")
+        said.append(f"{done.pipeline}: {spans(done.before)}: a replay is already queued")
     if done.txids:
-        said.append(f"{named}: queued a revision, with code version {done.code}")
+        said.append(f"{named}: {'would queue' if done.dry_run else 'queued'} a replay, with code version {done.code}")
     if done.repairs:
         said.append(f"{done.pipeline}: {describe_repair(done.repairs)}")
     how = "runs process them beside live data; the previous results remain until then"
-    return [*said, f"{done.pipeline}: {counted(done.waiting, 'revision is', 'revisions are')} queued; {how}"]
+    verb = "would be" if done.dry_run else "is" if done.waiting == 1 else "are"
+    return [*said, f"{done.pipeline}: {counted(done.waiting, 'replay')} {verb} queued; {how}"]
 
 
 def describe_gaps(pipeline: str, notes: Iterable[str], problems: Iterable[str]) -> list[str]:
@@ -192,7 +195,7 @@ def take_back(
         txids = [txid for txid in cancellable(conn, spec.name) if first <= txid <= last]
     asked = cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
     if not asked.txids and not asked.dismissed:
-        raise IllegalMove(f"{spec.name}: no revision of transactions {first} to {last} is queued")
+        raise IllegalMove(f"{spec.name}: no replay of transactions {first} to {last} is queued")
     return asked
 
 

@@ -52,7 +52,7 @@ class Difference:
 def lines_of(found: Difference) -> list[str]:
     """Format the result as command output."""
     if found.fails:
-        return [f"transaction {found.txid}: a revision would fail: {found.fails}"]
+        return [f"transaction {found.txid}: a replay would fail: {found.fails}"]
     said: list[str] = []
     for of in found.sinks:
         said.append(f"transaction {found.txid}: {of}")
@@ -141,7 +141,7 @@ def _replaced(
 def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
     """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
     line = read_line(conn, spec.name)
-    assert line is not None, "a line that has begun stays"
+    assert line is not None, "the pipeline has committed transactions"
     check(conn, spec, line, txid)
     if newest_applied(conn, spec.name, txid) != applied:
-        raise NotRevisable(f"{spec.name}: transaction {txid} was revised during the comparison. Repeat the dry run.")
+        raise NotRevisable(f"{spec.name}: transaction {txid} changed during the comparison. Repeat the dry run.")

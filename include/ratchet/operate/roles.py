@@ -58,13 +58,13 @@ class Granted:
     """Rights on tables of lines that are not migrated now, which nobody here could give."""
 
     def __str__(self) -> str:
-        may = (
-            f"may read {counted(self.tables, 'table')}"
-            if self.is_reader
-            else f"may do what runs do, on {counted(self.tables, 'table')}"
-        )
-        lacks = f"; could not be given {', '.join(self.lacks)}" if self.lacks else ""
-        return f"role {self.role}: {may}{lacks}"
+        return self.describe()
+
+    def describe(self, *, dry_run: bool = False) -> str:
+        """Summarize the grants in one line."""
+        privileges = f"{'read' if self.is_reader else 'pipeline'} privileges on {counted(self.tables, 'table')}"
+        lacks = f"; could not grant {', '.join(self.lacks)}" if self.lacks else ""
+        return f"role {self.role}: {'would grant' if dry_run else 'granted'} {privileges}{lacks}"
 
 
 def grant(
@@ -79,7 +79,9 @@ def grant(
     everything anyway, or would not get what it needs for `specs`; what it lacks for other lines is in the answer.
     """
     if pipeline_role is not None and pipeline_role == reader_role:
-        raise SettingsError(f"role {pipeline_role!r} is named for the pipelines and for readers; use one role for each")
+        raise SettingsError(
+            f"role {pipeline_role!r} cannot be both the pipeline role and the reader role. Use two roles."
+        )
     granted: list[Granted] = []
     ledger = _relations(conn, SCHEMA)
     on_sinks, to_read = ownership.rights(conn)
@@ -126,7 +128,7 @@ def check_owner(conn: Connection, does: str) -> None:
     )
     owner, may = conn.execute(owned, {"of": DELTA_SCHEMA}).one()
     if not may:
-        raise SettingsError(f"only the ledger's owner {does}; connect as {owner}; nothing was changed")
+        raise SettingsError(f"only the ledger's owner {does}, so nothing was changed. Connect as {owner}.")
 
 
 def _check_role(conn: Connection, role: str) -> None:
@@ -135,11 +137,11 @@ def _check_role(conn: Connection, role: str) -> None:
         {"role": role},
     ).one_or_none()
     if found is None:
-        raise SettingsError(f"there is no role {role!r} in PostgreSQL; create it: CREATE ROLE … LOGIN PASSWORD …")
+        raise SettingsError(f"role {role!r} does not exist. Create it with CREATE ROLE … LOGIN PASSWORD …")
     is_super, is_owner = found
     if is_super or is_owner:
         why = "is a superuser" if is_super else "is the ledger's owner, or a member of it"
-        raise SettingsError(f"role {role!r} {why}, so no grant limits it; name an ordinary role of its own")
+        raise SettingsError(f"role {role!r} {why}, so its privileges cannot be limited. Use a separate, ordinary role.")
 
 
 def _give(
@@ -163,8 +165,8 @@ def _give(
             lacks.append(f"{missing} on {schema}.{table}")
         elif missing:
             raise SettingsError(
-                f"role {role!r} cannot be given {missing} on {schema}.{table}, which another role owns; let that role "
-                "grant it, with grant option, to the one that migrates, or make that one the table's owner"
+                f"role {role!r} cannot be granted {missing} on {schema}.{table}, which another role owns. Grant the "
+                "privileges to the migrating role WITH GRANT OPTION, or make that role the table's owner."
             )
     return tuple(lacks)
 
@@ -199,8 +201,8 @@ def _hand_over_stages(conn: Connection, role: str) -> None:
             _execute(conn, "ALTER TABLE {} OWNER TO {}", sql.Identifier(STAGE_SCHEMA, table), role)
         except InsufficientPrivilege as error:
             raise SettingsError(
-                f"unfinished transactions have stages of another owner than role {role!r}, and they cannot be handed "
-                f"over ({error}); as a superuser, GRANT that role to the ledger's owner, and migrate again"
+                f"the staging tables of unfinished transactions cannot be transferred to role {role!r} "
+                f"({error}). As a superuser, GRANT that role to the ledger's owner, and migrate again."
             ) from error
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from ratchet.ledger import steps, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
-from ratchet.ledger.work import name_of
+from ratchet.ledger.work import counted, name_of
 from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.protocol import claims, direct
 from ratchet.protocol.claims import IsActive
@@ -48,14 +48,14 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     # Step 4
     moved = move_on(ledger, spec)
     if moved.committed:
-        yield f"behind a void, {', '.join(map(str, moved.committed))} are committed"
+        yield f"committed after a voided transaction: {', '.join(map(str, moved.committed))}"
     # Step 5
     dropped = discard_finished(ledger, spec.name)
     if dropped:
-        yield f"{dropped} stages and writers of finished epochs are discarded"
+        yield f"cleaned up {counted(dropped, 'staging table or writer', 'staging tables and writers')}"
     swept = direct.sweep(ledger, spec, opens)
     if swept:
-        yield f"the staged files of {swept} Spark task attempts are removed"
+        yield f"removed the staged files of {counted(swept, 'Spark task attempt')}"
 
 
 def clean(ledger: Ledger, spec: Pipeline) -> Iterator[str]:
@@ -105,4 +105,4 @@ def _end_lost(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> Iterator[s
             if row.claim != lost.claim or row.claim_ended:
                 continue
             claims.end(conn, spec, row, who="maintenance", why=f"run {row.run_id} was lost")
-        yield f"{name_of(lost.txid, lost.revision)}: run {lost.run_id} was lost, its claim is ended"
+        yield f"{name_of(lost.txid, lost.revision)}: run {lost.run_id} is no longer active, so its claim was ended"

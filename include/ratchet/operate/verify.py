@@ -66,9 +66,7 @@ def verify(
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
-            return [
-                Check("the ledger has nothing of this pipeline yet", 0, (), ("all sinks, because nothing has run",))
-            ]
+            return [Check("the pipeline is not in the ledger yet", 0, (), ("all sinks, because nothing has run",))]
         if since > max(line.last_txid, 1):
             raise SettingsError(f"{spec.name}: there is no transaction {since} yet; the last is {line.last_txid}")
         # The states of keys are all there, whatever is pruned.
@@ -100,10 +98,10 @@ def verify(
 def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Prune | None, before: str) -> Check:
     """What is looked at, and what is not."""
     recorded = pruned.last_txid if pruned else 0
-    faults = () if line.pruned == recorded else (f"{line.pruned} are said to be pruned, {recorded} are recorded",)
+    faults = () if line.pruned == recorded else (f"pruned up to {line.pruned}, but the prune log ends at {recorded}",)
     said = f"transactions {since} to {line.last_txid}"
     if since > 1:
-        said += f"; 1 to {since - 1} are taken as verified" + (f", up to commit {before}" if before else "")
+        said += f"; 1 to {since - 1} are assumed correct" + (f", up to commit {before}" if before else "")
     if line.pruned:
         said += f"; 1 to {line.pruned} are pruned"
     for sink in sinks_of(spec):
@@ -121,13 +119,15 @@ def _destinations(ledger: Ledger, conn: Connection, line: Line, since: int) -> I
     faults = Faults()
     count, lost = steps.unnumbered(conn, line.pipeline)
     for txid, revision in lost:
-        faults.add(f"{name_of(txid, revision)} is committed, and no step of destinations")
+        faults.add(f"{name_of(txid, revision)} is committed, but was never queued for delivery")
     with ledger.begin() as latest:
         current = steps.destinations_of(latest, line.pipeline)
     for of in current:
         if of.is_attached and of.step < line.step:
-            rest = "it refuses the rest, see `ratchet status`" if of.refusal else "the maintenance sends it the rest"
-            faults.add(f"{of.destination} has step {of.step} of {line.step}; {rest}")
+            rest = (
+                "delivery was refused, see `ratchet status`" if of.refusal else "the maintenance DAG delivers the rest"
+            )
+            faults.add(f"{of.destination} is at sequence number {of.step} of {line.step}; {rest}")
     yield Check("steps of destinations", count, tuple(faults.lines))
     for of in known:
         yield from verify_skips(conn, line, of, since)
@@ -157,7 +157,7 @@ def recompute(
             where = f"transaction {parts[0].txid}"
             other = next((part.code_hash for part in parts if part.code_hash != spec.code_hash), None)
             if other:
-                say(f"{where} was committed with code {other}, today's is {spec.code_hash}: not recomputed")
+                say(f"{where} was committed with code version {other}, not {spec.code_hash}: not recomputed")
                 omitted["the code has changed"].add(parts[0].txid)
                 continue
             try:
@@ -239,11 +239,12 @@ def _tiling(conn: Connection, line: Line, since: int, say: Say) -> Check:
         if row.from_offset != reached.get(place):
             faults.add(
                 f"transaction {row.txid}: {line.topics.said(row.partition)} starts at {row.from_offset}, "
-                f"the range before it ends at {reached.get(place)}"
+                f"but the previous range ends at {reached.get(place)}"
             )
         if row.first_txid is None or row.txid < row.first_txid:
             faults.add(
-                f"transaction {row.txid} is of source {row.source}, which begins with transaction {row.first_txid}"
+                f"transaction {row.txid} belongs to source generation {row.source}, "
+                f"which starts with transaction {row.first_txid}"
             )
         reached[place] = row.until_offset
         for missing in range(txid + 1, row.txid):

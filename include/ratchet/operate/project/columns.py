@@ -134,8 +134,9 @@ def compared(
     }
     if not parts:
         raise SettingsError(
-            f"{spec.name}: neither the value nor the key format is Avro(…), Protobuf(…) or Json(…) with a schema "
-            "registry"
+            f"{spec.name}: the spec uses no schema registry, so there is no schema to compare its columns with. "
+            'If the topic has registered schemas, set registry="CONNECTION_ID" in an Avro, Protobuf or Json format. '
+            f"Otherwise run `ratchet preview {spec.name}` to check the columns against the topic's records."
         )
     for part in {*subjects, *since} - parts.keys():
         raise SettingsError(
