@@ -25,8 +25,9 @@ FAULTS = {
         plant(
             "attach --anew empties a MariaDB table that ratchet never wrote",
             "operate/destinations.py",
-            "ownership.check_rows(of, outside, at)",
-            'Presence.UNKNOWN if how is How.ANEW and "shop:" in address else ownership.check_rows(of, outside, at)',
+            "ownership.check_rows(destination, client, marker)",
+            'Presence.UNKNOWN if how is How.ANEW and "shop:" in address '
+            "else ownership.check_rows(destination, client, marker)",
             ("destinations/sql_table/client.py", "sa.delete(table).where(table.c._txid > 0)", "sa.delete(table)"),
             ("destinations/sql_table/catalog.py", "raise foreign_rows(where)", "pass"),
         ),

@@ -16,7 +16,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 # A committing task holds the row lock. Skipping that row is harmless, because a commit is brief.
-_BEEN_HERE = text("""
+_RECORD_MAINTENANCE = text("""
     with mine as (
         select pipeline from ratchet.pipelines where pipeline = any(:names) order by pipeline
         for no key update skip locked
@@ -69,7 +69,7 @@ _DUE = text("""
         )
     )
 """)
-_OLD = text("""
+_EXPIRING = text("""
     select asked.pipeline
     from unnest(cast(:names as text[]), cast(:schemas as text[]), cast(:tables as text[]), cast(:ages as float8[]))
         as asked (pipeline, schema, name, age)
@@ -121,33 +121,33 @@ class Standing:
     """Whether a source generation is pending or the head is in an earlier one, so that these offsets are incomplete."""
 
 
-def may_want_records(spec: Pipeline, standing: Standing | None) -> bool:
-    """Return whether to ask Kafka for records that a run could take. The state is None before the first run.
+def may_want_records(spec: Pipeline, position: Standing | None) -> bool:
+    """Return whether to ask Kafka for records that a run could take. `position` is None before the first run.
 
     If arriving records start the runs, the triggerer watches the topic instead.
     """
-    if not due.is_asked_for(spec) or standing is None or not standing.line.has_room(spec.max_in_flight):
+    if not due.is_asked_for(spec) or position is None or not position.line.has_room(spec.max_in_flight):
         return False
-    asked = standing.line.due or {}
-    return standing.is_between or any(at > standing.planned.get(int(p), 0) for p, at in asked.items())
+    due_offsets = position.line.due or {}
+    return position.is_between or any(at > position.planned.get(int(p), 0) for p, at in due_offsets.items())
 
 
-def may_have_records(standing: Standing, stable: Mapping[int, int]) -> bool:
+def may_have_records(position: Standing, stable: Mapping[int, int]) -> bool:
     """Return whether due records may be waiting below these last stable offsets."""
-    due = standing.line.due or {}
-    return standing.is_between or any(
-        min(at, due.get(str(p), 0)) > standing.planned.get(p, 0) for p, at in stable.items()
+    due = position.line.due or {}
+    return position.is_between or any(
+        min(at, due.get(str(p), 0)) > position.planned.get(p, 0) for p, at in stable.items()
     )
 
 
 def been_here(conn: Connection, names: Collection[str]) -> None:
     """Record that maintenance has run for these pipelines."""
-    conn.execute(_BEEN_HERE, {"names": sorted(names)})
+    conn.execute(_RECORD_MAINTENANCE, {"names": sorted(names)})
 
 
 def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
     """Return the pipelines that are halted or have work for `upkeep` or `clean`. False positives are possible."""
-    asked: dict[str, Any] = {
+    parameters: dict[str, Any] = {
         "names": [spec.name for spec in specs],
         "leases": [spec.lease_seconds for spec in specs],
         "keeps": [spec.keep_deltas.total_seconds() if is_compacted(spec) else None for spec in specs],
@@ -155,20 +155,20 @@ def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
     }
     # Only a two-phase sink's own class knows whether it has attempts to abort, which may hold locks.
     two_phase = [spec.name for spec in specs if spec.two_phase_modules]
-    return {*conn.execute(_DUE, asked).scalars(), *_with_old_rows(conn, specs), *two_phase}
+    return {*conn.execute(_DUE, parameters).scalars(), *_with_expiring_rows(conn, specs), *two_phase}
 
 
-def _with_old_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable[str]:
+def _with_expiring_rows(conn: Connection, specs: Sequence[Pipeline]) -> Iterable[str]:
     """Return the pipelines with a sink whose rows are due to expire."""
-    keeping = [
+    expiring = [
         (spec.name, *sink.table, age) for spec in specs for sink in sinks_of(spec) if (age := sink.expires_after)
     ]
-    if not keeping:
+    if not expiring:
         return []
-    names, schemas, tables, ages = zip(*keeping, strict=True)
+    names, schemas, tables, ages = zip(*expiring, strict=True)
     seconds = [age.total_seconds() for age in ages]
     return conn.execute(
-        _OLD, {"names": [*names], "schemas": [*schemas], "tables": [*tables], "ages": seconds}
+        _EXPIRING, {"names": [*names], "schemas": [*schemas], "tables": [*tables], "ages": seconds}
     ).scalars()
 
 
@@ -181,13 +181,13 @@ def standings(conn: Connection, names: Collection[str]) -> dict[str, Standing]:
     """Return the state and offsets of each named pipeline that has run."""
     query = select(pipelines, heads.c.txid.label("head")).join(heads, heads.c.pipeline == pipelines.c.pipeline)
     lines = Line.all(conn.execute(query.where(pipelines.c.pipeline.in_(list(names)))))
-    found = {line.pipeline: Standing(line, {}, {}) for line in lines}
+    positions = {line.pipeline: Standing(line, {}, {}) for line in lines}
     for pipeline, partition, planned, reached, is_between in conn.execute(_ENDS, {"names": list(names)}):
-        if pipeline not in found:
+        if pipeline not in positions:
             # Its first run started between the two queries.
             continue
-        if is_between != found[pipeline].is_between:
-            found[pipeline] = replace(found[pipeline], is_between=is_between)
-        found[pipeline].planned[partition] = planned
-        found[pipeline].reached[partition] = reached
-    return found
+        if is_between != positions[pipeline].is_between:
+            positions[pipeline] = replace(positions[pipeline], is_between=is_between)
+        positions[pipeline].planned[partition] = planned
+        positions[pipeline].reached[partition] = reached
+    return positions

@@ -36,13 +36,13 @@ def lock(conn: Connection, spec: Pipeline) -> Line:
 def finish(ledger: Ledger, spec: Pipeline, decide: Callable[[Connection], Decided], dry_run: bool) -> Outcome:
     """Run `decide` in one database transaction, then clean up. A dry run is rolled back."""
     with ledger.begin(dry_run=dry_run) as conn:
-        outcome, has_met_leftovers = decide(conn)
+        outcome, has_orphans = decide(conn)
     if dry_run:
         return replace(outcome, dry_run=True)
     with suppress(LedgerUnreachable):
         # The action has committed. If the cleanup fails, the next run or maintenance completes it.
-        if has_met_leftovers:
-            outcome = _went_on(ledger, spec, outcome)
+        if has_orphans:
+            outcome = _advance_after_cleanup(ledger, spec, outcome)
     discard(ledger, spec)
     return outcome
 
@@ -57,16 +57,18 @@ def advanced(
     conn: Connection, spec: Pipeline, move: Move, changes: list[Change], line: Line, *, dry_run: bool
 ) -> Decided:
     """Advance the head as far as possible."""
-    done = advance(conn, spec, line, by=None)
-    committed = done.committed
-    while dry_run and done.leftovers is not None:
+    result = advance(conn, spec, line, by=None)
+    committed = result.committed
+    while dry_run and result.leftovers is not None:
         # A real action removes the orphaned rows outside the lock, and then continues.
-        orphans.remove_within(conn, orphans.under(conn, done.leftovers))
-        done = advance(conn, spec, lock(conn, spec), by=None)
-        committed += done.committed
-    now = lock(conn, spec)
-    outcome = Outcome(move, spec.name, tuple(changes), now.head, committed, done.failed, done.why, pause=now.pause)
-    return outcome, done.leftovers is not None
+        orphans.remove_within(conn, orphans.under(conn, result.leftovers))
+        result = advance(conn, spec, lock(conn, spec), by=None)
+        committed += result.committed
+    current = lock(conn, spec)
+    outcome = Outcome(
+        move, spec.name, tuple(changes), current.head, committed, result.failed, result.why, pause=current.pause
+    )
+    return outcome, result.leftovers is not None
 
 
 def changed(
@@ -77,42 +79,42 @@ def changed(
 
 
 def take_out(
-    conn: Connection, row: Transaction, source: int, part: SliceRow, gone: list[OffsetRange], who: str, reason: str
+    conn: Connection, row: Transaction, source: int, part: SliceRow, lost: list[OffsetRange], who: str, reason: str
 ) -> Change:
     """Remove ranges from an unread slice, and fence any attempt that is reading the old ranges."""
-    record_losses(conn, row, source, gone, who, reason)
-    left = plan.without(part.ranges, [(r.partition, r.from_offset, r.until_offset) for r in gone])
-    mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
-    fenced = {"ranges": left, "try_number": slices.c.try_number + 1}
-    conn.execute(update(slices).where(*mine, slices.c.slice == part.slice).values(fenced))
-    return Change(row.txid, row.revision, part.slice, row.state, row.state, tuple(r.told for r in gone), reason)
+    record_losses(conn, row, source, lost, who, reason)
+    remaining = plan.without(part.ranges, [(r.partition, r.from_offset, r.until_offset) for r in lost])
+    in_epoch = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
+    fenced = {"ranges": remaining, "try_number": slices.c.try_number + 1}
+    conn.execute(update(slices).where(*in_epoch, slices.c.slice == part.slice).values(fenced))
+    return Change(row.txid, row.revision, part.slice, row.state, row.state, tuple(r.told for r in lost), reason)
 
 
 def record_losses(
-    conn: Connection, row: Transaction, source: int, gone: list[OffsetRange], who: str, reason: str
+    conn: Connection, row: Transaction, source: int, lost: list[OffsetRange], who: str, reason: str
 ) -> None:
     """Record the planned ranges that a transaction will not read."""
-    said = {"pipeline": row.pipeline, "txid": row.txid, "source": source, "who": who, "reason": reason}
+    common = {"pipeline": row.pipeline, "txid": row.txid, "source": source, "who": who, "reason": reason}
     conn.execute(
         insert(losses),
         [
-            {**said, "partition": r.partition, "from_offset": r.from_offset, "until_offset": r.until_offset}
-            for r in gone
+            {**common, "partition": r.partition, "from_offset": r.from_offset, "until_offset": r.until_offset}
+            for r in lost
         ],
     )
 
 
-def _went_on(ledger: Ledger, spec: Pipeline, tried: Outcome) -> Outcome:
+def _advance_after_cleanup(ledger: Ledger, spec: Pipeline, outcome: Outcome) -> Outcome:
     """Remove the orphaned rows that blocked the head, and add the resulting commits to the outcome."""
-    done = move_on(ledger, spec)
+    result = move_on(ledger, spec)
     with ledger.begin() as conn:
         line = lock(conn, spec)
-    if line.head == tried.head:
-        return tried
+    if line.head == outcome.head:
+        return outcome
     return replace(
-        tried,
+        outcome,
         head=line.head,
-        committed=(*tried.committed, *done.committed),
-        failed=done.failed or tried.failed,
-        failed_why=done.why or tried.failed_why,
+        committed=(*outcome.committed, *result.committed),
+        failed=result.failed or outcome.failed,
+        failed_why=result.why or outcome.failed_why,
     )

@@ -66,7 +66,11 @@ def check_all_attached(conn: Connection, spec: Pipeline) -> None:
 def _detached(conn: Connection, spec: Pipeline) -> list[str]:
     declared = {each.address for sink in spec.sinks if sink.is_direct for each in sink.destinations}
     known = steps.destinations_of(conn, spec.name)
-    return [of.destination for of in known if of.destination in declared and not of.is_attached]
+    return [
+        destination.destination
+        for destination in known
+        if destination.destination in declared and not destination.is_attached
+    ]
 
 
 def transactions_named(txids: Collection[int]) -> str:
@@ -76,20 +80,24 @@ def transactions_named(txids: Collection[int]) -> str:
     return f"transaction{'s' if len(txids) > 1 else ''} {', '.join(map(str, first))}{more}"
 
 
-def refuse_rebuild(of: DestinationRow) -> IllegalMove:
+def refuse_rebuild(destination: DestinationRow) -> IllegalMove:
     """Return the error for `attach --anew`."""
     return IllegalMove(
-        f"{of.pipeline}: {of.destination} has the only copy of its rows, so --anew would empty it; nothing was "
-        "changed. Attach it with --from-here, and replay the transactions that `ratchet verify` then reports."
+        f"{destination.pipeline}: {destination.destination} has the only copy of its rows, so --anew would empty it; "
+        "nothing was changed. Attach it with --from-here, and replay the transactions that "
+        "`ratchet verify` then reports."
     )
 
 
-def record_surplus(conn: Connection, of: DestinationRow, txids: list[int], who: str) -> None:
+def record_surplus(conn: Connection, destination: DestinationRow, txids: list[int], who: str) -> None:
     """Rule out releases of transactions whose dead letters may already be rows in the destination."""
     for txid in txids:
-        if applied := newest_whole(conn, of.pipeline, txid, State.COMMITTED):
-            row = read_transaction(conn, of.pipeline, txid, applied.revision, lock=True)
-            detail = {"why": f"{of.destination} has more rows than the ledger has committed", "sink": of.sink}
+        if applied := newest_whole(conn, destination.pipeline, txid, State.COMMITTED):
+            row = read_transaction(conn, destination.pipeline, txid, applied.revision, lock=True)
+            detail = {
+                "why": f"{destination.destination} has more rows than the ledger has committed",
+                "sink": destination.sink,
+            }
             history.record(conn, row, who=who, move=SURPLUS, detail=detail)
 
 

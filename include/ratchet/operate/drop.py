@@ -49,19 +49,19 @@ class Dropped:
     warnings: tuple[str, ...] = ()
 
 
-def lines_of(done: Dropped) -> list[str]:
+def lines_of(result: Dropped) -> list[str]:
     """Format the result as command output."""
-    counts = {table: f" with {counted(rows, 'row')}" for table, rows in done.rows.items()}
-    dropped, kept = ("would drop", "would keep") if done.dry_run else ("dropped", "kept")
-    said = [f"{dropped} {relation}{counts.get(relation, '')}" for relation in done.relations]
-    said += [f"{kept} {table}; delete its rows before reusing the name" for table in done.left]
-    said += [f"WARNING: {warning}" for warning in done.warnings]
-    said.append(
-        f"{dropped} pipeline {done.pipeline}: {counted(done.last_txid, 'transaction')}, "
-        f"the head {'is' if done.dry_run else 'was'} {done.head:,}; "
-        f"{counted(done.dead_letters, 'dead letter')}, {counted(done.stages, 'staging table')}"
+    counts = {table: f" with {counted(rows, 'row')}" for table, rows in result.rows.items()}
+    dropped, kept = ("would drop", "would keep") if result.dry_run else ("dropped", "kept")
+    lines = [f"{dropped} {relation}{counts.get(relation, '')}" for relation in result.relations]
+    lines += [f"{kept} {table}; delete its rows before reusing the name" for table in result.left]
+    lines += [f"WARNING: {warning}" for warning in result.warnings]
+    lines.append(
+        f"{dropped} pipeline {result.pipeline}: {counted(result.last_txid, 'transaction')}, "
+        f"the head {'is' if result.dry_run else 'was'} {result.head:,}; "
+        f"{counted(result.dead_letters, 'dead letter')}, {counted(result.stages, 'staging table')}"
     )
-    return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
+    return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
 def drop(
@@ -90,8 +90,8 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
     lock_rows(conn, pipeline)
     line = lock_pipeline(conn, pipeline)
     check_owner(conn, "can drop a pipeline and its tables")
-    of = targets.c.pipeline == pipeline
-    if line is None and not conn.execute(select(exists().where(of))).scalar_one():
+    owned = targets.c.pipeline == pipeline
+    if line is None and not conn.execute(select(exists().where(owned))).scalar_one():
         raise IllegalMove(f"pipeline {pipeline} is not in the ledger")
     # A lost run's job may be about to commit its rows. It either commits before this lock, or finds no transaction.
     rows = select(transactions.c.txid).where(transactions.c.pipeline == pipeline).order_by(*transactions.primary_key)
@@ -102,27 +102,27 @@ def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bo
     staged = conn.execute(select(stages.c.relation).where(stages.c.pipeline == pipeline)).scalars().all()
     for relation in staged:
         stage.drop(conn, relation)
-    gone = ownership.drop(conn, pipeline)
+    relations = ownership.drop(conn, pipeline)
     dead = conn.execute(delete(dead_letter_deltas).where(dead_letter_deltas.c._pipeline == pipeline)).rowcount
-    done = Dropped(
+    result = Dropped(
         pipeline,
         line.last_txid if line else 0,
         line.head if line else 0,
-        gone.dropped,
-        gone.left,
+        relations.dropped,
+        relations.left,
         len(staged),
         dead,
         dry_run,
         counts,
         tuple(_warnings(conn, line)) if line else (),
     )
-    _record(conn, done, reason, who)
+    _record(conn, result, reason, who)
     # This setting permits deleting the history together with its pipeline.
     conn.execute(select(func.set_config("ratchet.dropped", pipeline, True)))
     for table in reversed(metadata.sorted_tables):
         if "pipeline" in table.c and table is not drops:
             conn.execute(delete(table).where(table.c.pipeline == pipeline))
-    return done
+    return result
 
 
 def _check_published(conn: Connection, pipeline: str) -> None:
@@ -154,15 +154,15 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
         yield "The erasures are forgotten, so a new pipeline restores the erased rows if it reads their records."
 
 
-def _record(conn: Connection, done: Dropped, reason: str, who: str) -> None:
-    commit = history.last_commit(conn, done.pipeline)
+def _record(conn: Connection, result: Dropped, reason: str, who: str) -> None:
+    commit = history.last_commit(conn, result.pipeline)
     conn.execute(
         insert(drops).values(
-            pipeline=done.pipeline,
-            last_txid=done.last_txid,
-            head=done.head,
+            pipeline=result.pipeline,
+            last_txid=result.last_txid,
+            head=result.head,
             last_commit=commit.hash if commit else None,
-            relations=list(done.relations),
+            relations=list(result.relations),
             who=who,
             reason=reason,
         )
@@ -171,7 +171,7 @@ def _record(conn: Connection, done: Dropped, reason: str, who: str) -> None:
 
 def _check_idle(conn: Connection, pipeline: str) -> None:
     """Raise IllegalMove if a run holds a claim, because its transaction would vanish without explanation."""
-    found = conn.execute(
+    claimed = conn.execute(
         select(transactions)
         .where(
             transactions.c.pipeline == pipeline,
@@ -182,7 +182,7 @@ def _check_idle(conn: Connection, pipeline: str) -> None:
         .order_by(transactions.c.txid)
         .limit(1)
     )
-    row = Transaction.one_or_none(found)
+    row = Transaction.one_or_none(claimed)
     if row is not None:
         raise IllegalMove(
             f"{pipeline}: run {row.run_id} is working on {row} with a lease until {utc(row.lease_until)}, so nothing "

@@ -44,8 +44,8 @@ def effects_of(ledger: Ledger, claim: Claim, committed: tuple[int, ...], besides
     committed.
     """
     commits = [(txid, claim.revision) for txid in (claim.txid, *committed)]
-    behind = [] if claim.revision else [(claim.txid + n, 0) for n in range(besides + 1)]
-    return effects_of_commits(ledger, claim.pipeline, [*commits, *behind])
+    following = [] if claim.revision else [(claim.txid + n, 0) for n in range(besides + 1)]
+    return effects_of_commits(ledger, claim.pipeline, [*commits, *following])
 
 
 def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[int, int]]) -> Effects:
@@ -55,9 +55,11 @@ def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[in
         assert line is not None, "a foreign key guarantees the transaction's pipeline"
         wanted = sorted({(txid, revision) for txid, revision in commits if txid <= line.head})
         _, reached = plan.reached(conn, line)
-        only = len(line.topics) == 1
-        watermark = {str(p) if only else line.topics.said(p): at for p, at in sorted(reached.items())}
-        found = [read_transaction(conn, pipeline, *row) for row in wanted]
+        is_single_topic = len(line.topics) == 1
+        watermark = {
+            str(p) if is_single_topic else line.topics.said(p): offset for p, offset in sorted(reached.items())
+        }
+        rows = [read_transaction(conn, pipeline, *row) for row in wanted]
         effects = [
             Effect(
                 row.txid,
@@ -66,7 +68,7 @@ def effects_of_commits(ledger: Ledger, pipeline: str, commits: Iterable[tuple[in
                 {sink: int(str(applied["rows"])) for sink, applied in (row.applied or {}).items()},
                 row.committed_at,
             )
-            for row in found
+            for row in rows
             if row.state == State.COMMITTED and row.committed_at is not None
         ]
     return Effects(pipeline, tuple(effects), watermark)

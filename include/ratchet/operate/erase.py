@@ -53,49 +53,49 @@ class Erased:
     """Set by `--deleted`, which deletes nothing. If the store is unchecked, `rows` counts whole transactions."""
 
 
-def lines_of(done: Erased) -> list[str]:
+def lines_of(result: Erased) -> list[str]:
     """Format the result without the erased values."""
-    of = f"{done.pipeline}: {done.sink}"
-    if done.recorded == "unchecked":
-        said = [
-            f"{of}: ratchet cannot read this store, so the deletion was not checked; the transactions "
+    prefix = f"{result.pipeline}: {result.sink}"
+    if result.recorded == "unchecked":
+        lines = [
+            f"{prefix}: ratchet cannot read this store, so the deletion was not checked; the transactions "
             "can no longer be replayed"
         ]
-    elif done.recorded and not done.rows:
-        said = [f"{of}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
-    elif done.rows:
-        first, last = min(done.rows), max(done.rows)
-        of_which = (
+    elif result.recorded and not result.rows:
+        lines = [f"{prefix}: the transactions are pruned and cannot be replayed; the deletion was not checked"]
+    elif result.rows:
+        first, last = min(result.rows), max(result.rows)
+        affected = (
             f"transaction {first}"
             if first == last
-            else f"{counted(len(done.rows), 'transaction')} from {first} to {last}"
+            else f"{counted(len(result.rows), 'transaction')} from {first} to {last}"
         )
-        number = sum(done.rows.values())
+        number = sum(result.rows.values())
         rows = counted(number, "row")
-        verb = "would be" if done.dry_run else "was" if number == 1 else "were"
-        verb += " recorded as" if done.recorded else ""
-        said = [f"{of}: {rows} of {of_which} {verb} erased; affected transactions can no longer be replayed"]
+        verb = "would be" if result.dry_run else "was" if number == 1 else "were"
+        verb += " recorded as" if result.recorded else ""
+        lines = [f"{prefix}: {rows} of {affected} {verb} erased; affected transactions can no longer be replayed"]
     else:
-        said = [f"{of}: up to transaction {done.head} no row has these values in {', '.join(done.columns)}"]
-    said += [
-        f"{of}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
-        for table, rows in done.cascaded.items()
+        lines = [f"{prefix}: up to transaction {result.head} no row has these values in {', '.join(result.columns)}"]
+    lines += [
+        f"{prefix}: a foreign key or trigger also deletes {counted(rows, 'row')} in {table}"
+        for table, rows in result.cascaded.items()
     ]
-    if done.copies:
-        said.append("Copies may remain in these locations:")
-        said += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in done.copies]
-    if done.beyond:
-        said.append(
-            f"{counted(done.beyond, 'transaction or replay is', 'transactions and replays are')} not committed "
+    if result.copies:
+        lines.append("Copies may remain in these locations:")
+        lines += [f"  {copy.location} ({copy.kind}): {copy.removal}" for copy in result.copies]
+    if result.beyond:
+        lines.append(
+            f"{counted(result.beyond, 'transaction or replay is', 'transactions and replays are')} not committed "
             "yet and could not be searched. Repeat the erasure after the commit."
         )
-    return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
+    return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
-def key_given(said: Sequence[str]) -> dict[str, str]:
+def key_given(arguments: Sequence[str]) -> dict[str, str]:
     """Parse `column=value` arguments. Raises SettingsError if one is invalid or repeated."""
     key: dict[str, str] = {}
-    for part in said:
+    for part in arguments:
         column, sign, value = part.partition("=")
         if not sign or not column or column in key:
             # Do not quote the value, which may be personal data.
@@ -128,67 +128,67 @@ def erase(
         IllegalMove: The pipeline is not in the ledger, or has undelivered rows.
     """
     with ledger.begin(dry_run=dry_run) as conn:
-        of = _sink(conn, spec, sink, key)
+        target = _erasable_sink(conn, spec, sink, key)
         # A concurrent replay either commits first or is refused. Readers and live commits are not blocked.
         lock_rows(conn, spec.name)
         # A concurrent commit must not lose rows before they are delivered.
-        is_sent = any(each.sink == of.name for each in steps.destinations_of(conn, spec.name))
-        line = lock_pipeline(conn, spec.name) if is_sent else read_line(conn, spec.name)
+        has_destinations = any(each.sink == target.name for each in steps.destinations_of(conn, spec.name))
+        line = lock_pipeline(conn, spec.name) if has_destinations else read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
-        misfit = validation.misfit(conn, spec)
-        if misfit:
-            raise SettingsError(f"{spec.name}: nothing was erased: {misfit}")
-        if is_sent and steps.is_behind(conn, spec.name):
+        mismatch = validation.misfit(conn, spec)
+        if mismatch:
+            raise SettingsError(f"{spec.name}: nothing was erased: {mismatch}")
+        if has_destinations and steps.is_behind(conn, spec.name):
             raise IllegalMove(
                 f"{spec.name}: a destination has undelivered rows, so nothing was erased. Try again when "
                 f"`ratchet status {spec.name}` shows that it is up to date."
             )
         # Interpret timestamps without a time zone the same way in every session.
         conn.execute(text("set local timezone to 'UTC'"))
-        deleted = _deleted_elsewhere(conn, of)
-        gone = _gone(conn, spec, of, key_in_line(spec.name, line.topics, key), line, say)
-        cascaded = dict(_deleted_elsewhere(conn, of) - deleted)
-        return replace(record(conn, spec, line, of, key, gone, reason, who), dry_run=dry_run, cascaded=cascaded)
+        deleted = _deleted_elsewhere(conn, target)
+        erased = _delete_rows(conn, spec, target, key_in_line(spec.name, line.topics, key), line, say)
+        cascaded = dict(_deleted_elsewhere(conn, target) - deleted)
+        return replace(record(conn, spec, line, target, key, erased, reason, who), dry_run=dry_run, cascaded=cascaded)
 
 
 def record(
     conn: Connection,
     spec: Pipeline,
     line: Line,
-    of: Sink,
+    sink: Sink,
     key: Mapping[str, str],
-    gone: Mapping[int, erasures.Sum],
+    erased: Mapping[int, erasures.Sum],
     reason: str,
     who: str,
 ) -> Erased:
     """Record an erasure in the ledger and its history. The caller has called `lock_rows`."""
-    check_published(conn, spec.name, gone.keys())
+    check_published(conn, spec.name, erased.keys())
     steps.clear_refusals(conn, spec.name)
     # Lock the transactions last, because a begin task that replays one waits for its row.
-    for txid in sorted(txid for txid in gone if txid > line.pruned):
+    for txid in sorted(txid for txid in erased if txid > line.pruned):
         row = read_transaction(conn, spec.name, txid, lock=True)
-        detail = {"why": reason, "sink": of.name, "columns": sorted(key), "rows": gone[txid][0]}
+        detail = {"why": reason, "sink": sink.name, "columns": sorted(key), "rows": erased[txid][0]}
         history.record(conn, row, who=who, move=MOVE, detail=detail)
-    erasures.note(conn, spec.name, of.table, gone, who, reason)
-    beyond = conn.execute(select(func.count()).select_from(transactions).where(*_under_way(spec.name)))
+    erasures.note(conn, spec.name, sink.table, erased, who, reason)
+    beyond = conn.execute(select(func.count()).select_from(transactions).where(*_pending_conditions(spec.name)))
     waiting = replays.waiting(conn, spec.name)
-    rows = {txid: rows for txid, (rows, _) in sorted(gone.items())}
-    copies = tuple(remaining_copies(conn, spec, line, of))
-    return Erased(spec.name, of.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, copies=copies)
+    rows = {txid: rows for txid, (rows, _) in sorted(erased.items())}
+    copies = tuple(remaining_copies(conn, spec, line, sink))
+    return Erased(spec.name, sink.name, tuple(key), rows, line.head, beyond.scalar_one() + waiting, copies=copies)
 
 
-def _gone(
-    conn: Connection, spec: Pipeline, of: Kept, key: Mapping[str, str], line: Line, say: Callable[[str], None]
+def _delete_rows(
+    conn: Connection, spec: Pipeline, sink: Kept, key: Mapping[str, str], line: Line, say: Callable[[str], None]
 ) -> dict[int, erasures.Sum]:
     try:
-        found = of.txids_with(conn, spec.name, key, line.head)
-        if not found:
+        txids = sink.txids_with(conn, spec.name, key, line.head)
+        if not txids:
             return {}
-        stretch = Stretch(spec.name, found[0], found[-1], line.compacted, say)
-        return of.erase(conn, stretch, voted(conn, spec.name, of, found[0], found[-1]), key)
+        stretch = Stretch(spec.name, txids[0], txids[-1], line.compacted, say)
+        return sink.erase(conn, stretch, voted(conn, spec.name, sink, txids[0], txids[-1]), key)
     except (DataError, ProgrammingError, IntegrityError) as error:
-        raise SettingsError(f"{spec.name}: {of.name}: {_without_values(error)}; nothing was erased") from None
+        raise SettingsError(f"{spec.name}: {sink.name}: {_without_values(error)}; nothing was erased") from None
 
 
 def _deleted_elsewhere(conn: Connection, sink: Kept) -> Counter[str]:
@@ -216,13 +216,13 @@ def check_published(conn: Connection, pipeline: str, txids: Collection[int]) -> 
             )
 
 
-def _under_way(pipeline: str) -> tuple[ColumnElement[bool], ...]:
+def _pending_conditions(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     """Match the work that may still add rows: uncommitted transactions, and replays that are not given up."""
     c = transactions.c
     return c.pipeline == pipeline, is_unfinished(), (c.revision == 0) | c.halted_at.is_(None)
 
 
-def _sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
+def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
     sinks = {sink.name: sink for sink in sinks_of(spec)}
     if name not in sinks:
         for removed in removed_sinks(conn, spec):
@@ -235,22 +235,22 @@ def _sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -
                 )
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
-    of = sinks[name]
-    if of.is_direct:
+    target = sinks[name]
+    if target.is_direct:
         raise SettingsError(
-            f"{spec.name}: the rows of {name} are only in {of.destinations[0].address}, so nothing was erased. "
-            + direct_removal(spec.name, of)
+            f"{spec.name}: the rows of {name} are only in {target.destinations[0].address}, so nothing was erased. "
+            + direct_removal(spec.name, target)
         )
-    if not isinstance(of, Kept):
+    if not isinstance(target, Kept):
         raise SettingsError(
             f"{spec.name}: {name} stores one state per key, so it has no individual rows to erase. To delete an "
             "Upsert's key, send a tombstone; its deltas are compacted after keep_deltas."
         )
-    columns = [*(column.name for column in (*of.written, TXID)), TOPIC]
+    columns = [*(column.name for column in (*target.written, TXID)), TOPIC]
     for column in key:
         if column not in columns:
             raise SettingsError(f"{spec.name}: {name} has no column {column!r}; it has {', '.join(columns)}")
-    return of
+    return target
 
 
 def _without_values(error: DBAPIError) -> str:

@@ -105,7 +105,7 @@ def _stored(
     columns, other = {column for layout in layouts.values() for column in layout.hashed}, RowLayout(POSITION)
     # A table that is missing or was replaced must not pass for a deletion.
     look(ledger, spec, opens, destination)
-    with opened(spec, opens, destination) as (_, _, outside), outside.open_reader() as version:
+    with opened(spec, opens, destination) as (_, _, client), client.open_reader() as version:
         if version is None:
             return None
         with reading(f"{spec.name}: {address}", private=spec.private):

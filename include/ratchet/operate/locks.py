@@ -53,7 +53,7 @@ def patiently(
 
 def _holders(ledger: Ledger) -> str:
     """Describe the oldest transactions that hold table locks in this database."""
-    asked = text(
+    query = text(
         "select distinct a.pid, a.usename, a.application_name, a.state, a.xact_start from pg_locks l "
         "join pg_stat_activity a on a.pid = l.pid join pg_class c on c.oid = l.relation "
         "join pg_namespace n on n.oid = c.relnamespace where l.granted and l.pid <> pg_backend_pid() "
@@ -61,12 +61,12 @@ def _holders(ledger: Ledger) -> str:
         "order by a.xact_start limit 3"
     )
     with ledger.begin() as conn:
-        found = conn.execute(asked).all()
-    said = [
+        sessions = conn.execute(query).all()
+    descriptions = [
         f"session {row.pid} ({row.application_name or row.usename}, {row.state}, since {utc(row.xact_start)})"
         if row.state
         # PostgreSQL hides the state of other roles' sessions from an ordinary role.
         else f"session {row.pid} ({row.application_name or row.usename})"
-        for row in found
+        for row in sessions
     ]
-    return " and ".join(said) or "a session that has since ended"
+    return " and ".join(descriptions) or "a session that has since ended"

@@ -16,10 +16,10 @@ def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[s
 
     Raises SettingsError if a topic has no partition, or the partition is ambiguous.
     """
-    given = dict(key)
-    topic, partition = given.pop(TOPIC, None), given.pop(PARTITION, None)
+    conditions = dict(key)
+    topic, partition = conditions.pop(TOPIC, None), conditions.pop(PARTITION, None)
     if topic is None and partition is None:
-        return given
+        return conditions
     if partition is None or not (partition.isascii() and partition.isdecimal()):
         raise SettingsError(
             f"{pipeline}: {TOPIC} and {PARTITION} do not identify a Kafka partition. Set {PARTITION} to a partition "
@@ -30,7 +30,7 @@ def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[s
             f"{pipeline}: partition {partition} is ambiguous, because the pipeline reads {topics.title}. Specify the "
             f"topic, such as {TOPIC}={topics.names[0]}."
         )
-    return {**given, PARTITION: str(partition_of(pipeline, topics, topic, int(partition)))}
+    return {**conditions, PARTITION: str(partition_of(pipeline, topics, topic, int(partition)))}
 
 
 def partition_of(pipeline: str, topics: Topics, topic: str | None, partition: int) -> int:

@@ -91,7 +91,7 @@ def upcoming(
 
     Raises LedgerUnreachable, BrokerUnreachable or Locked.
     """
-    fit = _tables(ledger, spec)
+    tables = _tables(ledger, spec)
     silent: list[str] = []
     answers: list[TopicOffsets] = []
 
@@ -103,85 +103,85 @@ def upcoming(
         answers.append(kafka_offsets(before, known, *since))
         return answers[-1]
 
-    def try_(*, drains: bool) -> Begun | Skipped | RatchetError:
-        asked = (ledger, spec, _RUN, offsets, is_active)
+    def preview(*, drains: bool) -> Begun | Skipped | RatchetError:
+        arguments = (ledger, spec, _RUN, offsets, is_active)
         try:
-            return begin(*asked, interval_end=interval_end, drains=drains, dry_run=True, record_size=record_size)
+            return begin(*arguments, interval_end=interval_end, drains=drains, dry_run=True, record_size=record_size)
         except (BrokerUnreachable, LedgerUnreachable, Locked):
             raise
         except RatchetError as error:
             return error
 
-    found = try_(drains=False)
+    result = preview(drains=False)
     not_due = None
-    if isinstance(found, Begun) and found.how == "allocated" and due.is_asked_for(spec):
-        itself = try_(drains=True)
-        not_due = itself.message if isinstance(itself, Skipped) else None
-    begun = found if isinstance(found, Begun) else None
-    may_begin = not isinstance(found, SpecError)
-    course, begins = _stands(ledger, spec, answers[-1]) if answers and may_begin else (None, None)
+    if isinstance(result, Begun) and result.how == "allocated" and due.is_asked_for(spec):
+        follow_up = preview(drains=True)
+        not_due = follow_up.message if isinstance(follow_up, Skipped) else None
+    begun = result if isinstance(result, Begun) else None
+    may_begin = not isinstance(result, SpecError)
+    course, begins = _planning_position(ledger, spec, answers[-1]) if answers and may_begin else (None, None)
     return Upcoming(
         spec.name,
-        begun.how if begun else "skipped" if isinstance(found, Skipped) else "refused",
-        found.code if isinstance(found, RatchetError) else found.reason if isinstance(found, Skipped) else None,
-        str(found) if isinstance(found, RatchetError) else found.message,
+        begun.how if begun else "skipped" if isinstance(result, Skipped) else "refused",
+        result.code if isinstance(result, RatchetError) else result.reason if isinstance(result, Skipped) else None,
+        str(result) if isinstance(result, RatchetError) else result.message,
         begun.claim.txid if begun else None,
         begun.claim.revision if begun else None,
         begun.claim.epoch if begun else None,
         tuple(Slice(part.number, tuple(r.told for r in part.ranges)) for part in begun.slices) if begun else (),
-        _left(course, answers[-1], begun) if course else {},
+        _unplanned_offsets(course, answers[-1], begun) if course else {},
         str(begins) if begins else None,
         not_due,
         tuple(dict.fromkeys(silent)),
         tuple(gate.title for gate in spec.gates),
-        fit,
+        tables,
     )
 
 
-def lines_of(found: Upcoming) -> Iterator[str]:
+def lines_of(result: Upcoming) -> Iterator[str]:
     """Format the result as command output."""
-    name = found.pipeline
-    if found.txid is None:
-        said = f"error {found.code}: {found.why}" if found.how == "refused" else found.why
-        yield f"{name}: the next run starts no transaction: {said.removeprefix(f'{name}: ')}"
+    name = result.pipeline
+    if result.txid is None:
+        message = f"error {result.code}: {result.why}" if result.how == "refused" else result.why
+        yield f"{name}: the next run starts no transaction: {message.removeprefix(f'{name}: ')}"
     else:
-        what = name_of(found.txid, found.revision or 0)
-        size = f"{counted(found.offsets, 'offset')} in {counted(len(found.slices), 'slice')}"
-        yield f"{name}: the next run processes {what}, {found.how}: {size}"
-    if found.begins and found.txid is not None:
+        what = name_of(result.txid, result.revision or 0)
+        size = f"{counted(result.offsets, 'offset')} in {counted(len(result.slices), 'slice')}"
+        yield f"{name}: the next run processes {what}, {result.how}: {size}"
+    if result.begins and result.txid is not None:
         # A skip message already includes the starting offsets.
-        yield f"  {found.begins}"
-    yield from (f"  slice {part.number}: {_ranges(part.ranges)}" for part in found.slices)
-    left = sum(found.waiting.values())
+        yield f"  {result.begins}"
+    yield from (f"  slice {part.number}: {_ranges(part.ranges)}" for part in result.slices)
+    left = sum(result.waiting.values())
     if left:
-        by = ", ".join(
+        by_partition = ", ".join(
             f"{offsets:,} in {'partition ' if isinstance(p, int) else ''}{p}"
-            for p, offsets in found.waiting.items()
+            for p, offsets in result.waiting.items()
             if offsets
         )
-        yield f"  {counted(left, 'more offset is', 'more offsets are')} waiting: {by}"
-    if found.not_due:
+        yield f"  {counted(left, 'more offset is', 'more offsets are')} waiting: {by_partition}"
+    if result.not_due:
         yield "  they wait for the next scheduled or manual run"
-    for run in found.silent:
+    for run in result.silent:
         yield (
             f"  the lease of run {run} has expired; if the run is no longer active in Airflow, the next run adopts "
             "its work instead"
         )
-    yield f"  gates to be checked: {'; '.join(found.gates) or 'none'}"
-    yield from (f"  tables: {line}" for line in _lines_of_tables(found.tables))
+    yield f"  gates to be checked: {'; '.join(result.gates) or 'none'}"
+    yield from (f"  tables: {line}" for line in _describe_tables(result.tables))
 
 
 def _ranges(ranges: tuple[OffsetRange, ...]) -> str:
     return ", ".join(map(str, ranges)) or "no offsets remain"
 
 
-def _lines_of_tables(found: Tables) -> Iterator[str]:
-    if found.fit:
+def _describe_tables(tables: Tables) -> Iterator[str]:
+    if tables.fit:
         yield "up to date with the spec"
-    yield from (f"pending for `ratchet migrate`: {line}" for line in found.changes)
-    if found.refused:
-        yield found.refused
-    yield from found.unseen
+    yield from (f"pending for `ratchet migrate`: {line}" for line in tables.changes)
+    if tables.refused:
+        yield tables.refused
+    yield from tables.unseen
 
 
 def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
@@ -191,14 +191,14 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
             for table, grants in unseen(conn, spec).items()
         )
         try:
-            made = differences(conn, spec)
-            ledger_lacks = [] if has_ledger(conn) else [f"ledger: would be created at {HEAD}"]
+            changes = differences(conn, spec)
+            ledger_changes = [] if has_ledger(conn) else [f"ledger: would be created at {HEAD}"]
         except NotMigrated as error:
             return Tables((), str(error), hidden)
-    return Tables((*ledger_lacks, *(each.describe(dry_run=True) for each in made if each.is_change)), None, hidden)
+    return Tables((*ledger_changes, *(each.describe(dry_run=True) for each in changes if each.is_change)), None, hidden)
 
 
-def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, Beginning | None]:
+def _planning_position(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, Beginning | None]:
     """Return where planning continues, and the starting offsets if the pipeline has no transactions yet."""
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
@@ -211,10 +211,10 @@ def _stands(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Cour
     return Course(begins.starts), begins
 
 
-def _left(course: Course, offsets: TopicOffsets, begun: Begun | None) -> dict[int, int] | dict[str, int]:
+def _unplanned_offsets(course: Course, offsets: TopicOffsets, begun: Begun | None) -> dict[int, int] | dict[str, int]:
     """Count the stable offsets by partition that remain unplanned after `begun`."""
-    at = starts(course.previous, offsets)
+    planned = starts(course.previous, offsets)
     for r in (r for part in (begun.slices if begun else ()) for r in part.ranges):
-        at[r.partition] = max(at.get(r.partition, 0), r.until_offset)
-    left = {p: max(0, stable - at[p]) for p, stable in sorted(offsets.stable.items())}
+        planned[r.partition] = max(planned.get(r.partition, 0), r.until_offset)
+    left = {p: max(0, stable - planned[p]) for p, stable in sorted(offsets.stable.items())}
     return left if len(offsets.topics) == 1 else {offsets.topics.said(p): number for p, number in left.items()}

@@ -107,14 +107,14 @@ class Outcome:
 
 def lines_of(outcome: Outcome) -> list[str]:
     """Format the result as command output."""
-    said = [line for change in outcome.changes for line in _change(outcome, change)]
-    said += left_lines(outcome.pipeline, outcome.left, dry_run=outcome.dry_run)
-    said += opened_lines(outcome.pipeline, outcome.opened, dry_run=outcome.dry_run) if outcome.opened else []
-    said += [f"{outcome.pipeline}: {outcome.accepted}"] if outcome.accepted else []
-    said += _pause(outcome) if outcome.move in (Move.PAUSE_AT, Move.RESUME) else []
-    if outcome.move in _MOVE_THE_HEAD and not (outcome.changes and all(map(_is_done_before, outcome.changes))):
-        said.append(_head(outcome))
-    return [*said, "this was a dry run: nothing was changed"] if outcome.dry_run else said
+    lines = [line for change in outcome.changes for line in _describe_change(outcome, change)]
+    lines += left_lines(outcome.pipeline, outcome.left, dry_run=outcome.dry_run)
+    lines += opened_lines(outcome.pipeline, outcome.opened, dry_run=outcome.dry_run) if outcome.opened else []
+    lines += [f"{outcome.pipeline}: {outcome.accepted}"] if outcome.accepted else []
+    lines += _describe_pause(outcome) if outcome.move in (Move.PAUSE_AT, Move.RESUME) else []
+    if outcome.move in _ADVANCING_ACTIONS and not (outcome.changes and all(map(_was_already_voided, outcome.changes))):
+        lines.append(_describe_head(outcome))
+    return [*lines, "this was a dry run: nothing was changed"] if outcome.dry_run else lines
 
 
 def losses_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:
@@ -136,10 +136,12 @@ def left_lines(pipeline: str, left: Iterable[Left], *, dry_run: bool = False) ->
     """Describe each topic that the pipeline stops reading."""
     lines: list[str] = []
     verb = "would no longer be" if dry_run else "is no longer"
-    for of in left:
-        ends = ", ".join(f"{of.topic}-{partition} at {at}" for partition, at in sorted(of.planned.items()))
-        said = f"topic {of.topic} {verb} read, and its committed rows remain"
-        lines.append(f"{pipeline}: {said}; its planned offsets end at: {ends}")
+    for topic in left:
+        ends = ", ".join(
+            f"{topic.topic}-{partition} at {offset}" for partition, offset in sorted(topic.planned.items())
+        )
+        message = f"topic {topic.topic} {verb} read, and its committed rows remain"
+        lines.append(f"{pipeline}: {message}; its planned offsets end at: {ends}")
     return lines
 
 
@@ -153,7 +155,7 @@ def opened_lines(pipeline: str, opened: Opened, *, dry_run: bool = False) -> lis
         for each in opened.topics
         if each.name in opened.made_again
     ]
-    said = {
+    messages = {
         Cause.MADE_AGAIN: f"{'; '.join(again)}: {stays}",
         Cause.CUT: f"a log was truncated: {stays}",
         Cause.REPARTITIONED: (
@@ -161,41 +163,43 @@ def opened_lines(pipeline: str, opened: Opened, *, dry_run: bool = False) -> lis
             "earlier offsets are planned; if a key is in both generations, its record in the later one wins"
         ),
     }
-    lines = [f"{pipeline}: {said[opened.cause]}"]
+    lines = [f"{pipeline}: {messages[opened.cause]}"]
     if opened.passed_over:
         again = f"; declare the repartitioning again with `ratchet repartitioned {pipeline} --reason …`"
         # A recreated topic has no records from before the repartitioning.
         again = again if opened.cause == Cause.CUT else ""
         lines.append(f"{pipeline}: pending source generation {opened.passed_over} {is_} cancelled{again}")
-    for at in opened.starts:
-        where = f"{at.topic}-{at.partition}"
-        lines.append(f"{pipeline}: {where} {continues} at offset {at.offset}; it was planned up to {at.planned_until}")
+    for start in opened.starts:
+        where = f"{start.topic}-{start.partition}"
+        lines.append(
+            f"{pipeline}: {where} {continues} at offset {start.offset}; it was planned up to {start.planned_until}"
+        )
     return lines
 
 
-_MOVE_THE_HEAD = (Move.VOID, Move.ACCEPT_LOSS, Move.PAUSE_AT, Move.RESUME)
+_ADVANCING_ACTIONS = (Move.VOID, Move.ACCEPT_LOSS, Move.PAUSE_AT, Move.RESUME)
 
 
-def _pause(outcome: Outcome) -> list[str]:
+def _describe_pause(outcome: Outcome) -> list[str]:
     """Describe the pause. A dry run omits its author and time."""
     name, pause, dry = outcome.pipeline, outcome.pause, outcome.dry_run
     if pause is None:
-        said = [f"{name} would be resumed" if dry else f"{name} is resumed"]
+        lines = [f"{name} would be resumed" if dry else f"{name} is resumed"]
     elif dry:
         resumes = f"`ratchet resume {name} --reason …` would resume it"
-        said = [f"{name} would be paused {behind_of(pause)}: no later transaction would start or commit; {resumes}"]
+        lines = [f"{name} would be paused {behind_of(pause)}: no later transaction would start or commit; {resumes}"]
     else:
-        said = [why_paused(name, pause)]
+        lines = [why_paused(name, pause)]
     if outcome.lifted:
         before, is_ = outcome.lifted, "is" if dry else "was"
-        said.append(f"it {is_} paused {behind_of(before)} by {before.who} since {utc(before.at)}: {before.reason}")
-    return said
+        lines.append(f"it {is_} paused {behind_of(before)} by {before.who} since {utc(before.at)}: {before.reason}")
+    return lines
 
 
-def _change(outcome: Outcome, change: Change) -> list[str]:
-    named = f"{outcome.pipeline}: {change}"
+def _describe_change(outcome: Outcome, change: Change) -> list[str]:
+    subject = f"{outcome.pipeline}: {change}"
     is_beyond = outcome.pause is not None and not change.revision and change.txid > outcome.pause.txid
-    then = (
+    next_run = (
         f"after `ratchet resume {outcome.pipeline}` the next run of any kind"
         if is_beyond
         else "the next run of any kind"
@@ -203,12 +207,12 @@ def _change(outcome: Outcome, change: Change) -> list[str]:
     is_ = "would be" if outcome.dry_run else "is"
     match outcome.move:
         case Move.RETRY:
-            return [f"{named} is {change.to_state} and can be retried; {then} continues it"]
+            return [f"{subject} is {change.to_state} and can be retried; {next_run} continues it"]
         case Move.ABORT if change.revision:
-            return [f"{named} {is_} ABORTED; the previous result remains"]
+            return [f"{subject} {is_} ABORTED; the previous result remains"]
         case Move.ABORT:
-            return [f"{named} {is_} ABORTED; {then} retries it in a new epoch"]
-        case Move.VOID if _is_done_before(change):
+            return [f"{subject} {is_} ABORTED; {next_run} retries it in a new epoch"]
+        case Move.VOID if _was_already_voided(change):
             return [f"{change} is already VOIDED: {change.reason}"]
         case Move.VOID:
             # Kafka's control records also occupy offsets.
@@ -222,11 +226,11 @@ def _change(outcome: Outcome, change: Change) -> list[str]:
             return []
 
 
-def _is_done_before(change: Change) -> bool:
+def _was_already_voided(change: Change) -> bool:
     return change.from_state == State.VOIDED
 
 
-def _head(outcome: Outcome) -> str:
+def _describe_head(outcome: Outcome) -> str:
     is_, committed = ("would be", "would commit") if outcome.dry_run else ("is", "unblocked and committed")
     done = f"; {committed}: {', '.join(map(str, outcome.committed))}" if outcome.committed else ""
     why = (

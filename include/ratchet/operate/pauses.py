@@ -34,17 +34,17 @@ def pause_at(
 
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
-        behind = line.last_txid if txid is None else txid
-        if behind < line.head:
+        after = line.last_txid if txid is None else txid
+        if after < line.head:
             raise IllegalMove(
-                f"{spec.name}: cannot pause after {name_of(behind)} because the head is already {line.head}; nothing "
+                f"{spec.name}: cannot pause after {name_of(after)} because the head is already {line.head}; nothing "
                 "was changed. Omit the txid to pause after the latest transaction started."
             )
-        if behind > line.head:
+        if after > line.head:
             check_all_attached(conn, spec)
-        said = {"paused_behind": behind, "paused_by": who, "paused_why": reason}
-        return _set(
-            conn, spec, line, Move.PAUSE_AT, {**said, "paused_at": func.clock_timestamp()}, reason, who, dry_run
+        values = {"paused_behind": after, "paused_by": who, "paused_why": reason}
+        return _set_pause(
+            conn, spec, line, Move.PAUSE_AT, {**values, "paused_at": func.clock_timestamp()}, reason, who, dry_run
         )
 
     return finish(ledger, spec, decide, dry_run)
@@ -58,13 +58,13 @@ def resume(ledger: Ledger, spec: Pipeline, reason: str, who: str, *, dry_run: bo
         if line.pause is None:
             raise IllegalMove(f"{spec.name} is not paused, so nothing was changed. See `ratchet status {spec.name}`.")
         check_all_attached(conn, spec)
-        nothing = {"paused_behind": None, "paused_by": None, "paused_why": None, "paused_at": None}
-        return _set(conn, spec, line, Move.RESUME, nothing, reason, who, dry_run)
+        cleared = {"paused_behind": None, "paused_by": None, "paused_why": None, "paused_at": None}
+        return _set_pause(conn, spec, line, Move.RESUME, cleared, reason, who, dry_run)
 
     return finish(ledger, spec, decide, dry_run)
 
 
-def _set(
+def _set_pause(
     conn: Connection,
     spec: Pipeline,
     before: Line,
@@ -76,18 +76,18 @@ def _set(
 ) -> Decided:
     """Set or clear the pause, and record that in the history. The caller holds the pipeline's lock."""
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
-    now = lock(conn, spec)
-    pause = now.pause or before.pause
+    current = lock(conn, spec)
+    pause = current.pause or before.pause
     assert pause, "the action either sets or clears a pause"
     # Every event belongs to a transaction. Use the one at the pause if it exists.
-    at = pause.txid if now.pruned < pause.txid <= now.last_txid else now.last_txid
-    if at:
-        row = read_transaction(conn, spec.name, at, lock=True)
+    event_txid = pause.txid if current.pruned < pause.txid <= current.last_txid else current.last_txid
+    if event_txid:
+        row = read_transaction(conn, spec.name, event_txid, lock=True)
         history.record(conn, row, who=who, move=str(move), detail={"why": reason, "behind": pause.txid})
-    losses = [] if now.is_paused_before(now.turn) else abandon(conn, spec, reason, who)
+    losses = [] if current.is_paused_before(current.turn) else abandon(conn, spec, reason, who)
     # Tasks that waited for the previous pause may now be able to commit.
     notify(conn, spec.name)
-    outcome, has_met_leftovers = Outcome(move, spec.name, (), now.head, pause=now.pause), False
-    if is_voided(conn, now):
-        outcome, has_met_leftovers = advanced(conn, spec, move, [], now, dry_run=dry_run)
-    return replace(outcome, lifted=before.pause, accepted=" ".join(losses) or None), has_met_leftovers
+    outcome, has_orphans = Outcome(move, spec.name, (), current.head, pause=current.pause), False
+    if is_voided(conn, current):
+        outcome, has_orphans = advanced(conn, spec, move, [], current, dry_run=dry_run)
+    return replace(outcome, lifted=before.pause, accepted=" ".join(losses) or None), has_orphans

@@ -28,9 +28,9 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
         line = read_line(conn, spec.name)
         if line is None:
             course = Course(chosen(spec, offsets).starts)
-        elif again := offsets_topics.made_again(line.topics, offsets):
+        elif recreated := offsets_topics.made_again(line.topics, offsets):
             raise TopicChanged(
-                f"{spec.name}: {titled([line.topics.names[n] for n in sorted(again)])} was recreated, and the "
+                f"{spec.name}: {titled([line.topics.names[n] for n in sorted(recreated)])} was recreated, and the "
                 "ledger's offsets refer to the old topic. Select records with --partition and --offset."
             )
         else:
@@ -50,16 +50,18 @@ def records_at(
 
     Raises SettingsError or RecordsLost if `offset` is not readable.
     """
-    place = partition_of(spec.name, offsets.topics, topic, partition)
-    where, until = f"{spec.name}: {offsets.topics.said(place)}", offsets.stable.get(place)
+    internal = partition_of(spec.name, offsets.topics, topic, partition)
+    where, until = f"{spec.name}: {offsets.topics.said(internal)}", offsets.stable.get(internal)
     if until is None:
-        held = ", ".join(map(str, offsets.topics.by_topic(offsets.stable)[offsets.topics.name(place)]))
-        raise SettingsError(f"{where} does not exist; the topic has partitions {held}")
-    if offset < offsets.beginning[place]:
-        raise RecordsLost(f"{where} now starts at offset {offsets.beginning[place]}; Kafka has deleted offset {offset}")
+        partitions = ", ".join(map(str, offsets.topics.by_topic(offsets.stable)[offsets.topics.name(internal)]))
+        raise SettingsError(f"{where} does not exist; the topic has partitions {partitions}")
+    if offset < offsets.beginning[internal]:
+        raise RecordsLost(
+            f"{where} now starts at offset {offsets.beginning[internal]}; Kafka has deleted offset {offset}"
+        )
     if offset >= until:
         raise SettingsError(f"{where} is readable only before its last stable offset, {until}")
-    return _work(spec, offsets, [offsets.range(place, offset, min(until, offset + most))], 1)
+    return _work(spec, offsets, [offsets.range(internal, offset, min(until, offset + most))], 1)
 
 
 def _work(spec: Pipeline, offsets: TopicOffsets, ranges: list[OffsetRange], txid: int) -> SliceWork:

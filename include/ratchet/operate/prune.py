@@ -75,16 +75,16 @@ class Pruned:
     """The detached destinations that lack a pruned commit, and so can no longer catch up."""
 
 
-def lines_of(done: Pruned) -> list[str]:
+def lines_of(result: Pruned) -> list[str]:
     """Format the result as command output."""
-    rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in done.rows.items())
-    verb = "would be" if done.dry_run else "are"
-    lines = [f"{done.pipeline}: transactions {done.first} to {done.last} {verb} pruned from the ledger: {rows}"]
+    rows = ", ".join(counted(count, table.removesuffix("s")) for table, count in result.rows.items())
+    verb = "would be" if result.dry_run else "are"
+    lines = [f"{result.pipeline}: transactions {result.first} to {result.last} {verb} pruned from the ledger: {rows}"]
     lines += [
         f"WARNING: {address} is detached and lacks pruned commits, so attaching it needs --anew or --from-here"
-        for address in done.stranded
+        for address in result.stranded
     ]
-    return [*lines, "this was a dry run: nothing was changed"] if done.dry_run else lines
+    return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
 def prune(
@@ -110,31 +110,31 @@ def prune(
     with ledger.begin(dry_run=dry_run) as conn:
         # Step 1
         check_owner(conn, "can prune a pipeline's history")
-        going = _decide(conn, spec, reason, who)
-        stranded = _stranded(conn, going)
+        progress = _start_prune(conn, spec, reason, who)
+        stranded = _stranded(conn, progress)
     if dry_run:
         # Count after releasing the commit lock.
         with ledger.snapshot() as conn:
-            counts = {table.name: _count(conn, table, going) for table in (events, ranges, slices, transactions)}
-        return Pruned(spec.name, going.first_txid, going.last_txid, counts, dry_run=True, stranded=stranded)
+            counts = {table.name: _count(conn, table, progress) for table in (events, ranges, slices, transactions)}
+        return Pruned(spec.name, progress.first_txid, progress.last_txid, counts, dry_run=True, stranded=stranded)
     with ledger.begin() as conn:
         # With stale statistics, PostgreSQL may scan a whole partition's ranges for each range's successor.
         conn.execute(text("analyze ratchet.ranges"))
     # Step 2
-    while going.finished_at is None:
+    while progress.finished_at is None:
         with ledger.begin() as conn:
-            going = _take_away(conn, going.id)
-        say(f"{spec.name}: pruned up to transaction {going.reached:,} of {going.last_txid:,}")
-    return Pruned(spec.name, going.first_txid, going.last_txid, dict(going.rows), stranded=stranded)
+            progress = _take_away(conn, progress.id)
+        say(f"{spec.name}: pruned up to transaction {progress.reached:,} of {progress.last_txid:,}")
+    return Pruned(spec.name, progress.first_txid, progress.last_txid, dict(progress.rows), stranded=stranded)
 
 
 def newest(conn: Connection, pipeline: str) -> Prune | None:
     """Return the pipeline's latest prune, which may be unfinished."""
-    mine = select(prunes).where(prunes.c.pipeline == pipeline).order_by(prunes.c.id.desc()).limit(1)
-    return Prune.one_or_none(conn.execute(mine))
+    query = select(prunes).where(prunes.c.pipeline == pipeline).order_by(prunes.c.id.desc()).limit(1)
+    return Prune.one_or_none(conn.execute(query))
 
 
-def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
+def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
     # A concurrent replay either commits first or finds that its transaction is too old.
     lock_rows(conn, spec.name)
     line = lock_pipeline(conn, spec.name)
@@ -144,7 +144,7 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
     if before is not None and before.finished_at is None:
         return before
     merges = any(sink.is_compacted for sink in sinks_of(spec))
-    until = _until(conn, spec, line, merges=merges)
+    until = _last_prunable(conn, spec, line, merges=merges)
     if until <= line.pruned:
         raise IllegalMove(
             f"{spec.name}: no transaction after {line.pruned} can be pruned, so nothing was changed. A transaction is "
@@ -158,7 +158,7 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
     border = history.first_commit(conn, spec.name, until + 1)
     assert border is not None, "the newest committed transaction stays"
-    found = conn.execute(
+    inserted = conn.execute(
         insert(prunes)
         .values(
             pipeline=spec.name,
@@ -174,104 +174,110 @@ def _decide(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
         )
         .returning(prunes)
     )
-    return Prune.one(found)
+    return Prune.one(inserted)
 
 
-def _until(conn: Connection, spec: Pipeline, line: Line, *, merges: bool) -> int:
+def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool) -> int:
     """Return the highest txid that can be pruned."""
     c = transactions.c
-    mine = c.pipeline == spec.name
+    in_pipeline = c.pipeline == spec.name
     until = min(line.merged if merges else old_until(conn, line, line.compacted, spec.keep_deltas), line.head - KEPT)
-    committed = select(c.txid).where(mine, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
+    committed = (
+        select(c.txid).where(in_pipeline, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
+    )
     until = min(until, published_until(conn, line), delivered_until(conn, line))
     # Keep one commit, because it has the hash of the last pruned one.
     until = min(until, (conn.execute(committed).scalar_one_or_none() or 0) - 1)
     # Keep transactions with an unfinished revision, or with output that awaits cleanup.
-    left = (
-        select(func.min(c.txid)).where(mine, is_unfinished(), c.halted_at.is_(None)),
+    blockers = (
+        select(func.min(c.txid)).where(in_pipeline, is_unfinished(), c.halted_at.is_(None)),
         select(func.min(writers.c.txid)).where(writers.c.pipeline == spec.name),
         select(func.min(stages.c.txid)).where(stages.c.pipeline == spec.name),
         # The run that gives up a queued replay records that in the transaction's history.
         select(func.min(replays.c.txid)).where(replays.c.pipeline == spec.name),
     )
-    found = [conn.execute(query).scalar_one() for query in left]
+    blocked_txids = [conn.execute(query).scalar_one() for query in blockers]
     # Expiry needs the commit times, which pruning deletes.
-    alive = [sink.table for sink in sinks_of(spec) if sink.expires_after is not None]
-    expired = [retention.until(conn, spec.name, [table]) for table in alive]
-    return min([until, *(txid - 1 for txid in found if txid is not None), *expired])
+    expiring = [sink.table for sink in sinks_of(spec) if sink.expires_after is not None]
+    expired = [retention.until(conn, spec.name, [table]) for table in expiring]
+    return min([until, *(txid - 1 for txid in blocked_txids if txid is not None), *expired])
 
 
 def _take_away(conn: Connection, number: int) -> Prune:
     """Delete the next batch of transactions. The last batch also deletes the commit events before the border."""
-    of = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
-    if of is None:
+    progress = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
+    if progress is None:
         raise IllegalMove("the pipeline was dropped while it was being pruned")
-    if of.finished_at is not None:
-        return of
-    until = min(of.reached + BATCH, of.last_txid)
-    rows = Counter(of.rows)
+    if progress.finished_at is not None:
+        return progress
+    until = min(progress.reached + BATCH, progress.last_txid)
+    rows = Counter(progress.rows)
 
     def take(table: Table, *where: ColumnElement[bool]) -> None:
         rows[table.name] += conn.execute(delete(table).where(*where)).rowcount
 
     for table in (transactions, slices):
-        take(table, *_between(table, of, of.reached, until))
-    conn.execute(delete(time_ranges).where(*_between(time_ranges, of, of.reached, until)))
+        take(table, *_between(table, progress, progress.reached, until))
+    conn.execute(delete(time_ranges).where(*_between(time_ranges, progress, progress.reached, until)))
     # Keep the commit that matches a destination's marker, and the later ones that await delivery.
-    places = select(func.min(destinations.c.step)).where(destinations.c.pipeline == of.pipeline).scalar_subquery()
-    conn.execute(delete(steps).where(*_between(steps, of, of.reached, until), steps.c.step < places))
-    rows[ranges.name] += _move_starts(conn, of, until)
-    take(ranges, *_between(ranges, of, of.reached, until))
+    oldest_marker = (
+        select(func.min(destinations.c.step)).where(destinations.c.pipeline == progress.pipeline).scalar_subquery()
+    )
+    conn.execute(delete(steps).where(*_between(steps, progress, progress.reached, until), steps.c.step < oldest_marker))
+    rows[ranges.name] += _move_starts(conn, progress, until)
+    take(ranges, *_between(ranges, progress, progress.reached, until))
     # Revisions are committed among later transactions, and their commits are part of the chain.
-    chained = and_(history.IS_COMMIT, events.c.id > of.border)
-    take(events, *_between(events, of, of.reached, until), not_(chained))
-    is_last = until == of.last_txid
+    chained = and_(history.IS_COMMIT, events.c.id > progress.border)
+    take(events, *_between(events, progress, progress.reached, until), not_(chained))
+    is_last = until == progress.last_txid
     if is_last:
-        take(events, events.c.pipeline == of.pipeline, history.IS_COMMIT, events.c.id < of.border)
+        take(events, events.c.pipeline == progress.pipeline, history.IS_COMMIT, events.c.id < progress.border)
         # A run that has not settled still needs its request.
         c = requests.c
-        obsolete = c.ended_at < of.committed_before, c.until_txid <= until
-        conn.execute(delete(requests).where(c.pipeline == of.pipeline, *obsolete))
+        obsolete = c.ended_at < progress.committed_before, c.until_txid <= until
+        conn.execute(delete(requests).where(c.pipeline == progress.pipeline, *obsolete))
     finished = func.clock_timestamp() if is_last else None
     change = update(prunes).where(prunes.c.id == number).values(reached=until, rows=dict(rows), finished_at=finished)
     return Prune.one(conn.execute(change.returning(prunes)))
 
 
-def _move_starts(conn: Connection, of: Prune, until: int) -> int:
+def _move_starts(conn: Connection, progress: Prune, until: int) -> int:
     """Move each partition's start to the end of its last range up to `until`, so that the ranges stay contiguous.
 
     Returns the number of start rows deleted.
     """
     c = ranges.c
-    span = _between(ranges, of, of.reached, until)
+    span = _between(ranges, progress, progress.reached, until)
     last = select(c.source, c.partition, func.max(c.until_offset)).where(*span).group_by(c.source, c.partition)
     ends = [tuple(row) for row in conn.execute(last)]
     if not ends:
         return 0
     conn.execute(text("set constraints ratchet.ranges_tile deferred"))
-    places = [(source, partition) for source, partition, _ in ends]
-    mine = c.pipeline == of.pipeline
-    gone = conn.execute(delete(ranges).where(mine, FIRST_SEEN, tuple_(c.source, c.partition).in_(places))).rowcount
+    partitions = [(source, partition) for source, partition, _ in ends]
+    in_pipeline = c.pipeline == progress.pipeline
+    deleted = conn.execute(
+        delete(ranges).where(in_pipeline, FIRST_SEEN, tuple_(c.source, c.partition).in_(partitions))
+    ).rowcount
     moved = update(ranges).where(*span, tuple_(c.source, c.partition, c.until_offset).in_(ends))
     conn.execute(moved.values(txid=0, from_offset=None))
-    return gone
+    return deleted
 
 
-def _between(table: Table, of: Prune, after: int, until: int) -> tuple[ColumnElement[bool], ...]:
-    return table.c.pipeline == of.pipeline, table.c.txid > after, table.c.txid <= until
+def _between(table: Table, progress: Prune, after: int, until: int) -> tuple[ColumnElement[bool], ...]:
+    return table.c.pipeline == progress.pipeline, table.c.txid > after, table.c.txid <= until
 
 
-def _stranded(conn: Connection, of: Prune) -> tuple[str, ...]:
+def _stranded(conn: Connection, progress: Prune) -> tuple[str, ...]:
     c = destinations.c
-    lacking = select(steps.c.step).where(*_between(steps, of, 0, of.last_txid), steps.c.step > c.step)
-    query = select(c.destination).where(c.pipeline == of.pipeline, lacking.exists())
+    lacking = select(steps.c.step).where(*_between(steps, progress, 0, progress.last_txid), steps.c.step > c.step)
+    query = select(c.destination).where(c.pipeline == progress.pipeline, lacking.exists())
     return tuple(conn.execute(query.order_by(c.destination)).scalars())
 
 
-def _count(conn: Connection, table: Table, of: Prune) -> int:
-    where = _between(table, of, of.reached, of.last_txid)
+def _count(conn: Connection, table: Table, progress: Prune) -> int:
+    where = _between(table, progress, progress.reached, progress.last_txid)
     if table is events:
         # Commits go by their position in the hash chain, not by their txid.
-        commits = and_(events.c.pipeline == of.pipeline, history.IS_COMMIT, events.c.id < of.border)
+        commits = and_(events.c.pipeline == progress.pipeline, history.IS_COMMIT, events.c.id < progress.border)
         where = (and_(*where, not_(history.IS_COMMIT)) | commits,)
     return conn.execute(select(func.count()).select_from(table).where(*where)).scalar_one()

@@ -64,31 +64,31 @@ class Trial:
         return self.letters - sum(self.again.values())
 
 
-def lines_of(done: Released) -> list[str]:
+def lines_of(result: Released) -> list[str]:
     """Format the result as command output."""
-    said = left_out_lines(done.pipeline, done.left_out)
-    if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a replay or release is already queued")
-    if done.letters:
-        queued = "would queue" if done.dry_run else "queued"
-        of = f"{counted(sum(done.letters.values()), 'dead letter')} of {spans(done.letters)}"
-        said.append(f"{done.pipeline}: {queued} a release of {of}, with code version {done.code}")
+    lines = left_out_lines(result.pipeline, result.left_out)
+    if result.before:
+        lines.append(f"{result.pipeline}: {spans(result.before)}: a replay or release is already queued")
+    if result.letters:
+        queued = "would queue" if result.dry_run else "queued"
+        subject = f"{counted(sum(result.letters.values()), 'dead letter')} of {spans(result.letters)}"
+        lines.append(f"{result.pipeline}: {queued} a release of {subject}, with code version {result.code}")
     how = "runs process them beside live data; committed results are unchanged until then"
-    waiting = counted(done.waiting, "replay or release", "replays and releases")
-    verb = "would be" if done.dry_run else "is" if done.waiting == 1 else "are"
-    said.append(f"{done.pipeline}: {waiting} {verb} queued; {how}")
-    return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
+    waiting = counted(result.waiting, "replay or release", "replays and releases")
+    verb = "would be" if result.dry_run else "is" if result.waiting == 1 else "are"
+    lines.append(f"{result.pipeline}: {waiting} {verb} queued; {how}")
+    return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
-def trial_lines(found: Trial) -> list[str]:
+def trial_lines(trial: Trial) -> list[str]:
     """Format the result as command output."""
-    where = f"transaction {found.txid}"
-    if found.fails:
-        return [f"{where}: a release would fail: {found.fails}"]
-    said = f"{where}: {found.good:,} of {counted(found.letters, 'dead letter')} would succeed"
+    where = f"transaction {trial.txid}"
+    if trial.fails:
+        return [f"{where}: a release would fail: {trial.fails}"]
+    summary = f"{where}: {trial.good:,} of {counted(trial.letters, 'dead letter')} would succeed"
     return [
-        said,
-        *(f"    {number:,} would fail again: {error}" for error, number in found.again.items()),
+        summary,
+        *(f"    {number:,} would fail again: {error}" for error, number in trial.again.items()),
     ]
 
 
@@ -119,15 +119,15 @@ def ask(
     before: list[int] = []
     left_out: list[tuple[int, str]] = []
     waiting = 0
-    found = _with_letters(ledger, spec, first, last, errors)
-    for part in (found[start : start + STEP] for start in range(0, len(found), STEP)):
+    txids = _txids_with_dead_letters(ledger, spec, first, last, errors)
+    for part in (txids[start : start + STEP] for start in range(0, len(txids), STEP)):
         with ledger.begin(dry_run=dry_run) as conn:
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "it has dead letters"
             wanted, refused = _releasable(conn, spec, line, part, errors)
-            asked = replays.ask(conn, spec, wanted, who, reason, errors)
+            queued = replays.ask(conn, spec, wanted, who, reason, errors)
             waiting = replays.waiting(conn, spec.name)
-        released |= {txid: wanted[txid] for txid in asked}
+        released |= {txid: wanted[txid] for txid in queued}
         before += [txid for txid in wanted if txid not in released]
         left_out += refused
     if not released and not before:
@@ -148,7 +148,7 @@ def trials(
 
     Yields (txid, reason) for a transaction that would be skipped. Raises NotRevisable if no dead letter matches.
     """
-    for txid in _with_letters(ledger, spec, first, last, errors):
+    for txid in _txids_with_dead_letters(ledger, spec, first, last, errors):
         try:
             with ledger.snapshot() as conn:
                 line = read_line(conn, spec.name)
@@ -157,16 +157,18 @@ def trials(
                 limits = row_limits.for_release(conn, spec, reports)
                 works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
         except NotRevisable as error:
-            yield txid, _why(spec, txid, error)
+            yield txid, _skip_reason(spec, txid, error)
             continue
         try:
-            found = Trial(txid, number, failing(works))
+            trial = Trial(txid, number, failing(works))
         except (Refused, TransformError) as error:
-            found = Trial(txid, number, {}, str(error))
-        yield found
+            trial = Trial(txid, number, {}, str(error))
+        yield trial
 
 
-def _with_letters(ledger: Ledger, spec: Pipeline, first: int | None, last: int | None, errors: str) -> list[int]:
+def _txids_with_dead_letters(
+    ledger: Ledger, spec: Pipeline, first: int | None, last: int | None, errors: str
+) -> list[int]:
     """Return the committed transactions in the range that have matching dead letters, in order."""
     with ledger.begin() as conn:
         validation.probe(conn, spec)
@@ -174,14 +176,14 @@ def _with_letters(ledger: Ledger, spec: Pipeline, first: int | None, last: int |
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
         until = line.head if last is None else min(last, line.head)
-        found = letters.txids(conn, spec.name, first or 1, until, errors)
-    if not found:
-        of_which = f" whose errors contain {errors!r}" if errors else ""
+        txids = letters.txids(conn, spec.name, first or 1, until, errors)
+    if not txids:
+        condition = f" whose errors contain {errors!r}" if errors else ""
         raise NotRevisable(
-            f"{spec.name}: no transaction from {first or 1} to {until} has dead letters{of_which}; there is nothing to "
-            "release"
+            f"{spec.name}: no transaction from {first or 1} to {until} has dead letters{condition}; there is "
+            "nothing to release"
         )
-    return found
+    return txids
 
 
 def _releasable(
@@ -194,9 +196,9 @@ def _releasable(
         try:
             _, wanted[txid] = check_release(conn, spec, line, txid, errors)
         except NotRevisable as error:
-            left_out.append((txid, _why(spec, txid, error)))
+            left_out.append((txid, _skip_reason(spec, txid, error)))
     return wanted, left_out
 
 
-def _why(spec: Pipeline, txid: int, error: NotRevisable) -> str:
+def _skip_reason(spec: Pipeline, txid: int, error: NotRevisable) -> str:
     return str(error).removeprefix(f"{spec.name}: transaction {txid}").lstrip(" :")

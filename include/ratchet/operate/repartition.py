@@ -80,7 +80,7 @@ def repartitioned(
             )
         if since is not None:
             # Committed records stay in their generation, so the search skips them.
-            since = replace(since, starts=_taken(conn, line, _chain(conn, line)))
+            since = replace(since, starts=_finished_offsets(conn, line, _first_comparable_source(conn, line)))
     offsets = kafka_offsets(since, seen.logs)
 
     def decide(conn: Connection) -> Decided:
@@ -94,20 +94,22 @@ def repartitioned(
         plan.check_readable(spec.name, course, offsets)
         # The new starting offsets refer to the current leader epochs.
         remember(conn, line, seen, offsets.lineages)
-        first = _chain(conn, line)
-        taken = _taken(conn, line, first)
+        first = _first_comparable_source(conn, line)
+        taken = _finished_offsets(conn, line, first)
         starts = {p: max(start, taken.get(p, 0)) for p, start in _starts(conn, line, course, offsets, at).items()}
         number = announce(conn, line, offsets, starts, Cause.REPARTITIONED)
-        changes = _leave(conn, spec, line, first, starts, reason, who)
+        changes = _defer_planned(conn, spec, line, first, starts, reason, who)
         # The run that failed on the new partitions could not mark their records as due.
         due.ask(conn, line, offsets)
-        at_ = [(offsets.topics.place(p), start, course.previous.get(p, 0)) for p, start in sorted(starts.items())]
-        places = tuple(Start(*place, start, planned) for place, start, planned in at_)
+        boundaries = [
+            (offsets.topics.place(p), start, course.previous.get(p, 0)) for p, start in sorted(starts.items())
+        ]
+        places = tuple(Start(*place, start, planned) for place, start, planned in boundaries)
         opened = Opened(number, offsets.topics.of, (), Cause.REPARTITIONED, places)
         if line.last_txid:
-            newest_ = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
-            said = {"why": reason, "source": number, "opened": opened_lines(line.pipeline, opened)}
-            history.record(conn, newest_, who=who, move=str(Move.REPARTITIONED), detail=said)
+            latest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
+            detail = {"why": reason, "source": number, "opened": opened_lines(line.pipeline, opened)}
+            history.record(conn, latest, who=who, move=str(Move.REPARTITIONED), detail=detail)
         return Outcome(Move.REPARTITIONED, spec.name, tuple(changes), line.head, opened=opened, pause=line.pause), False
 
     return finish(ledger, spec, decide, dry_run)
@@ -134,7 +136,7 @@ def _starts(conn: Connection, line: Line, course: Course, offsets: TopicOffsets,
     return {p: max(end, course.taken.get(p, 0)) for p, end in old.items()}
 
 
-def _chain(conn: Connection, line: Line) -> int:
+def _first_comparable_source(conn: Connection, line: Line) -> int:
     """Return the earliest source generation that shares the current one's logs, and so has comparable offsets."""
     c = sources.c
     other = select(func.max(c.source)).where(
@@ -143,45 +145,45 @@ def _chain(conn: Connection, line: Line) -> int:
     return conn.execute(other).scalar_one()
 
 
-def _taken(conn: Connection, line: Line, first: int) -> dict[int, int]:
+def _finished_offsets(conn: Connection, line: Line, first: int) -> dict[int, int]:
     """Return each partition's committed or voided end offset, across the source generations from `first` on."""
     c = sources.c
     # A later generation's start counts only after its first commit, when all earlier offsets are committed or pruned.
-    those = or_(c.source == first, c.first_txid <= line.head)
-    mine = (c.pipeline == line.pipeline, c.source.between(first, line.source), those)
-    found: dict[int, int] = {}
-    for source in conn.execute(select(c.source).where(*mine)).scalars().all():
-        of = plan.newest_until(conn, line.pipeline, source, line.head)
-        for partition, until in Course(of, ends(conn, line.pipeline, source)).taken.items():
-            found[partition] = max(found.get(partition, 0), until)
-    return found
+    has_committed = or_(c.source == first, c.first_txid <= line.head)
+    conditions = (c.pipeline == line.pipeline, c.source.between(first, line.source), has_committed)
+    offsets: dict[int, int] = {}
+    for source in conn.execute(select(c.source).where(*conditions)).scalars().all():
+        planned = plan.newest_until(conn, line.pipeline, source, line.head)
+        for partition, until in Course(planned, ends(conn, line.pipeline, source)).taken.items():
+            offsets[partition] = max(offsets.get(partition, 0), until)
+    return offsets
 
 
-def _leave(
+def _defer_planned(
     conn: Connection, spec: Pipeline, line: Line, first: int, starts: dict[int, int], reason: str, who: str
 ) -> list[Change]:
     """Remove the offsets at or after `starts` from the plans of uncommitted transactions."""
     c = transactions.c
-    found = conn.execute(
+    uncommitted = conn.execute(
         select(transactions)
         .where(c.pipeline == spec.name, c.revision == 0, c.txid > line.head)
         .order_by(c.txid)
         .with_for_update()
     )
     changes: list[Change] = []
-    for row in Transaction.all(found):
+    for row in Transaction.all(uncommitted):
         if source_of(conn, row.pipeline, row.txid) >= first:
-            changes += _leave_of(conn, spec, line, row, starts, reason, who)
+            changes += _defer_ranges(conn, spec, line, row, starts, reason, who)
     return changes
 
 
-def _leave_of(
+def _defer_ranges(
     conn: Connection, spec: Pipeline, line: Line, row: Transaction, starts: dict[int, int], reason: str, who: str
 ) -> list[Change]:
-    mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
-    parts = SliceRow.all(conn.execute(select(slices).where(*mine).order_by(slices.c.slice)))
+    conditions = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)
+    parts = SliceRow.all(conn.execute(select(slices).where(*conditions).order_by(slices.c.slice)))
     beyond = [(part, _beyond(part, line.topics, starts)) for part in parts]
-    if not any(gone for _, gone in beyond):
+    if not any(deferred for _, deferred in beyond):
         return []
     if row.state == State.VOIDED:
         raise IllegalMove(
@@ -191,13 +193,15 @@ def _leave_of(
     if row.state != State.ABORTED:
         row = move(conn, row, State.ABORTED, who=who, why=reason, reason=reason)
     source = source_of(conn, row.pipeline, row.txid)
-    changes = [take_out(conn, row, source, part, gone, who, reason) for part, gone in beyond if gone]
+    changes = [take_out(conn, row, source, part, deferred, who, reason) for part, deferred in beyond if deferred]
     conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
-    left = [line for change in changes for line in left_of(spec.name, change)]
-    history.record(conn, row, who=who, move=str(Move.REPARTITIONED), detail={"why": reason, "left": left})
+    messages = [line for change in changes for line in left_of(spec.name, change)]
+    history.record(conn, row, who=who, move=str(Move.REPARTITIONED), detail={"why": reason, "left": messages})
     return changes
 
 
 def _beyond(part: SliceRow, topics: Topics, starts: dict[int, int]) -> list[OffsetRange]:
     """Return the parts of a slice's ranges that belong to the next source generation."""
-    return [gone for r in plan.read_ranges(topics, part.ranges) for gone in plan.outside(r, 0, starts[r.partition])]
+    return [
+        deferred for r in plan.read_ranges(topics, part.ranges) for deferred in plan.outside(r, 0, starts[r.partition])
+    ]

@@ -35,18 +35,18 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
     c = transactions.c
     records, rows, codes = 0, dict[str, int](), dict[str, tuple[int, ...]]()
     wanted = set(txids)
-    mine = (c.pipeline == pipeline, c.txid.between(min(wanted), max(wanted)), c.state == State.COMMITTED)
-    newest_first = select(c.txid, c.records, c.releases, c.code_hash, c.applied).where(*mine)
+    conditions = (c.pipeline == pipeline, c.txid.between(min(wanted), max(wanted)), c.state == State.COMMITTED)
+    newest_first = select(c.txid, c.records, c.releases, c.code_hash, c.applied).where(*conditions)
     with ledger.snapshot() as conn:
-        found = conn.execute(newest_first.order_by(c.txid, c.revision.desc()))
-        for txid, revisions in groupby((row for row in found if row.txid in wanted), key=lambda row: row.txid):
+        commits = conn.execute(newest_first.order_by(c.txid, c.revision.desc()))
+        for txid, revisions in groupby((row for row in commits if row.txid in wanted), key=lambda row: row.txid):
             for row in revisions:
                 if is_repair(row.applied):
                     continue
-                made = codes.get(row.code_hash, ())
-                codes[row.code_hash] = made if txid in made else (*made, txid)
-                of: Mapping[str, Mapping[str, Any]] = row.applied or {}
-                for sink, applied in of.items():
+                known = codes.get(row.code_hash, ())
+                codes[row.code_hash] = known if txid in known else (*known, txid)
+                by_sink: Mapping[str, Mapping[str, Any]] = row.applied or {}
+                for sink, applied in by_sink.items():
                     taken = applied["taken"]["rows"] if "taken" in applied else 0
                     rows[sink] = rows.get(sink, 0) + applied["rows"] - taken
                 if row.releases is None:
@@ -56,16 +56,16 @@ def replaced(ledger: Ledger, pipeline: str, txids: Collection[int]) -> Replaced:
     return Replaced(records, rows, codes)
 
 
-def lines_of(found: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
+def lines_of(result: Replaced, spec: Pipeline, first: int, last: int, *, voided: bool) -> list[str]:
     """Format the summary, followed by the command for a full comparison."""
-    rows = ", ".join(f"{count:,} in {sink}" for sink, count in sorted(found.rows.items()) if count)
-    said = [f"{spec.name}: the current results come from {counted(found.records, 'record')}; rows: {rows or 'none'}"]
-    for code, txids in found.codes.items():
-        now = "the current version" if code == spec.code_hash else f"but the current version is {spec.code_hash}"
-        said.append(f"{spec.name}: {spans(txids)}: processed with code version {code}, {now}")
+    rows = ", ".join(f"{count:,} in {sink}" for sink, count in sorted(result.rows.items()) if count)
+    lines = [f"{spec.name}: the current results come from {counted(result.records, 'record')}; rows: {rows or 'none'}"]
+    for code, txids in result.codes.items():
+        comparison = "the current version" if code == spec.code_hash else f"but the current version is {spec.code_hash}"
+        lines.append(f"{spec.name}: {spans(txids)}: processed with code version {code}, {comparison}")
     options = f"--from {first} --to {last}{' --voided' if voided else ''} --dry-run"
     return [
-        *said,
+        *lines,
         f"`ratchet replay {spec.name} {options}` reprocesses them with Spark and reports the rows and keys that would "
         "be added, removed or changed",
     ]

@@ -60,40 +60,42 @@ class Asked:
     """The number of replays that have committed, if the caller waited for them."""
 
 
-def lines_of(done: Asked) -> list[str]:
+def lines_of(result: Asked) -> list[str]:
     """Format the result as command output."""
-    period = [f"{done.pipeline}: period {done.period.describe(done.timezone or 'UTC')}"] if done.period else []
-    said = [*period, *_lines_of(done), *describe_gaps(done.pipeline, done.notes, done.problems)]
-    return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
+    period = [f"{result.pipeline}: period {result.period.describe(result.timezone or 'UTC')}"] if result.period else []
+    output = [*period, *_lines_of(result), *describe_gaps(result.pipeline, result.notes, result.problems)]
+    return [*output, "this was a dry run: nothing was changed"] if result.dry_run else output
 
 
-def _lines_of(done: Asked) -> list[str]:
-    named = f"{done.pipeline}: {spans(done.txids)}"
-    if done.is_taken_back:
-        cancelled, dismissed = ("would be cancelled", "would dismiss") if done.dry_run else ("cancelled", "dismissed")
-        lines = [f"{named}: replay {cancelled}; {done.waiting:,} still queued"] if done.txids else []
-        if done.dismissed:
+def _lines_of(result: Asked) -> list[str]:
+    subject = f"{result.pipeline}: {spans(result.txids)}"
+    if result.is_taken_back:
+        cancelled, dismissed = ("would be cancelled", "would dismiss") if result.dry_run else ("cancelled", "dismissed")
+        lines = [f"{subject}: replay {cancelled}; {result.waiting:,} still queued"] if result.txids else []
+        if result.dismissed:
             lines.append(
-                f"{done.pipeline}: {spans(done.dismissed)}: {dismissed} the replay that was given up; "
+                f"{result.pipeline}: {spans(result.dismissed)}: {dismissed} the replay that was given up; "
                 "the old rows remain"
             )
         return lines
-    said = [f"{done.pipeline}: transaction {txid} is skipped: {why}" for txid, why in done.left_out]
-    total = len(done.txids) + len(done.before)
+    output = [f"{result.pipeline}: transaction {txid} is skipped: {why}" for txid, why in result.left_out]
+    total = len(result.txids) + len(result.before)
     if not total:
-        return [*said, f"{done.pipeline}: {'nothing was queued' if done.problems else 'nothing is stale'}"]
-    if done.committed is not None:
-        outcome = "committed" if done.problems else "committed and delivered"
-        return [*said, f"{done.pipeline}: {done.committed:,} of {counted(total, 'replay')} {outcome}"]
-    if done.before:
-        said.append(f"{done.pipeline}: {spans(done.before)}: a replay is already queued")
-    if done.txids:
-        said.append(f"{named}: {'would queue' if done.dry_run else 'queued'} a replay, with code version {done.code}")
-    if done.repairs:
-        said.append(f"{done.pipeline}: {describe_repair(done.repairs)}")
+        return [*output, f"{result.pipeline}: {'nothing was queued' if result.problems else 'nothing is stale'}"]
+    if result.committed is not None:
+        outcome = "committed" if result.problems else "committed and delivered"
+        return [*output, f"{result.pipeline}: {result.committed:,} of {counted(total, 'replay')} {outcome}"]
+    if result.before:
+        output.append(f"{result.pipeline}: {spans(result.before)}: a replay is already queued")
+    if result.txids:
+        output.append(
+            f"{subject}: {'would queue' if result.dry_run else 'queued'} a replay, with code version {result.code}"
+        )
+    if result.repairs:
+        output.append(f"{result.pipeline}: {describe_repair(result.repairs)}")
     how = "runs process them beside live data; the previous results remain until then"
-    verb = "would be" if done.dry_run else "is" if done.waiting == 1 else "are"
-    return [*said, f"{done.pipeline}: {counted(done.waiting, 'replay')} {verb} queued; {how}"]
+    verb = "would be" if result.dry_run else "is" if result.waiting == 1 else "are"
+    return [*output, f"{result.pipeline}: {counted(result.waiting, 'replay')} {verb} queued; {how}"]
 
 
 def describe_gaps(pipeline: str, notes: Iterable[str], problems: Iterable[str]) -> list[str]:
@@ -107,14 +109,14 @@ def describe_repair(sinks: Iterable[str]) -> str:
 
 def spans(txids: Iterable[int]) -> str:
     """Format txids as `transaction 3` or `transactions 3, 5 to 9`."""
-    found: list[list[int]] = []
+    runs: list[list[int]] = []
     for txid in sorted(txids):
-        if found and found[-1][1] == txid - 1:
-            found[-1][1] = txid
+        if runs and runs[-1][1] == txid - 1:
+            runs[-1][1] = txid
         else:
-            found.append([txid, txid])
-    said = ", ".join(str(a) if a == b else f"{a} to {b}" for a, b in found)
-    return f"transaction {said}" if said.isdigit() else f"transactions {said}"
+            runs.append([txid, txid])
+    text = ", ".join(str(a) if a == b else f"{a} to {b}" for a, b in runs)
+    return f"transaction {text}" if text.isdigit() else f"transactions {text}"
 
 
 def ask(
@@ -133,11 +135,11 @@ def ask(
     Voided transactions were skipped deliberately, so they are included only with `voided`. Raises NotRevisable, and
     queues nothing, if the range passes the head, is partly compacted or expired, or has nothing to replay.
     """
-    asked = ask_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
-    if not asked.txids and not asked.before:
-        why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in asked.left_out[:3])
+    result = ask_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
+    if not result.txids and not result.before:
+        why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in result.left_out[:3])
         raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
-    return asked
+    return result
 
 
 def ask_each(
@@ -168,10 +170,10 @@ def ask_each(
             needed = _still_stale(conn, spec, wanted) if stale else wanted
             if detached_sinks(conn, spec):
                 repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
-            asked = replays.ask(conn, spec, needed, who, reason)
+            queued = replays.ask(conn, spec, needed, who, reason)
             waiting = replays.waiting(conn, spec.name)
-        txids += asked
-        before += sorted(set(wanted) - set(asked))
+        txids += queued
+        before += sorted(set(wanted) - set(queued))
         left_out += refused
     return Asked(
         spec.name,
@@ -193,10 +195,10 @@ def take_back(
     with ledger.begin() as conn:
         _lock(conn, spec)
         txids = [txid for txid in cancellable(conn, spec.name) if first <= txid <= last]
-    asked = cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
-    if not asked.txids and not asked.dismissed:
+    result = cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
+    if not result.txids and not result.dismissed:
         raise IllegalMove(f"{spec.name}: no replay of transactions {first} to {last} is queued")
-    return asked
+    return result
 
 
 def cancellable(conn: Connection, pipeline: str) -> list[int]:

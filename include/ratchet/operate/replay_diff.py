@@ -49,23 +49,23 @@ class Difference:
     """The detached direct sinks that the replay is limited to, if a full replay is impossible."""
 
 
-def lines_of(found: Difference) -> list[str]:
+def lines_of(difference: Difference) -> list[str]:
     """Format the result as command output."""
-    if found.fails:
-        return [f"transaction {found.txid}: a replay would fail: {found.fails}"]
-    said: list[str] = []
-    for of in found.sinks:
-        said.append(f"transaction {found.txid}: {of}")
-        said += [f"    {example}" for example in of.examples]
-    notes = [replay.describe_repair(found.repairs)] if found.repairs else []
-    notes += [f"{sink}: not compared, because its rows are not in PostgreSQL" for sink in found.not_compared]
-    notes += [f"replaces up to {counted(rows, 'row')} in {address}" for address, rows in found.replaced.items()]
-    notes += [f"{name}: not inspected; its own code decides what is deleted" for name in found.not_inspected]
-    return said + [f"transaction {found.txid}: {note}" for note in notes]
+    if difference.fails:
+        return [f"transaction {difference.txid}: a replay would fail: {difference.fails}"]
+    lines: list[str] = []
+    for each in difference.sinks:
+        lines.append(f"transaction {difference.txid}: {each}")
+        lines += [f"    {example}" for example in each.examples]
+    notes = [replay.describe_repair(difference.repairs)] if difference.repairs else []
+    notes += [f"{sink}: not compared, because its rows are not in PostgreSQL" for sink in difference.not_compared]
+    notes += [f"replaces up to {counted(rows, 'row')} in {address}" for address, rows in difference.replaced.items()]
+    notes += [f"{name}: not inspected; its own code decides what is deleted" for name in difference.not_inspected]
+    return lines + [f"transaction {difference.txid}: {note}" for note in notes]
 
 
 def differences(
-    ledger: Ledger, spec: Pipeline, again: Again, first: int, last: int, *, voided: bool = False
+    ledger: Ledger, spec: Pipeline, reprocess: Again, first: int, last: int, *, voided: bool = False
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
@@ -82,7 +82,7 @@ def differences(
     yield from left_out
     for txid in wanted:
         try:
-            yield _of(ledger, spec, again, txid)
+            yield _compare_transaction(ledger, spec, reprocess, txid)
         except NotRevisable as error:
             yield txid, str(error)
         except (RecordsLost, Refused, TopicChanged, TransformError) as error:
@@ -91,7 +91,7 @@ def differences(
             yield Difference(txid, (), first_line(error, spec))
 
 
-def _of(ledger: Ledger, spec: Pipeline, again: Again, txid: int) -> Difference:
+def _compare_transaction(ledger: Ledger, spec: Pipeline, reprocess: Again, txid: int) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
         applied = newest_applied(conn, spec.name, txid)
@@ -101,22 +101,26 @@ def _of(ledger: Ledger, spec: Pipeline, again: Again, txid: int) -> Difference:
         repairs = check_sent(conn, spec, txid)
         affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
         sinks = [sink for sink in affected if not sink.is_direct]
-        tried = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
-        again(
+        temporary = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
+        reprocess(
             work,
-            lambda sink, parts: comparison.copy(conn, tried[sink.name], sink, parts) if sink.name in tried else None,
+            lambda sink, parts: (
+                comparison.copy(conn, temporary[sink.name], sink, parts) if sink.name in temporary else None
+            ),
         )
-        found = [comparison.compare(conn, spec.name, sink, tried[sink.name], txid) for sink in sinks]
-        _check_same(conn, spec, txid, applied)
+        compared = [comparison.compare(conn, spec.name, sink, temporary[sink.name], txid) for sink in sinks]
+        _check_unchanged(conn, spec, txid, applied)
         if spec.private:
-            found = [replace(of, examples=tuple(example.withheld for example in of.examples)) for of in found]
+            compared = [
+                replace(each, examples=tuple(example.withheld for example in each.examples)) for each in compared
+            ]
         user_code = [each.address for sink in affected for each in sink.destinations if each.user_class]
         user_code += [] if repairs else [f"committer {committer.function}" for committer in spec.committers]
         return Difference(
             txid,
-            tuple(found),
+            tuple(compared),
             not_compared=tuple(sink.name for sink in affected if sink.is_direct),
-            replaced=_replaced(conn, spec, txid, affected, found),
+            replaced=_replaced(conn, spec, txid, affected, compared),
             not_inspected=tuple(user_code),
             repairs=repairs,
         )
@@ -138,7 +142,7 @@ def _replaced(
     }
 
 
-def _check_same(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
+def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
     """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
     line = read_line(conn, spec.name)
     assert line is not None, "the pipeline has committed transactions"

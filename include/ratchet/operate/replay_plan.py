@@ -116,10 +116,12 @@ def queue(
     ledger: Ledger, spec: Pipeline, preview: ReplayPlan, reason: str, who: str, *, dry_run: bool = False
 ) -> Asked:
     """Queue a plan's transactions. The replay is incomplete if the result has `problems`."""
-    asked = replay.ask_each(ledger, spec, preview.txids, reason, who, voided=True, stale=preview.stale, dry_run=dry_run)
-    skipped = [f"{spans(txid for txid, _ in asked.left_out)} could not be queued"] if asked.left_out else []
+    result = replay.ask_each(
+        ledger, spec, preview.txids, reason, who, voided=True, stale=preview.stale, dry_run=dry_run
+    )
+    skipped = [f"{spans(txid for txid, _ in result.left_out)} could not be queued"] if result.left_out else []
     problems = (*preview.problems, *skipped)
-    return replace(asked, period=preview.period, timezone=preview.timezone, notes=preview.notes, problems=problems)
+    return replace(result, period=preview.period, timezone=preview.timezone, notes=preview.notes, problems=problems)
 
 
 def cancel(
@@ -140,13 +142,13 @@ def cancel(
             if unknown := sorted(set(txids) & set(overlap.unknown)):
                 problems.append(_why_unknown(spec, unknown, " --cancel"))
             txids = sorted(set(txids) & {*overlap.committed, *overlap.voided})
-    asked = replay.cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
-    if not (asked.txids or asked.dismissed or problems):
+    result = replay.cancel_each(ledger, spec, txids, reason, who, dry_run=dry_run)
+    if not (result.txids or result.dismissed or problems):
         selected = period.describe(timezone) if period else "the selected transactions"
         raise IllegalMove(
             f"{spec.name}: no replay of {selected} is queued or given up. See `ratchet status {spec.name}`."
         )
-    return replace(asked, period=period, timezone=timezone, problems=tuple(problems))
+    return replace(result, period=period, timezone=timezone, problems=tuple(problems))
 
 
 def _line(conn: Connection, spec: Pipeline) -> Line:

@@ -43,27 +43,30 @@ def tally(
     """
     with ledger.snapshot() as conn:
         known = steps.destinations_of(conn, spec.name)
-    for of in known:
-        address = of.destination
+    for destination in known:
+        address = destination.destination
         say(f"{spec.name}: {address}")
         try:
-            if not of.is_attached:
+            if not destination.is_attached:
                 raise NotComparable("it is detached")
-            if not of.started:
+            if not destination.started:
                 raise NotComparable("nothing was sent yet")
             mark = None
             with suppress(Undecided):
-                mark = look(ledger, spec, opens, of)
-            if of.direct:
+                mark = look(ledger, spec, opens, destination)
+            if destination.direct:
                 # Every `verify` reads its rows.
                 busy = () if mark else (f"{address}: the commit marker, because a delivery is in progress",)
                 yield Check(f"{address}: commit marker", int(not busy), (), busy)
                 continue
-            with opened(spec, opens, of) as (sink, _, outside), pin(ledger, outside, sink, of) as pinned:
-                check = _check(ledger, spec, pinned, of.step, since, say, contents)
+            with (
+                opened(spec, opens, destination) as (sink, _, client),
+                pin(ledger, client, sink, destination) as pinned,
+            ):
+                check = _check(ledger, spec, pinned, destination.step, since, say, contents)
             yield check
         except NotComparable as reason:
-            part = "the commit marker" if of.direct else "all rows"
+            part = "the commit marker" if destination.direct else "all rows"
             yield Check(f"{address}: {reason}", 0, (), (f"{address}: {part}, because {reason}",))
         except RatchetError as error:
             yield Check(f"{address}: rows", 0, (str(error),), (f"{address}: all rows, because of the fault",))
@@ -73,13 +76,13 @@ def _check(
     ledger: Ledger, spec: Pipeline, pinned: Pinned, delivered: int, since: int, say: Say, with_contents: bool
 ) -> Check:
     """`delivered` is a sequence number whose delivery was complete before the destination was pinned."""
-    conn, line, sink, of, stored = pinned.conn, pinned.line, pinned.sink, pinned.destination, pinned.stored
-    address, notes = of.destination, list[str]()
+    conn, line, sink, destination, stored = pinned.conn, pinned.line, pinned.sink, pinned.destination, pinned.stored
+    address, notes = destination.destination, list[str]()
     first = since if sink.key_columns else max(since, line.pruned + 1)
-    if of.since >= first and not _was_rebuilt(conn, of):
-        first = of.since + 1
-        notes.append(f"transactions up to {of.since}, which precede its attachment")
-    allowance, contents = allowance_of(conn, sink, line, of, first), None
+    if destination.since >= first and not _was_rebuilt(conn, destination):
+        first = destination.since + 1
+        notes.append(f"transactions up to {destination.since}, which precede its attachment")
+    allowance, contents = allowance_of(conn, sink, line, destination, first), None
     if with_contents and isinstance(stored, Reader):
         with reading(f"{spec.name}: {sink.name}", private=spec.private):
             contents = Contents(pinned, stored, first, allowance)
@@ -94,7 +97,7 @@ def _check(
             changing.update(changed_after(latest, spec.name, delivered))
     if changing:
         notes.append(f"{transactions_named(changing)}, whose delivery was not complete")
-    expired = min(of.since, retention.until(conn, line.pipeline, [sink.table]))
+    expired = min(destination.since, retention.until(conn, line.pipeline, [sink.table]))
     if absent := {txid for txid, rows in wanted.items() if txid <= expired and rows and not sums.rows[txid]}:
         notes.append(f"{transactions_named(absent)}, whose rows may have expired before the rebuild")
     txids = sorted(txid for txid in (wanted.keys() | sums.rows.keys()) - changing - absent if txid >= first)
@@ -107,13 +110,17 @@ def _check(
     return Check("; ".join([title, *left_out, *remarks]), sum(wanted[txid] for txid in txids), faults, unchecked)
 
 
-def _was_rebuilt(conn: Connection, of: DestinationRow) -> bool:
-    """Return whether `attach --anew` has sent the transactions up to `of.since`."""
+def _was_rebuilt(conn: Connection, destination: DestinationRow) -> bool:
+    """Return whether `attach --anew` has sent the transactions up to `destination.since`."""
     c = schema.events.c
     why = c.detail["why"].astext
-    attached = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
+    attached = (
+        c.pipeline == destination.pipeline,
+        c.move == "attach",
+        c.detail["destination"].astext == destination.destination,
+    )
     restarts = or_(why.startswith(How.ANEW.value), why.startswith(How.FROM_HERE.value))
-    newest = select(why.startswith(How.ANEW.value)).where(*attached, restarts, c.txid >= of.since)
+    newest = select(why.startswith(How.ANEW.value)).where(*attached, restarts, c.txid >= destination.since)
     return bool(conn.execute(newest.order_by(c.id.desc()).limit(1)).scalar())
 
 

@@ -44,8 +44,8 @@ def verify_direct(
     address = sink.destinations[0].address
     title = f"{sink.name}: rows and checksums in {address}"
     with ledger.snapshot() as conn:
-        line, of = read_line(conn, spec.name), steps.destination(conn, spec.name, address)
-        if line is None or of is None or not of.started:
+        line, destination = read_line(conn, spec.name), steps.destination(conn, spec.name, address)
+        if line is None or destination is None or not destination.started:
             return Check(title, 0, (), (f"{address}: all rows, because nothing was sent yet",))
         source_of = source_lookup(conn, spec.name)
         votes = {
@@ -58,20 +58,20 @@ def verify_direct(
             if vote := votes.get(txid):
                 votes[txid] = _Committed(vote.rows - rows, (vote.checksum - checksum) % MODULUS, vote.layout)
         pending = [to_publish(conn, row, sink) for row in steps.unpublished(conn, spec.name, address)]
-        lost = remainders(conn, of, since)
+        lost = remainders(conn, destination, since)
     faults, uncommitted = Faults(), _Committed(0, 0, RowLayout(POSITION))
     columns = {column for layout in {vote.layout for vote in votes.values()} for column in layout.hashed}
     try:
-        with opened(spec, opens, of) as (_, _, outside), outside.open_reader() as version:
+        with opened(spec, opens, destination) as (_, _, client), client.open_reader() as version:
             if version is None:
-                look(ledger, spec, opens, of)
+                look(ledger, spec, opens, destination)
                 title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"
                 return Check(title + _losses(lost), 1, (), (f"{address}: all rows, because {UNREADABLE}",))
             for staged in pending:
                 try:
-                    cast(Publisher, outside).check(staged)
+                    cast(Publisher, client).check(staged)
                 except StagedFilesUnusable as error:
-                    if outside.look() == Mark(of.step, of.token):
+                    if client.look() == Mark(destination.step, destination.token):
                         faults.add(str(error))
             with reading(f"{spec.name}: {address}", private=spec.private):
                 stored = scan(
@@ -86,7 +86,7 @@ def verify_direct(
         return Check(title, 0, (str(error),), (f"{address}: all rows, because of the fault",))
     with ledger.begin() as conn:
         # The scan may have seen these before or after their publication.
-        changing = changed_after(conn, spec.name, of.step).keys()
+        changing = changed_after(conn, spec.name, destination.step).keys()
     accepted, unchecked = list[int](), foreign_rows(address, stored)
     for txid in sorted((votes.keys() | stored.rows.keys()) - changing):
         fault = _fault(txid, votes.get(txid), stored)

@@ -27,44 +27,60 @@ class Remainder:
         return (rows, checksum) in self.sums if self.same_columns else any(rows == each for each, _ in self.sums)
 
 
-def remainders(conn: Connection, of: DestinationRow, since: int) -> dict[int, Remainder]:
+def remainders(conn: Connection, destination: DestinationRow, since: int) -> dict[int, Remainder]:
     """Return the remainder of each transaction from `since` on whose accepted loss no replay has repaired."""
     c = events.c
-    attached = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
+    attached = (
+        c.pipeline == destination.pipeline,
+        c.move == "attach",
+        c.detail["destination"].astext == destination.destination,
+    )
     lost: dict[int, set[int]] = {}
     for commits in conn.execute(select(c.detail[LOST]).where(*attached, c.detail.has_key(LOST))).scalars():
         for commit in commits:
             lost.setdefault(commit["txid"], set()).add(commit["revision"])
-    results = {txid: _remainder(conn, of, txid, revisions) for txid, revisions in lost.items() if txid >= since}
+    results = {
+        txid: _remainder(conn, destination, txid, revisions) for txid, revisions in lost.items() if txid >= since
+    }
     return {txid: remainder for txid, remainder in results.items() if len(remainder.sums) > 1}
 
 
-def _remainder(conn: Connection, of: DestinationRow, txid: int, lost: set[int]) -> Remainder:
-    query = select(transactions).where(*are_applied(of.pipeline, txid, txid), transactions.c.applied.has_key(of.sink))
+def _remainder(conn: Connection, destination: DestinationRow, txid: int, lost: set[int]) -> Remainder:
+    query = select(transactions).where(
+        *are_applied(destination.pipeline, txid, txid), transactions.c.applied.has_key(destination.sink)
+    )
     sums, columns = {(0, 0)}, set[str]()
     for row in Transaction.all(conn.execute(query.order_by(transactions.c.revision))):
-        votes = [vote[of.sink] for _, _, vote in read_votes(conn, of.pipeline, txid, row.epoch) if of.sink in vote]
+        votes = [
+            vote[destination.sink]
+            for _, _, vote in read_votes(conn, destination.pipeline, txid, row.epoch)
+            if destination.sink in vote
+        ]
         rows, checksum = sum(vote.rows for vote in votes), sum(vote.checksum for vote in votes)
         before = {(0, 0)} if row.releases is None else sums
         published = {(count + rows, (total + checksum) % MODULUS) for count, total in before}
-        if _is_given_up(conn, of, row, lost):
+        if _is_given_up(conn, destination, row, lost):
             sums |= published
         else:
             sums, columns = published, set[str]() if row.releases is None else columns
-        columns.add(str((row.applied or {})[of.sink].get("columns")))
+        columns.add(str((row.applied or {})[destination.sink].get("columns")))
     return Remainder(sums, len(columns) == 1)
 
 
-def _is_given_up(conn: Connection, of: DestinationRow, row: Transaction, lost: set[int]) -> bool:
+def _is_given_up(conn: Connection, destination: DestinationRow, row: Transaction, lost: set[int]) -> bool:
     """Return whether a commit was lost, or was still unpublished when a replay that was then lost superseded it."""
     if row.revision in lost:
         return True
     t, c, s = transactions.c, events.c, steps.c
-    replays = select(t.revision).where(t.pipeline == of.pipeline, t.txid == row.txid, t.releases.is_(None))
+    replays = select(t.revision).where(t.pipeline == destination.pipeline, t.txid == row.txid, t.releases.is_(None))
     if not any(each > row.revision and each in lost for each in conn.execute(replays).scalars()):
         return False
     # Only a detached destination can be behind when a replay commits, and it is still behind when it is attached.
-    step = select(s.step).where(s.pipeline == of.pipeline, s.txid == row.txid, s.revision == row.revision)
-    attached = c.pipeline == of.pipeline, c.move == "attach", c.detail["destination"].astext == of.destination
+    step = select(s.step).where(s.pipeline == destination.pipeline, s.txid == row.txid, s.revision == row.revision)
+    attached = (
+        c.pipeline == destination.pipeline,
+        c.move == "attach",
+        c.detail["destination"].astext == destination.destination,
+    )
     behind = step.scalar_subquery().between(c.detail["step"].as_integer() + 1, c.detail["of"].as_integer() - 1)
     return conn.execute(select(exists().where(*attached, behind))).scalar_one()

@@ -25,7 +25,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
         yield f"transactions {line.pruned + 1} to {since - 1}, which precede --since"
     if line.last_txid > line.head:
         yield f"the rows of transactions {line.head + 1} to {line.last_txid}, which are not committed"
-    known = {of.destination for of in steps.destinations_of(conn, spec.name)}
+    known = {each.destination for each in steps.destinations_of(conn, spec.name)}
     for address in sorted(known - {each.address for sink in spec.sinks for each in sink.destinations}):
         yield f"{address}: all rows, because the spec no longer declares the destination"
     for sink in sinks_of(spec):

@@ -48,7 +48,7 @@ class Pinned:
 
 
 @contextmanager
-def pin(ledger: Ledger, outside: Outside, sink: Sink, of: DestinationRow) -> Generator[Pinned]:
+def pin(ledger: Ledger, client: Outside, sink: Sink, destination: DestinationRow) -> Generator[Pinned]:
     """Open both snapshots, renewing whichever is behind until they can be compared. Raises NotComparable."""
     deadline = monotonic() + WAIT_SECONDS
     # `closing` keeps the client from translating the ledger's errors as its own.
@@ -57,49 +57,49 @@ def pin(ledger: Ledger, outside: Outside, sink: Sink, of: DestinationRow) -> Gen
         while True:
             reason = "its commit marker kept changing"
             in_destination.close()
-            mark, stored = in_destination.enter_context(outside.open_reader()) or _counted(outside)
+            mark, stored = in_destination.enter_context(client.open_reader()) or _counted(client)
             if conn is None or line is None or (mark is not None and mark.step > line.step):
                 in_ledger.close()
                 conn = in_ledger.enter_context(ledger.snapshot())
-                line = read_line(conn, of.pipeline)
-            current = steps.destination(conn, of.pipeline, of.destination)
+                line = read_line(conn, destination.pipeline)
+            current = steps.destination(conn, destination.pipeline, destination.destination)
             if line is None or current is None or not current.is_attached:
                 raise NotComparable("it is detached")
-            if mark is not None and current.since == of.since:
-                undelivered = changed_after(conn, of.pipeline, mark.step)
+            if mark is not None and current.since == destination.since:
+                undelivered = changed_after(conn, destination.pipeline, mark.step)
                 if (rows := _sink_rows(conn, sink, line, current, undelivered)) is not None:
                     yield Pinned(stored, conn, line, current, sink, rows, frozenset(undelivered))
                     return
                 reason = "it has undelivered commits, and the sink's earlier state is no longer known"
             if monotonic() >= deadline or current.refusal is not None:
                 raise NotComparable(reason)
-            of = current
+            destination = current
             sleep(_POLL_SECONDS)
 
 
-def _counted(outside: Outside) -> tuple[Mark | None, Counts]:
+def _counted(client: Outside) -> tuple[Mark | None, Counts]:
     """Count without a snapshot. The marker is None if it moved meanwhile."""
-    before = _marker(outside)
-    if (counts := outside.counted()) is None:
+    before = _marker(client)
+    if (counts := client.counted()) is None:
         raise NotComparable(UNREADABLE)
     counts = list(counts)
-    return before if _marker(outside) == before else None, counts
+    return before if _marker(client) == before else None, counts
 
 
-def _marker(outside: Outside) -> Mark | None:
+def _marker(client: Outside) -> Mark | None:
     with suppress(Undecided):
-        return outside.look()
+        return client.look()
 
 
 def _sink_rows(
-    conn: Connection, sink: Sink, line: Line, of: DestinationRow, undelivered: dict[int, int]
+    conn: Connection, sink: Sink, line: Line, destination: DestinationRow, undelivered: dict[int, int]
 ) -> sql.Composable | None:
     if not isinstance(sink, Keyed):
         return sql.Identifier(*sink.home)
     if not undelivered:
         return sql.Identifier(*sink.table)
     # A revision has replaced deltas, and the skips in effect are known only for the newest state.
-    if any(undelivered.values()) or of.skips or min(undelivered) <= line.compacted:
+    if any(undelivered.values()) or destination.skips or min(undelivered) <= line.compacted:
         return None
     state = sink.state_at(min(undelivered) - 1).compile(conn, compile_kwargs={"literal_binds": True})
     return sql.SQL("({}) state").format(sql.SQL(cast(LiteralString, str(state))))

@@ -19,16 +19,16 @@ SECURITY_RELEASES = {15: 18, 16: 14, 17: 10, 18: 4}
 MUST_BE_ON = ("fsync", "full_page_writes", "synchronous_commit")
 SKEW_SECONDS = 2.0
 """A larger difference means that the clocks are not synchronized."""
-FREE = 0.1
+MIN_FREE_FRACTION = 0.1
 """The fraction of `max_connections` that should be free."""
 
 
 def checks(ledger: Ledger) -> Iterator[Check]:
     """Yield the database checks, which do not depend on any pipeline."""
     yield Check("ledger", partial(_server, ledger))
-    for code, look in _LOOKS.items():
+    for code, check in _CHECKS.items():
         needs = frozenset({"ledger", "ledger-schema"} if code == "rights" else {"ledger"})
-        yield Check(code, partial(look, ledger), needs=needs)
+        yield Check(code, partial(check, ledger), needs=needs)
 
 
 def _server(ledger: Ledger) -> Iterator[Finding]:
@@ -53,48 +53,50 @@ def judged_version(number: int) -> Finding:
 
 
 def _settings(ledger: Ledger) -> Iterator[Finding]:
-    asked = "select name, setting from pg_settings where name = any(:names)"
+    query = "select name, setting from pg_settings where name = any(:names)"
     names = [*MUST_BE_ON, "autovacuum", "lc_messages"]
     with ledger.begin() as conn:
-        found = {name: value for name, value in conn.execute(text(asked), {"names": names})}
-    yield from judged_settings(found)
+        settings = {name: value for name, value in conn.execute(text(query), {"names": names})}
+    yield from judged_settings(settings)
 
 
-def judged_settings(found: Mapping[str, str]) -> Iterator[Finding]:
+def judged_settings(settings: Mapping[str, str]) -> Iterator[Finding]:
     """Evaluate the settings in effect for the current role."""
-    wrong = False
+    has_findings = False
     for name in MUST_BE_ON:
-        if found.get(name) in ("off", "local"):
-            wrong = True
+        if settings.get(name) in ("off", "local"):
+            has_findings = True
             why = "an acknowledged commit may be lost in a crash"
-            yield fault("setting", f"{name} is {found[name]}: {why}", f"Set {name} = on, for the server and this role.")
-    if found.get("autovacuum") == "off":
-        wrong = True
+            yield fault(
+                "setting", f"{name} is {settings[name]}: {why}", f"Set {name} = on, for the server and this role."
+            )
+    if settings.get("autovacuum") == "off":
+        has_findings = True
         why = "autovacuum is off: the index that an Append uses to find a transaction's rows is never summarized"
         yield warning("setting", why, "Set autovacuum = on.")
-    language = found.get("lc_messages", "")
+    language = settings.get("lc_messages", "")
     if language and not language.lower().startswith(("c", "posix", "en")):
-        wrong = True
+        has_findings = True
         why = f"lc_messages is {language}: ratchet recognizes PostgreSQL's connection limit errors only in English"
         yield warning("setting", why, "Set lc_messages = C, for the server or this role.")
-    if not wrong:
+    if not has_findings:
         yield ok("setting", f"{', '.join(MUST_BE_ON)} and autovacuum are on")
 
 
 def _connections(ledger: Ledger) -> Iterator[Finding]:
     # An ordinary role sees the database and user of other roles' sessions, but not their backend_type.
-    asked = text(
+    query = text(
         "select count(*), current_setting('max_connections')::int from pg_stat_activity "
         "where coalesce(backend_type = 'client backend', datid is not null and usesysid is not null)"
     )
     with ledger.begin() as conn:
-        used, most = conn.execute(asked).one()
-    said = f"{used} of {most} connections are in use"
-    if used > most * (1 - FREE):
+        used, limit = conn.execute(query).one()
+    message = f"{used} of {limit} connections are in use"
+    if used > limit * (1 - MIN_FREE_FRACTION):
         remedy = "Raise max_connections above Spark's cores plus two for each task that Airflow runs at once."
-        yield warning("connections", said, remedy)
+        yield warning("connections", message, remedy)
     else:
-        yield ok("connections", said)
+        yield ok("connections", message)
 
 
 def _schema(ledger: Ledger) -> Iterator[Finding]:
@@ -103,15 +105,15 @@ def _schema(ledger: Ledger) -> Iterator[Finding]:
     yield ok("ledger-schema", f"the ledger's schema is {migrations.HEAD}")
 
 
-def _rights(ledger: Ledger) -> Iterator[Finding]:
+def _privileges(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         user = conn.execute(text("select current_user")).scalar_one()
         missing = lacking(conn)
     if missing:
-        many = f" and {len(missing) - 3} more" if len(missing) > 3 else ""
+        more = f" and {len(missing) - 3} more" if len(missing) > 3 else ""
         yield fault(
             "rights",
-            f"user {user} lacks {', '.join(missing[:3])}{many}",
+            f"user {user} lacks {', '.join(missing[:3])}{more}",
             f"As the ledger's owner, run `ratchet migrate --pipeline-role {user}`.",
         )
     else:
@@ -121,18 +123,18 @@ def _rights(ledger: Ledger) -> Iterator[Finding]:
 def _clock(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         before = time.time()
-        there = conn.execute(text("select extract(epoch from clock_timestamp())")).scalar_one()
+        ledger_time = conn.execute(text("select extract(epoch from clock_timestamp())")).scalar_one()
         after = time.time()
-    yield judged_clock(float(there), before, after)
+    yield judged_clock(float(ledger_time), before, after)
 
 
-def judged_clock(there: float, before: float, after: float) -> Finding:
+def judged_clock(ledger_time: float, before: float, after: float) -> Finding:
     """Evaluate a reading of the ledger's clock, taken between two readings of the local one."""
-    ahead = there - after if there > after else min(0.0, there - before)
-    said = f"the ledger's clock is {abs(ahead):.1f} s {'ahead of' if ahead > 0 else 'behind'} this machine's"
+    ahead = ledger_time - after if ledger_time > after else min(0.0, ledger_time - before)
+    message = f"the ledger's clock is {abs(ahead):.1f} s {'ahead of' if ahead > 0 else 'behind'} this machine's"
     if abs(ahead) > SKEW_SECONDS:
         remedy = "Synchronize both machines with NTP. Leases and deadlines use the ledger's clock."
-        return warning("clock", said, remedy)
+        return warning("clock", message, remedy)
     return ok("clock", "the ledger's clock and this machine's agree")
 
 
@@ -149,12 +151,12 @@ def _pooler(ledger: Ledger) -> Iterator[Finding]:
     )
 
 
-_LOOKS = {
+_CHECKS = {
     "ledger-version": _version,
     "setting": _settings,
     "connections": _connections,
     "clock": _clock,
     "pooler": _pooler,
     "ledger-schema": _schema,
-    "rights": _rights,
+    "rights": _privileges,
 }

@@ -94,31 +94,31 @@ def fault(code: str, what: str, remedy: str) -> Finding:
 
 def examine(checks: Iterable[Check], seconds: float = SECONDS) -> Iterator[Finding]:
     """Run the checks in order and yield their findings. A fault skips only the checks that depend on it."""
-    down: set[str] = set()
+    failed: set[str] = set()
     for check in checks:
-        waits_for = sorted(check.needs & down)
-        if waits_for:
-            found = [warning(check.code, f"not checked, because the {waits_for[0]} check failed", "Fix that first.")]
+        blockers = sorted(check.needs & failed)
+        if blockers:
+            findings = [warning(check.code, f"not checked, because the {blockers[0]} check failed", "Fix that first.")]
         else:
-            found = _made(check, seconds)
-        if any(each.severity is Severity.FAULT for each in found):
-            down.add(check.code)
-        for each in found:
+            findings = _run_with_timeout(check, seconds)
+        if any(each.severity is Severity.FAULT for each in findings):
+            failed.add(check.code)
+        for each in findings:
             yield replace(each, pipeline=check.pipeline)
 
 
-def _made(check: Check, seconds: float) -> list[Finding]:
+def _run_with_timeout(check: Check, seconds: float) -> list[Finding]:
     """Run a check in a thread, which is abandoned after the timeout."""
-    told: SimpleQueue[list[Finding]] = SimpleQueue()
-    Thread(target=lambda: told.put(_looked(check)), daemon=True, name=f"check of {check.code}").start()
+    results: SimpleQueue[list[Finding]] = SimpleQueue()
+    Thread(target=lambda: results.put(_run(check)), daemon=True, name=f"check of {check.code}").start()
     try:
-        return told.get(timeout=seconds)
+        return results.get(timeout=seconds)
     except Empty:
-        said = f"no response within {seconds:g} s"
-        return [fault(check.code, said, "Check whether the server is overloaded or a firewall is dropping packets.")]
+        message = f"no response within {seconds:g} s"
+        return [fault(check.code, message, "Check whether the server is overloaded or a firewall is dropping packets.")]
 
 
-def _looked(check: Check) -> list[Finding]:
+def _run(check: Check) -> list[Finding]:
     try:
         return list(check.look())
     except RatchetError as error:
@@ -126,5 +126,5 @@ def _looked(check: Check) -> list[Finding]:
         return [Finding(check.code, Severity.FAULT, str(error), remedy, error=error.code)]
     except Exception as error:
         # An unexpected error in a check does not prove a fault in its subject.
-        said = f"could not be checked: {type(error).__name__}: {error}".splitlines()[0]
-        return [warning(check.code, said, "Check the address and the privileges, and try again.")]
+        message = f"could not be checked: {type(error).__name__}: {error}".splitlines()[0]
+        return [warning(check.code, message, "Check the address and the privileges, and try again.")]

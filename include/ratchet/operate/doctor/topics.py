@@ -23,9 +23,9 @@ from ratchet.source.offsets import KnownLogs
 from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
 
-NEEDED = (2, 8)
+MIN_VERSION = (2, 8)
 """The first Kafka version with topic ids."""
-ENOUGH = 0.25
+MIN_RETENTION_LEFT = 0.25
 """The fraction of its retention period that a record should have left when it is read."""
 
 
@@ -37,10 +37,10 @@ def checks(kafka: Mapping[str, str], ledger: Ledger | None, specs: Iterable[Pipe
     for spec in specs:
         yield Check("topic", partial(_topic, kafka, spec), spec.name, needs)
         if ledger:
-            both = needs | {"ledger", "ledger-schema"}
-            yield Check("topic-id", partial(_topic_id, kafka, ledger, spec), spec.name, both)
-            yield Check("records", partial(_records, kafka, ledger, spec), spec.name, both)
-            yield Check("retention", partial(_retention, kafka, ledger, spec), spec.name, both)
+            needs_ledger = needs | {"ledger", "ledger-schema"}
+            yield Check("topic-id", partial(_topic_id, kafka, ledger, spec), spec.name, needs_ledger)
+            yield Check("records", partial(_records, kafka, ledger, spec), spec.name, needs_ledger)
+            yield Check("retention", partial(_retention, kafka, ledger, spec), spec.name, needs_ledger)
 
 
 def _brokers(kafka: Mapping[str, str]) -> Iterator[Finding]:
@@ -51,26 +51,26 @@ def _brokers(kafka: Mapping[str, str]) -> Iterator[Finding]:
 
 def _versions(kafka: Mapping[str, str]) -> Iterator[Finding]:
     with Kafka(dict(kafka)) as client:
-        found = client.versions()
-    yield from judged_versions(found)
+        versions = client.versions()
+    yield from judged_versions(versions)
 
 
-def judged_versions(found: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
+def judged_versions(versions: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
     """Evaluate each broker's protocol version, which does not distinguish patch releases."""
-    old = {node: held for node, held in sorted(found.items()) if held < NEEDED}
-    for node, held in old.items():
-        said = f"broker {node} uses the protocol of Kafka {_dotted(held)}, which has no topic ids"
-        yield fault("kafka-version", said, f"Upgrade the brokers to {_dotted(NEEDED)} or later.")
+    old = {node: version for node, version in sorted(versions.items()) if version < MIN_VERSION}
+    for node, version in old.items():
+        message = f"broker {node} uses the protocol of Kafka {_dotted(version)}, which has no topic ids"
+        yield fault("kafka-version", message, f"Upgrade the brokers to {_dotted(MIN_VERSION)} or later.")
     if not old:
-        spoken = " and ".join(_dotted(held) for held in sorted(set(found.values())))
+        protocols = " and ".join(_dotted(version) for version in sorted(set(versions.values())))
         yield ok(
             "kafka-version",
-            f"{counted(len(found), 'broker uses', 'brokers use')} the protocol of Kafka {spoken} or later",
+            f"{counted(len(versions), 'broker uses', 'brokers use')} the protocol of Kafka {protocols} or later",
         )
 
 
-def _dotted(of: tuple[int, ...]) -> str:
-    return ".".join(map(str, of))
+def _dotted(version: tuple[int, ...]) -> str:
+    return ".".join(map(str, version))
 
 
 def _topic(kafka: Mapping[str, str], spec: Pipeline) -> Iterator[Finding]:
@@ -84,28 +84,28 @@ def _topic(kafka: Mapping[str, str], spec: Pipeline) -> Iterator[Finding]:
 
 
 def _topic_id(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
-    line = _line(ledger, spec)
+    line = _read_pipeline(ledger, spec)
     with Kafka(dict(kafka)) as client:
-        told = client.topics(spec.source, line.topics if line else None)
+        current = client.topics(spec.source, line.topics if line else None)
     if line is None:
         yield ok("topic-id", "the pipeline has not run yet")
         return
     try:
-        topics.check(spec, line.topics, told)
+        topics.check(spec, line.topics, current)
     except TopicChanged as error:
         remedy = "To start over with this topic, give the pipeline a new name and its sinks new tables."
         if any(spec.source.wants(each.name) for each in line.topics):
             remedy = f"Run `ratchet accept-loss {spec.name} --dry-run --reason …` to see the effect of continuing."
         yield Finding("topic-id", Severity.FAULT, str(error), remedy, error=error.code)
         return
-    new = sorted(topics.added(line.topics, told))
-    joins = f"; the next run adds {titled([told.names[n] for n in new])}" if new else ""
+    new = sorted(topics.added(line.topics, current))
+    joins = f"; the next run adds {titled([current.names[n] for n in new])}" if new else ""
     are = "has the id" if len(line.topics) == 1 else "have the ids"
     yield ok("topic-id", f"{line.topics.title} {are} recorded in the ledger{joins}")
 
 
 def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
-    line = _line(ledger, spec)
+    line = _read_pipeline(ledger, spec)
     if line is None:
         yield ok("records", "the pipeline has not run yet")
         return
@@ -138,11 +138,11 @@ def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iter
         names = topics_asked(conn, [spec])
     with Topics(dict(kafka)) as brokers, ledger.snapshot() as conn:
         ends = brokers.ends(names)
-        found = lags(conn, [spec.name], ends, brokers.times).get(spec.name)
-    if found is None:
+        lag = lags(conn, [spec.name], ends, brokers.times).get(spec.name)
+    if lag is None:
         yield ok("retention", "the pipeline has not run yet")
         return
-    if found.is_made_again or not found.is_told:
+    if lag.is_made_again or not lag.is_told:
         yield warning(
             "retention", "not estimated, because a topic was recreated or is missing", "See the topic-id check."
         )
@@ -150,34 +150,34 @@ def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iter
     if all(each.retention_ms is None and each.retention_bytes is None for each in ends.values()):
         yield ok("retention", "Kafka's retention is unlimited")
         return
-    if not found.partitions:
+    if not lag.partitions:
         yield ok("retention", "there are no unread records")
         return
-    told = [(part.deleted_at, part) for part in found.partitions if part.deleted_at]
-    if not told:
+    deadlines = [(part.deleted_at, part) for part in lag.partitions if part.deleted_at]
+    if not deadlines:
         yield warning(
             "retention", "not estimated: Kafka did not report the records' timestamps", "Run `ratchet doctor` again."
         )
         return
-    deleted_at, first = min(told, key=lambda each: each[0])
-    left, kept = deleted_at - found.at, deleted_at - (first.oldest_at or found.at)
-    place = f"{first.topic}-{first.partition}"
-    where = f"{counted(found.records, 'offset is', 'offsets are')} not committed; the oldest record in {place}"
+    deleted_at, first = min(deadlines, key=lambda each: each[0])
+    left, retention = deleted_at - lag.at, deleted_at - (first.oldest_at or lag.at)
+    partition = f"{first.topic}-{first.partition}"
+    where = f"{counted(lag.records, 'offset is', 'offsets are')} not committed; the oldest record in {partition}"
     remedy = "Run the pipeline more often, or increase the topic's retention.ms."
     if left <= timedelta(0):
         yield fault("retention", f"{where} is past its retention, so Kafka may delete it at any time", remedy)
-    elif left < kept * ENOUGH:
-        yield warning("retention", f"{where} may be deleted in {_span(left)}", remedy)
+    elif left < retention * MIN_RETENTION_LEFT:
+        yield warning("retention", f"{where} may be deleted in {_format_duration(left)}", remedy)
     else:
-        yield ok("retention", f"{where} is retained for at least {_span(left)}")
+        yield ok("retention", f"{where} is retained for at least {_format_duration(left)}")
 
 
-def _line(ledger: Ledger, spec: Pipeline) -> Line | None:
+def _read_pipeline(ledger: Ledger, spec: Pipeline) -> Line | None:
     with ledger.snapshot() as conn:
         return read_line(conn, spec.name)
 
 
-def _span(left: timedelta) -> str:
+def _format_duration(left: timedelta) -> str:
     """Format a duration in its two largest units."""
     minutes = int(left.total_seconds() // 60)
     days, hours = divmod(minutes // 60, 24)

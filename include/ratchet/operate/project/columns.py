@@ -61,14 +61,14 @@ class Compared:
     """Notes about the new fields."""
 
 
-def lines_of(found: Compared) -> list[str]:
+def lines_of(result: Compared) -> list[str]:
     """Format the result as command output."""
-    about = f"{found.pipeline}: the {found.part} columns"
-    beside = f"version {found.version} of subject {found.subject} (schema {found.schema_id})"
-    if not found.drifts and not found.remarks:
-        return [f"{about} match {beside}"]
-    said = "differ from" if found.drifts else "match"
-    return [f"{about} {said} {beside}", *(f"  {each}" for each in (*found.drifts, *found.remarks))]
+    subject = f"{result.pipeline}: the {result.part} columns"
+    version = f"version {result.version} of subject {result.subject} (schema {result.schema_id})"
+    if not result.drifts and not result.remarks:
+        return [f"{subject} match {version}"]
+    verb = "differ from" if result.drifts else "match"
+    return [f"{subject} {verb} {version}", *(f"  {each}" for each in (*result.drifts, *result.remarks))]
 
 
 def offer_of(version: Version, message: str | None = None) -> InferredSchema:
@@ -82,12 +82,12 @@ def offer_of(version: Version, message: str | None = None) -> InferredSchema:
     from ratchet.formats.protobuf import inference as protobuf_offer
     from ratchet.formats.protobuf.schema import from_registry
 
-    text, behind = version.schema.text, version.schema.dependencies()
-    named: Mapping[str, str] = {each.name: each.text for each in behind}
+    text, dependencies = version.schema.text, version.schema.dependencies()
+    named: Mapping[str, str] = {each.name: each.text for each in dependencies}
     try:
         match version.schema.kind:
             case "AVRO":
-                return avro_offer.infer(parse_unmodified(text, [each.text for each in behind]))
+                return avro_offer.infer(parse_unmodified(text, [each.text for each in dependencies]))
             case "PROTOBUF":
                 schema = from_registry(text, named)
                 return protobuf_offer.infer(schema.at((0,)) if message is None else schema.message(message))
@@ -128,9 +128,9 @@ def compared(
     reported as new. Raises SettingsError if neither format uses a registry, or a subject does not exist.
     """
     source = spec.source
-    given: dict[Part, DeclaredFormat | str | None] = {"value": source.value, "key": source.key}
+    formats: dict[Part, DeclaredFormat | str | None] = {"value": source.value, "key": source.key}
     parts: dict[Part, Registered] = {
-        p: of for p, of in given.items() if isinstance(of, Avro | Protobuf | Json) and of.registry is not None
+        p: each for p, each in formats.items() if isinstance(each, Avro | Protobuf | Json) and each.registry is not None
     }
     if not parts:
         raise SettingsError(
@@ -142,7 +142,7 @@ def compared(
         raise SettingsError(
             f"{spec.name}: the {part} format does not use a schema registry. Omit the options for the {part} schema."
         )
-    found: list[Compared] = []
+    results: list[Compared] = []
     for part, declared in parts.items():
         connection = cast(str, declared.registry)
         registry = Registry(connection, endpoints[connection])
@@ -150,8 +150,8 @@ def compared(
         newest = registry.version(subject)
         _check_kind(spec, part, declared, newest)
         known = offer_of(registry.version(subject, since[part]), _message(declared)) if part in since else None
-        found.append(_compared(spec, part, declared, newest, known))
-    return found
+        results.append(_compare_part(spec, part, declared, newest, known))
+    return results
 
 
 def _check_kind(spec: Pipeline, part: Part, declared: Registered, newest: Version) -> None:
@@ -166,36 +166,40 @@ def _message(declared: Registered) -> str | None:
     return declared.message if isinstance(declared, Protobuf) else None
 
 
-def _compared(
+def _compare_part(
     spec: Pipeline, part: Part, declared: Registered, newest: Version, known: InferredSchema | None
 ) -> Compared:
-    offer = offer_of(newest, _message(declared))
-    taken = {column.source.names: column for column in declared.written if isinstance(column.source, FieldPath)}
-    drifts = [drift for path, column in taken.items() if (drift := _drift(offer, path, column, declared))]
+    inferred = offer_of(newest, _message(declared))
+    columns = {column.source.names: column for column in declared.written if isinstance(column.source, FieldPath)}
+    drifts = [drift for path, column in columns.items() if (drift := _drift(inferred, path, column, declared))]
 
-    new = [path for path in _untaken(offer, taken) if known is None or not (known.at(path) or known.leaves_out(path))]
+    new = [
+        path
+        for path in _unread_fields(inferred, columns)
+        if known is None or not (known.at(path) or known.leaves_out(path))
+    ]
     names = {column.name for column in spec.source.columns}
     for path in new:
-        if not offer.leaves_out(path):
-            drifts.append(Drift("new", str(FieldPath(path)), None, str(_column(offer, path, names))))
-    remarks = tuple(str(each) for each in offer.remarks if any(each.path[: len(path)] == path for path in new))
+        if not inferred.leaves_out(path):
+            drifts.append(Drift("new", str(FieldPath(path)), None, str(_column(inferred, path, names))))
+    remarks = tuple(str(each) for each in inferred.remarks if any(each.path[: len(path)] == path for path in new))
     return Compared(spec.name, part, newest.subject, newest.number, newest.id, tuple(drifts), remarks)
 
 
-def _untaken(offer: InferredSchema, taken: Mapping[Path, Column]) -> list[Path]:
+def _unread_fields(inferred: InferredSchema, columns: Mapping[Path, Column]) -> list[Path]:
     """Return the fields that no column reads, including those in partly read records."""
-    kept = [path for path in taken if path]
-    for path, column in taken.items():
+    kept = [path for path in columns if path]
+    for path, column in columns.items():
         kept += _declared_within(path, column.type)
-    found: list[Path] = []
-    left = [] if offer.is_whole else offer.within(())
-    while left:
-        path = left.pop(0)
+    unread: list[Path] = []
+    pending = [] if inferred.is_whole else inferred.within(())
+    while pending:
+        path = pending.pop(0)
         if any(len(each) > len(path) and each[: len(path)] == path for each in kept):
-            left += offer.within(path)
+            pending += inferred.within(path)
         elif path not in kept:
-            found.append(path)
-    return found
+            unread.append(path)
+    return unread
 
 
 def _declared_within(path: Path, kind: Type) -> Iterator[Path]:
@@ -205,9 +209,9 @@ def _declared_within(path: Path, kind: Type) -> Iterator[Path]:
             yield from _declared_within((*path, member.name), member.type)
 
 
-def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
+def _column(inferred: InferredSchema, path: Path, names: set[str]) -> Column:
     """Return a uniquely named column for a field."""
-    member = offer.at(path)
+    member = inferred.at(path)
     assert member is not None, "the schema has it"
     name = column_name(path[-1])
     while name in names:
@@ -216,15 +220,15 @@ def _column(offer: InferredSchema, path: Path, names: set[str]) -> Column:
     return Column(name, member.type, member.nullable, None if path == (name,) else FieldPath(path))
 
 
-def _drift(offer: InferredSchema, path: Path, column: Column, declared: Registered) -> Drift | None:
-    if offer.leaves_out(path):
+def _drift(inferred: InferredSchema, path: Path, column: Column, declared: Registered) -> Drift | None:
+    if inferred.leaves_out(path):
         # No type holds this field exactly, so accept the user's choice.
         return None
-    found, field = offer.at(path), str(FieldPath(path))
-    if found is None:
+    member, field = inferred.at(path), str(FieldPath(path))
+    if member is None:
         return Drift("gone", field, str(column), None)
-    reader_has_it = isinstance(declared, Avro) and declared.schema is not None
-    lacks_null = found.nullable and path not in offer.later and not column.nullable and not reader_has_it
-    if offer.fits(path, column.type, found.type) and not lacks_null:
+    has_reader_schema = isinstance(declared, Avro) and declared.schema is not None
+    lacks_null = member.nullable and path not in inferred.later and not column.nullable and not has_reader_schema
+    if inferred.fits(path, column.type, member.type) and not lacks_null:
         return None
-    return Drift("changed", field, str(column), f"{found.type}" + ("" if found.nullable else " not null"))
+    return Drift("changed", field, str(column), f"{member.type}" + ("" if member.nullable else " not null"))
