@@ -14,8 +14,8 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.votes import cast_vote
+from tests.ledger.migrations.test_spec_changes import WIDER, wider_rows
 from tests.ledger.staging import SPEC, Log, a_try, appended, committed, planned, start, vote_of, write_all
-from tests.ledger.test_spec_changes import WIDER, wider_rows
 from tests.proof.witness.outside import Restores
 
 from .restore import LedgerRestored

@@ -16,6 +16,12 @@ from .victim import WANTED, Victim
 Scenario = Callable[[Victim], object]
 FIRST = "first"
 """The scenario of a pipeline that has never run: it registers its topic and creates its destinations."""
+WORKING_SECONDS = 60
+"""How long a scenario waits for a partly written transaction."""
+
+
+class ScenarioTimeout(Exception):
+    """The pipeline did not reach the state that a scenario needs."""
 
 
 def flow(line: Victim) -> None:
@@ -107,8 +113,7 @@ def left(line: Victim) -> None:
 def late(line: Victim) -> None:
     """The deadline passes while a job works."""
     row = _working(line)
-    if row:
-        line.pass_deadline(row.txid)
+    line.pass_deadline(row.txid)
 
 
 def forgotten(line: Victim) -> None:
@@ -120,17 +125,15 @@ def forgotten(line: Victim) -> None:
 def voided(line: Victim) -> None:
     """A person voids what a job works on."""
     row = _working(line)
-    if row:
-        line.say("void", line.name, str(row.txid), "--reason", WANTED)
-        line.forget()
+    line.say("void", line.name, str(row.txid), "--reason", WANTED)
+    line.forget()
 
 
 def aborted(line: Victim) -> None:
     """A person aborts what a job works on."""
     row = _working(line)
-    if row:
-        line.say("abort", line.name, str(row.txid), "--reason", WANTED)
-        line.forget()
+    line.say("abort", line.name, str(row.txid), "--reason", WANTED)
+    line.forget()
 
 
 def retried(line: Victim) -> None:
@@ -151,19 +154,19 @@ def fed(line: Victim) -> None:
 def _working(line: Victim):
     """Hold one slice and return its transaction once the other has voted, so that ending it leaves rows to remove.
 
-    Returns None if there is none within a minute, as when its begin task was killed.
+    Raises ScenarioTimeout if there is none in time, as when its begin task was killed.
     """
     line.ask("hold")
     line.publish(60)
     line.trigger()
-    deadline = time.monotonic() + 60
+    deadline = time.monotonic() + WORKING_SECONDS
     while time.monotonic() < deadline:
         with suppress(AssertionError):
             row = line.partly_written()
             if row:
                 return row
         time.sleep(0.1)
-    return None
+    raise ScenarioTimeout(f"no transaction was partly written within {WORKING_SECONDS} s")
 
 
 EVERYWHERE: dict[str, Scenario] = {

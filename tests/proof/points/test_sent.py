@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -92,25 +93,34 @@ def grounds(scratch: Path) -> Iterator[Field]:
         yield made
 
 
-def kill_at(grounds: Field, line: str, scenario: str, points: list[Point], attempts: int = 3) -> list[Outcome]:
+def kill_at(
+    grounds: Field, line: str, scenario: str, points: list[Point], attempts: int = 3, **options
+) -> list[Outcome]:
     """Run a trial, and repeat it for points that were not reached. A fault is never retried.
 
     Maintenance also delivers pending commits. If it runs between a kill and the commit task's retry, that task has
     nothing left to deliver and passes no further point.
     """
-    results = Trial(grounds.victims[line], grounds.armoury, scenario, points).run()
+    results = Trial(grounds.victims[line], grounds.armoury, scenario, points, **options).run()
     missed = [result.point for result in results if result.state == "not reached"]
     if not missed or attempts == 1:
         return results
     reached = [result for result in results if result.point not in missed]
-    return reached + kill_at(grounds, line, scenario, missed, attempts - 1)
+    return reached + kill_at(grounds, line, scenario, missed, attempts - 1, **options)
 
 
 @pytest.fixture(scope="module")
 def outcomes(grounds: Field) -> list[Outcome]:
+    sent = threading.Event()
+
     def go_through(line: str) -> list[Outcome]:
         trials = [(scenario, points) for scenario, times in TELLING[line].items() for points in times]
-        return [outcome for scenario, points in trials for outcome in kill_at(grounds, line, scenario, points)]
+        options = {"input_complete": sent} if line == "onward" else {}
+        try:
+            return [outcome for trial in trials for outcome in kill_at(grounds, line, *trial, **options)]
+        finally:
+            if line == "chained":
+                sent.set()
 
     return [outcome for found in side_by_side(go_through, TELLING) for outcome in found]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from collections.abc import Iterable
 from contextlib import suppress
@@ -11,7 +12,7 @@ import httpx
 import psycopg
 
 from .points import Armoury, Kill, Point
-from .scenarios import scenarios_of
+from .scenarios import ScenarioTimeout, flow, scenarios_of
 from .victim import Victim
 
 SECONDS = 600
@@ -59,6 +60,8 @@ class Trial:
     quiet: float = QUIET
     stall: str | None = None
     """A step at which a commit task is suspended until another process has delivered its commits."""
+    input_complete: threading.Event | None = None
+    """Set when another pipeline has stopped writing to this one's topic. The final check needs a topic at rest."""
     _armed: dict[str, _Armed] = field(default_factory=dict)
 
     def run(self) -> list[Outcome]:
@@ -75,21 +78,27 @@ class Trial:
             self._armed[self.armoury.arm(self.line.name, point)] = _Armed(point)
         if self.stall:
             self.armoury.stall(self.line.name, self.stall)
+        scenario = scenarios_of(self.line.name)[self.scenario]
+        timeout = None
         try:
-            scenarios_of(self.line.name)[self.scenario](self.line)
-            ends, unrest = self.line.ends(), self._wait()
+            try:
+                scenario(self.line)
+            except ScenarioTimeout as error:
+                timeout = str(error)
+            if self.input_complete:
+                self.input_complete.wait()
+            unrest = self._wait()
+            if scenario is flow and self.line.is_held():
+                timeout = "no commit waited for the held transaction"
         finally:
             for ticket in self._armed:
                 self.armoury.disarm(self.line.name, ticket)
             self.armoury.resume(self.line.name)
             self.line.forget()
-        while not unrest:
-            faults = self.line.faults()
-            if not faults or self.line.ends() == ends:
-                return faults
-            # Another pipeline feeds this topic, and records that arrived during the check only seem to be lost.
-            ends, unrest = self.line.ends(), self._wait()
-        return [f"not finished within {SECONDS} s: {unrest}"]
+        faults = [f"not finished within {SECONDS} s: {unrest}"] if unrest else self.line.faults()
+        # A kill can derail a scenario, and an armed point that it misses is reported as not reached. A trial without
+        # armed points lists the points, so there a timeout would silently shorten the list.
+        return [f"the scenario timed out: {timeout}", *faults] if timeout and not self._armed else faults
 
     def _wait(self) -> str | None:
         """What is left to do at the end, in a line; None if nothing is."""
@@ -121,7 +130,7 @@ class Trial:
 
     def _unrest(self) -> str | None:
         with suppress(psycopg.Error, httpx.HTTPError, AssertionError):
-            self.line.tend()
+            self.line.tend(must_wait=not self._armed)
             if self.armoury.is_stalled(self.line.name) and not self.line.behind():
                 self.armoury.resume(self.line.name)
             return self.line.unrest()

@@ -59,14 +59,22 @@ class Victim(Line):
         for what in ("hold", "refuse", "fail", "hold.taken"):
             (self.holds / f"{self.name}.{what}").unlink(missing_ok=True)
 
-    def tend(self) -> None:
-        """Let the held job go when another transaction has been prepared behind it and waits, or has for long."""
+    def is_held(self) -> bool:
+        """Whether a job was held and has not been released."""
+        return (self.holds / f"{self.name}.hold.taken").exists()
+
+    def tend(self, *, must_wait: bool = False) -> None:
+        """Let the held job go when another transaction has been prepared behind it and waits, or has for long.
+
+        With `must_wait`, only a waiting commit releases the job.
+        """
         row = self.newest("PREPARED")
         if row is None:
             return
         # Whoever waits renews its lease; a job does so until it has prepared, so a late renewal is the wait's.
         renewed_at = row.lease_until - timedelta(seconds=self.spec.lease_seconds)
-        if renewed_at - row.prepared_at > WAITED or datetime.now(UTC) - row.prepared_at > NEVER_WAITS:
+        gives_up = not must_wait and datetime.now(UTC) - row.prepared_at > NEVER_WAITS
+        if renewed_at - row.prepared_at > WAITED or gives_up:
             (self.holds / f"{self.name}.hold.taken").unlink(missing_ok=True)
 
     def grow(self) -> int:
@@ -128,16 +136,13 @@ class Victim(Line):
 
     # Whether it is whole.
 
-    def ends(self) -> dict[int, int]:
-        """Return the last stable offset of each partition of its topic."""
-        with Kafka(self._kafka) as kafka:
-            return dict(kafka.offsets(self.name).stable)
-
     def unrest(self) -> str | None:
         """What is still to be done, in a line; None if nothing is: all is committed, no run is active."""
         if self.unfinished():
             return f"{self.unfinished()} transactions are unfinished"
-        ends, planned = self.ends(), self._planned()
+        with Kafka(self._kafka) as kafka:
+            ends = kafka.offsets(self.name).stable
+        planned = self._planned()
         waiting = {partition: end for partition, end in ends.items() if planned.get(partition, 0) != end}
         if waiting:
             return f"records wait up to {waiting}, planned are {planned}"
