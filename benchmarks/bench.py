@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import cached_property
 from statistics import median
-from typing import Literal
+from typing import Literal, Self
 
 from pyspark.sql import SparkSession
 
@@ -80,7 +80,7 @@ class Bench:
         self._sizes: dict[Writer, int] = {}
         self._backlogs: dict[tuple[int, int, Form], Backlog] = {}
 
-    def __enter__(self) -> Bench:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

@@ -18,6 +18,7 @@ from typing import Any
 
 import httpx
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 from rich.console import Console
 from rich.table import Table
 
@@ -57,7 +58,7 @@ class Sent(Line):
             "join ratchet.destinations d using (pipeline) where pipeline = %s order by t.txid desc limit 1",
             [self.name],
         ).fetchone()
-        return row.took if row else 0.0
+        return row[0] if row else 0.0
 
 
 def main() -> None:
@@ -106,9 +107,10 @@ def _connect(stack: Stack) -> None:
         conn.execute(f"create database {DATABASE}")
     with Kafka(stack.kafka) as kafka:
         kafka.admin.create_topics(
-            {"topic_sent": {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True
+            {"topic_sent": {"num_partitions": 2, "replication_factor": 1}},
+            wait_for_metadata=True,  # pyright: ignore[reportCallIssue]: outdated stubs
         )
-    at = psycopg.conninfo.conninfo_to_dict(url)
+    at: dict[str, Any] = conninfo_to_dict(url)
     login = {"host": at["host"], "port": int(at["port"]), "login": at["user"], "password": at["password"]}
     catalog = {"type": "sql", "uri": url, "warehouse": f"file://{os.environ[HOME]}/warehouse"}
     with httpx.Client(base_url=f"{stack.airflow_url}/api/v2", timeout=30) as airflow:

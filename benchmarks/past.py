@@ -53,7 +53,7 @@ _EVENT = ("pipeline", "txid", "revision", "seq", "at", "who", "move", "epoch", "
 
 def grow(ledger_url: str, pipeline: str, transactions: int) -> None:
     """Make a line so many transactions long; nothing of it is unfinished."""
-    with psycopg.connect(ledger_url, row_factory=dict_row) as conn:
+    with psycopg.Connection[DictRow].connect(ledger_url, row_factory=dict_row) as conn:
         # Transactions come in their last state, and ranges in any order.
         conn.execute("set session_replication_role = replica")
         last = _one(conn, "select last_txid as it from ratchet.pipelines where pipeline = %s", pipeline)

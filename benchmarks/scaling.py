@@ -34,7 +34,7 @@ def _pipeline(value: Callable[[], Format], records: Sequence[bytes], transform: 
         # A PostgreSQL table has at most 1,600 columns.
         columns = list(map(str, source.columns))
         sinks = [Append(f"s{n}", columns=", ".join(columns[n : n + 1000])) for n in range(0, len(columns), 1000)]
-        result = run(Pipeline(name="scaling", source=source, transform=transform, sinks=sinks), records)
+        result = run(Pipeline(name="scaling", source=source, transform=transform, sinks=[*sinks]), records)
         assert len(result["s0"]) >= len(records) and not result.dead_letters, result.dead_letters
 
     return work

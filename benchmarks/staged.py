@@ -5,6 +5,8 @@ Everything else is the project's own: begin, tries, writers and votes. A writer 
 
 from __future__ import annotations
 
+from typing import Self
+
 import psycopg
 from psycopg import sql
 from sqlalchemy import Connection
@@ -52,7 +54,7 @@ class Line:
         self.ledger = Ledger(ledger_url)
         self.until = dict.fromkeys(range(partitions), 0)
 
-    def __enter__(self) -> Line:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:

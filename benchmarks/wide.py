@@ -55,7 +55,9 @@ class Orders:
         self.item_counts = self._integer("items", 1, 4)
         self._quantities = [self._integer(f"quantity {item}", 1, 6) for item in range(3)]
         self._prices = [self._integer(f"price {item}", 199, 50_000) for item in range(3)]
-        self._subtotal = sum(self._quantities[i] * self._prices[i] * (i < self.item_counts) for i in range(3))
+        self._subtotal = np.sum(
+            [self._quantities[i] * self._prices[i] * (i < self.item_counts) for i in range(3)], axis=0
+        )
         self._has_coupon = self._integer("has coupon", 0, 4) == 0
         self._tax = self._subtotal * 19 // 100
         self._shipping = self._integer("shipping", 0, 1_500)

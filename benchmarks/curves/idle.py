@@ -80,7 +80,8 @@ def measure(bench: Bench) -> Points:
             database = sql.Identifier(f"bench_idle_{stamp}")
             conn.execute(sql.SQL("create database {}").format(database))
             brokers.admin.create_topics(
-                {topic: {"num_partitions": 1, "replication_factor": 1} for topic in topics}, wait_for_metadata=True
+                {topic: {"num_partitions": 1, "replication_factor": 1} for topic in topics},
+                wait_for_metadata=True,  # pyright: ignore[reportCallIssue]: outdated stubs
             )
             try:
                 url = bench.stack.database_url(f"bench_idle_{stamp}")

@@ -16,4 +16,4 @@ def nothing() -> None:
 
 with DAG("three_empty_tasks", schedule=None, catchup=False) as dag:
     tasks = [nothing.override(task_id=name)() for name in ("first", "second", "third")]
-    tasks[0] >> tasks[1] >> tasks[2]
+    _ = tasks[0] >> tasks[1] >> tasks[2]

@@ -165,7 +165,7 @@ class Contest(Bench):
     def _create_topic(self, topic: str) -> None:
         with Kafka(self.stack.kafka) as client:
             settings = {"num_partitions": PARTITIONS, "replication_factor": 1}
-            client.admin.create_topics({topic: settings}, wait_for_metadata=True)
+            client.admin.create_topics({topic: settings}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
 
     def _delete_output_topics(self) -> None:
         with Kafka(self.stack.kafka) as client:

@@ -42,7 +42,7 @@ class CpuMeter:
 
     def _totals(self) -> dict[str, float]:
         times = psutil.cpu_times()
-        totals = {MACHINE: times.user + times.nice + times.system + times.irq + times.softirq}
+        totals = {MACHINE: times.user + times.nice + times.system + times.irq + times.softirq}  # pyright: ignore[reportAttributeAccessIssue]: Linux only
         for name, server in self._servers.items():
             if server is self._spark:
                 self._read_workers()

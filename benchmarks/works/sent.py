@@ -139,7 +139,7 @@ def _topic(bench: Bench) -> str:
     """A new one."""
     topic = f"{_SENT}{time.time_ns()}"
     with Kafka(bench.stack.kafka) as client:
-        client.admin.create_topics({topic: {"num_partitions": 4, "replication_factor": 1}}, wait_for_metadata=True)
+        client.admin.create_topics({topic: {"num_partitions": 4, "replication_factor": 1}}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
     return topic
 
 

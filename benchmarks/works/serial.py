@@ -7,7 +7,7 @@ slice's try and vote, and the commit with its publication.
 from __future__ import annotations
 
 import time
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
 from typing import TypeVar
@@ -45,10 +45,15 @@ class _Pipeline:
         folder, name = bench.stack.home / "lakes", f"bench_serial_{time.time_ns() // 10**6}"
         lakes.empty(folder)
         sink = Append(name, columns=COLUMNS, into=lakes.destination(kind, str(folder)) if kind in lakes.KINDS else None)
-        sizes = {"max_records": max(WRITERS) * ROWS, "slice_records": MOST_PARTS * ROWS}
-        self._spec = Pipeline(name=name, source=Topic(name, value=Json(COLUMNS)), sinks=[sink], **sizes)
+        self._spec = Pipeline(
+            name=name,
+            source=Topic(name, value=Json(COLUMNS)),
+            sinks=[sink],
+            max_records=max(WRITERS) * ROWS,
+            slice_records=MOST_PARTS * ROWS,
+        )
         self._ledger, self._opens, self._end = ledger, partial(lakes.open_in, folder), 0
-        self._seconds = Counter[str]()
+        self._seconds = defaultdict[str, float](float)
         renew(bench.url, self._spec)
 
     def transaction(self, writers: int) -> dict[str, float]:

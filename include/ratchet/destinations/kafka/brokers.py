@@ -1,14 +1,14 @@
 """A producer's view of the cluster: the leaders of partitions, the transaction coordinator, and connections to them."""
 
-# The annotations that pyright brings for kafka-python are of another version.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any
 
-from kafka.cluster import collect_hosts, expand_to_canonical_bootstrap_hosts
+from kafka.cluster import (
+    collect_hosts,
+    expand_to_canonical_bootstrap_hosts,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+)
 from kafka.errors import BrokerResponseError, for_code
 
 from ratchet.destinations.kafka.connection import ProducerConnection

@@ -1,8 +1,5 @@
 """The requests of a transactional producer, on one connection to one broker."""
 
-# kafka-python generates its protocol classes at import time.
-# pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
-
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
@@ -10,7 +7,11 @@ from dataclasses import dataclass
 from typing import ClassVar, NamedTuple
 
 from kafka.errors import BrokerResponseError, OperationNotAttemptedError, for_code
-from kafka.protocol.metadata import CoordinatorType, FindCoordinatorRequest, FindCoordinatorResponse
+from kafka.protocol.metadata import (
+    CoordinatorType,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+    FindCoordinatorRequest,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+    FindCoordinatorResponse,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+)
 from kafka.protocol.producer import (
     AddPartitionsToTxnRequest,
     AddPartitionsToTxnResponse,
@@ -100,7 +101,7 @@ class ProducerConnection(Connection):
 
     def produce(self, transactional_id: str, batches: Mapping[TopicPartition, bytes]) -> None:
         """Send one batch for each partition, without waiting for the response."""
-        topics: dict[str, list[object]] = {}
+        topics: dict[str, list[ProduceRequest.TopicProduceData.PartitionProduceData]] = {}
         for (topic, partition), batch in batches.items():
             data = ProduceRequest.TopicProduceData.PartitionProduceData(index=partition, records=batch)
             topics.setdefault(topic, []).append(data)

@@ -1,8 +1,5 @@
 """Commit markers of Kafka destinations, stored in partition 0 of a compacted topic in the same cluster."""
 
-# The annotations that pyright brings for kafka-python are of another version.
-# pyright: reportAttributeAccessIssue=false, reportCallIssue=false, reportArgumentType=false
-
 from __future__ import annotations
 
 import json
@@ -10,7 +7,7 @@ from dataclasses import asdict, dataclass
 from time import monotonic, sleep
 
 import kafka.errors as client_errors
-from kafka import IsolationLevel, OffsetSpec
+from kafka import IsolationLevel, OffsetSpec  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
 from kafka.admin import ConfigResource, ConfigResourceType
 
 from ratchet.destinations.port import Mark, Undecided
@@ -113,12 +110,12 @@ class Marks(Kafka):
         admin, error, message = self._open(), client_errors.NoError, None
         for names in _ATTEMPTS:
             topic = {"num_partitions": 1, "replication_factor": -1, "configs": {name: CONFIGS[name] for name in names}}
-            (result,) = admin.create_topics({MARKS: topic}, raise_errors=False)["topics"]
+            (result,) = admin.create_topics({MARKS: topic}, raise_errors=False)["topics"]  # pyright: ignore[reportCallIssue]: outdated stubs
             error, message = client_errors.for_code(result["error_code"]), result.get("error_message")
             if error not in _SETTINGS_REFUSED:
                 break
         if error in (client_errors.NoError, client_errors.TopicAlreadyExistsError):
-            admin.wait_for_topics([MARKS])
+            admin.wait_for_topics([MARKS])  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
             return
         if error.retriable:
             raise error(message)
@@ -176,8 +173,9 @@ class Marks(Kafka):
         def ask() -> str:
             admin = self._open()
             # The client's public method reports denied access as an empty configuration.
-            request = admin._describe_configs_request([ConfigResource(ConfigResourceType.TOPIC, topic, {name: None})])
-            (result,) = admin._manager.run(admin._manager.send, request).results
+            resource = ConfigResource(ConfigResourceType.TOPIC, topic, {name: None})  # pyright: ignore[reportArgumentType]: outdated stubs
+            request = admin._describe_configs_request([resource])  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+            (result,) = admin._manager.run(admin._manager.send, request).results  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
             error = client_errors.for_code(result.error_code)
             if error is not client_errors.NoError:
                 raise error(f"topic {topic!r}: {result.error_message}")

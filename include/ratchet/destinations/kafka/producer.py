@@ -4,9 +4,6 @@ The producers of librdkafka and kafka-python take one record per call, which cos
 work of a delivery. This one uses kafka-python's protocol classes, and never asks for a new epoch after an error.
 """
 
-# The annotations that pyright brings for kafka-python are of another version.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections import Counter

@@ -4,9 +4,6 @@ A partition has at most one batch in flight, and that batch stays first in its q
 repeats the same bytes, so the leader recognizes a duplicate by its sequence number.
 """
 
-# The annotations that pyright brings for kafka-python are of another version.
-# pyright: reportAttributeAccessIssue=false
-
 from __future__ import annotations
 
 from collections import Counter, deque
