@@ -88,7 +88,7 @@ def test_a_removed_sink_is_listed_and_can_be_erased(sandbox):
 
 
 @pytest.mark.all
-def test_a_deletion_from_an_unreadable_store_is_recorded_as_unchecked(sandbox, tmp_path):
+def test_unreadable_store_is_recorded_as_unchecked(sandbox, tmp_path):
     sink = Append("phases", columns=COLUMNS, into=TwoPhase(RENAMED_FILES, str(tmp_path), revisable=True))
     box = sandbox(sink, committers=[Committer(f"{ignore.__module__}:ignore")])
     box.commit(records(17, 18))

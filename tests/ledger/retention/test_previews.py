@@ -44,7 +44,7 @@ def test_drop_counts_rows_and_waits_for_publication(sandbox, tmp_path):
 
 
 @pytest.mark.all
-def test_drop_warns_of_undelivered_commits_and_forgotten_erasures(sandbox, tmp_path):
+def test_drop_warns_of_deliveries_and_erasures(sandbox, tmp_path):
     files = Files(str(tmp_path))
     box = sandbox(Append("plain", columns=COLUMNS, to=files))
     box.commit(records(17))
@@ -56,7 +56,7 @@ def test_drop_warns_of_undelivered_commits_and_forgotten_erasures(sandbox, tmp_p
 
 
 @pytest.mark.all
-def test_prune_predicts_its_counts_and_the_rebuilds_that_it_causes(sandbox, tmp_path):
+def test_prune_predicts_counts_and_rebuilds(sandbox, tmp_path):
     early, late = Files(str(tmp_path / "early")), Files(str(tmp_path / "late"))
     box = sandbox(Append("plain", columns=COLUMNS, to=[early, late]), keep_deltas=timedelta(0))
     box.commit(records(1))
@@ -88,7 +88,7 @@ def test_erase_counts_cascaded_deletions(sandbox):
 
 @pytest.mark.all
 @pytest.mark.parametrize("revisable", [True, False])
-def test_replay_counts_the_rows_that_it_replaces_elsewhere(sandbox, tmp_path, revisable):
+def test_replay_counts_rows_in_destinations(sandbox, tmp_path, revisable):
     lake, custom = Files(str(tmp_path / "lake")), Recording.at(tmp_path, revisable=True)
     box = sandbox(
         Append("lake", columns=COLUMNS, into=lake),

@@ -121,7 +121,7 @@ def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     assert "--stale" not in shop.run("migrate shop") + shop.run("verify shop")
 
 
-def test_a_given_up_replay_is_an_alert_until_it_is_dismissed(open_shop):
+def test_given_up_replay_alerts_until_dismissed(open_shop):
     shop = open_shop(PLAIN, max_failures=1)
     shop.edit(gates=[MaxDeadLetters(0.5)])
     one = "replay shop --from 2 --reason x"
@@ -215,7 +215,7 @@ def test_a_repair_leaves_a_transaction_stale(open_shop, tmp_path):
 
 
 @pytest.mark.all
-def test_an_outdated_decoder_is_stale_and_missing_code_is_reported(open_shop):
+def test_outdated_decoder_and_missing_code(open_shop):
     shop = open_shop(PLAIN)
     shop.box.query(
         "set session_replication_role = replica; update ratchet.transactions set decoder_version = 0 where txid = 2"
@@ -240,7 +240,7 @@ def test_voided_transactions_are_replayed_on_request(open_shop):
 
 @pytest.mark.all
 @pytest.mark.parametrize("direct", [False, True])
-def test_migrate_names_the_command_for_new_columns_and_sinks(open_shop, tmp_path, direct):
+def test_migrate_suggests_the_replay_command(open_shop, tmp_path, direct):
     def sink(name, columns):
         return Append(name, columns=columns, into=Files(str(tmp_path / name)) if direct else None)
 

@@ -75,7 +75,7 @@ def test_a_returning_sink_gets_its_files(retired):
 
 @pytest.mark.all
 @pytest.mark.parametrize("cause", ["erased", "pruned"])
-def test_a_returning_sink_gets_nothing_that_was_deleted(retired, cause):
+def test_returning_sink_gets_no_deleted_rows(retired, cause):
     box, lake, original = retired
     box.resume()
     box.commit(records(3))
@@ -93,7 +93,7 @@ def test_a_returning_sink_gets_nothing_that_was_deleted(retired, cause):
 
 
 @pytest.mark.all
-def test_maintenance_frees_a_pipeline_that_an_older_release_resumed(retired):
+def test_maintenance_repairs_an_old_resume(retired):
     box, _, _ = retired
     box.query(
         "update ratchet.pipelines set (paused_behind, paused_by, paused_why, paused_at) = (null, null, null, null)"
