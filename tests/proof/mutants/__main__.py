@@ -33,7 +33,7 @@ FILES = (
     *("ledger/connection.py", "ledger/transactions.py"),
     *(
         f"protocol/{what}.py"
-        for what in "plan votes failures claims leases deadlines halts turns begin another commit".split()
+        for what in "plan votes failures claims leases deadlines halts turns begin follow_up_runs commit".split()
     ),
     *(f"sinks/{what}.py" for what in ("stage", "append", "keyed", "accumulate", "upsert", "keys")),
 )

@@ -1,6 +1,7 @@
 """`make planted`: wrong versions of the protocol, one at a time, and which tests see each, and how soon.
 
-A test that fails must pass without the bug, and part 1 runs the schedules on the untouched code first.
+Each bug's tests in found_by.toml run first. Bugs that they miss get their whole layers after all others are done.
+A failure counts only if the same test, or the same lot of schedules, passes without the bug.
 A bug that nothing finds fails the target: it is a hole in the tests.
 `PART=2/3 make planted` runs one part of three, and resumes where it stopped. `PLANT=lease` selects bugs by name.
 The first layer of tests that finds a bug ends its run; `EVERY_LAYER=1` runs the others too.
@@ -11,7 +12,8 @@ from __future__ import annotations
 import os
 import sys
 import time
-from itertools import product
+from collections.abc import Callable, Iterable
+from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
@@ -20,7 +22,7 @@ from rich.table import Table
 from ratchet.dev.stack import CHECKOUT
 from tests.proof.parts import Part, Results, wide_console
 from tests.proof.planted.checkout import Copy, DoesNotFit
-from tests.proof.planted.layers import ask, is_confirmed
+from tests.proof.planted.layers import NAMED, ask, run_controls
 from tests.proof.planted.plant import Plant
 from tests.proof.planted.plants import PLANTS
 
@@ -34,35 +36,60 @@ def main() -> int:
     results = Results("planted", part)
     chosen = [plant for plant in PLANTS if os.environ.get("PLANT", "") in plant.name]
     copy = Copy(CHECKOUT / ".state" / "planted" / f"copy-{part.number}")
-    simulates = part.number == 1 and any("schedules" in plant.layers for plant in chosen)
-    untouched = Plant(UNTOUCHED, (), ("schedules",) if simulates else ())
     every_layer = os.environ.get("EVERY_LAYER") == "1"
     started = time.monotonic()
-    for plant in [untouched, *part.mine(chosen)]:
-        # Try every layer briefly first: a layer that cannot see the bug takes minutes to say so.
-        for brief, layer in product((False,) if plant is untouched else (True, False), plant.layers):
-            known = [found for found in results if found["plant"] == plant.name]
-            if not is_needed(layer, known, every_layer=every_layer):
+
+    def log(message: str) -> None:
+        console.print(f"{(time.monotonic() - started) / 60:5.1f} min: {message}", markup=False, soft_wrap=True)
+
+    passed = search(copy, part.mine(chosen), results, log, every_layer=every_layer)
+    return _report(console, list(results)) or int(not passed)
+
+
+def search(
+    copy: Copy, plants: list[Plant], results: Results, log: Callable[[str], None], *, every_layer: bool = False
+) -> bool:
+    """Record which tests find each bug. Return False if a bug could not be tested or the untouched code failed."""
+    named = [(plant, NAMED) for plant in plants]
+    fallback = [(plant, layer) for plant in plants for layer in plant.layers]
+    for runs in (named, fallback):
+        errors = []
+        for plant, layer in runs:
+            if not is_needed(layer, [row for row in results if row["plant"] == plant.name], every_layer=every_layer):
                 continue
             try:
-                with copy.with_planted(plant):
-                    answer = ask(copy, plant, layer, part.seed, brief=brief)
+                # The named tests check the imports in their own process.
+                with copy.with_planted(plant, check_imports=layer != NAMED):
+                    answer = ask(copy, plant, layer, results.part.seed)
+                if answer.caught_by and not answer.control:
+                    raise DoesNotFit(f"{plant.name}: pytest failed outside a test: {answer.caught_by}")
             except DoesNotFit as error:
-                console.print(str(error), markup=False, soft_wrap=True)
-                return 1
-            if brief and not answer.caught_by:
+                log(f"ERROR: {error}")
+                errors.append(error)
                 continue
-            said = f"seen after {answer.seconds:.0f} s: {answer.caught_by}" if answer.caught_by else "nothing is seen"
-            minutes = (time.monotonic() - started) / 60
-            console.print(f"{minutes:5.1f} min: {plant.name}: {layer}: {said}", markup=False, soft_wrap=True)
-            if plant is untouched and answer.caught_by:
-                # Not written down: whoever starts this again begins with it again.
-                return 1
-            if answer.caught_by and layer != "schedules" and not is_confirmed(copy, answer.caught_by):
-                console.print("That also fails without the bug, or is not a test.")
-                return 1
-            results.add(plant=plant.name, layer=layer, caught_by=answer.caught_by, seconds=answer.seconds)
-    return _report(console, list(results))
+            outcome = f"found after {answer.seconds:.0f} s: {answer.caught_by}" if answer.caught_by else "NOT FOUND"
+            log(f"{plant.name}: {layer}: {outcome}")
+            results.add(plant=plant.name, layer=layer, **asdict(answer))
+        if not _confirm(copy, plants, results, log) or errors:
+            return False
+    return True
+
+
+def _confirm(copy: Copy, plants: list[Plant], results: Results, log: Callable[[str], None]) -> bool:
+    """Run these bugs' outstanding controls on the untouched code, and return whether they pass."""
+    pending = _controls(results, *(plant.name for plant in plants)) - _controls(results, UNTOUCHED)
+    if pending:
+        log(f"{UNTOUCHED}: running the tests that failed ({len(pending)})")
+        if failure := run_controls(copy, pending):
+            log(f"ERROR: {UNTOUCHED} also fails: {failure}")
+            return False
+        results.add(plant=UNTOUCHED, control=sorted(pending))
+    return True
+
+
+def _controls(results: Iterable[dict[str, Any]], *names: str) -> set[str]:
+    """Return the controls that these bugs need or, for UNTOUCHED, those that have passed."""
+    return {control for row in results if row["plant"] in names for control in row["control"]}
 
 
 def is_needed(layer: str, known: list[dict[str, Any]], *, every_layer: bool) -> bool:
@@ -74,23 +101,23 @@ def is_needed(layer: str, known: list[dict[str, Any]], *, every_layer: bool) -> 
 
 def _report(console: Console, results: list[dict[str, Any]]) -> int:
     """A line for each mistake that any part has planted by now."""
-    table = Table("mistake", "seen by", "after", "what failed")
-    holes = []
+    table = Table("bug", "found by", "after", "failure")
+    holes, confirmed, passed = [], 0, _controls(results, UNTOUCHED)
     for plant in PLANTS:
         of = [found for found in results if found["plant"] == plant.name]
         seen = [found for found in of if found["caught_by"]]
-        if {found["layer"] for found in of} == set(plant.layers) and not seen:
+        if {found["layer"] for found in of} >= set(plant.layers) and not seen:
             holes.append(plant.name)
+        seen = [found for found in seen if passed.issuperset(found["control"])]
+        confirmed += bool(seen)
         for found in seen:
             first = plant.name if found is seen[0] else ""
             table.add_row(first, found["layer"], f"{found['seconds']:.0f} s", found["caught_by"])
     console.print(table)
     commits = sorted({(found["commit"], found["seed"], found["part"]) for found in results})
     console.print("parts: " + ", ".join(f"{part} of {commit}, seed {seed}" for commit, seed, part in commits))
-    passed = sorted({found["layer"] for found in results if found["plant"] == UNTOUCHED})
-    console.print(f"{UNTOUCHED} has passed: {', '.join(passed) or 'nothing yet; run part 1'}")
-    done = len({found["plant"] for found in results} - {UNTOUCHED})
-    console.print(f"{done} of {len(PLANTS)} mistakes were planted; seen by nothing: {', '.join(holes) or 'none'}")
+    console.print(f"{confirmed} of {len(PLANTS)} bugs were found by tests that pass on {UNTOUCHED}")
+    console.print(f"missed by every layer: {', '.join(holes) or 'none'}")
     return 1 if holes else 0
 
 

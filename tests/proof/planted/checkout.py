@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import compileall
 import os
 import shutil
 import signal
@@ -11,6 +12,7 @@ import sysconfig
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from py_compile import PycInvalidationMode
 
 from ratchet.dev.stack import CHECKOUT
 from tests.proof.planted.plant import Plant
@@ -35,6 +37,20 @@ class Copy:
             shutil.copy2(CHECKOUT / name, into)
         (home / ".jars").symlink_to(CHECKOUT / ".jars")
         self.python = self._install()
+        self._fill_caches()
+
+    def _fill_caches(self) -> None:
+        """Reuse numba's machine code, and compile the modules once."""
+        for cached in (CHECKOUT / "include").glob("ratchet/**/__pycache__/*.nb[ci]"):
+            into = self.home / cached.relative_to(CHECKOUT)
+            if into.parent.parent.is_dir():
+                into.parent.mkdir(exist_ok=True)
+                shutil.copy2(cached, into)
+        # A timestamp would miss a change of equal length within one second. Python keeps this mode when it recompiles.
+        if not compileall.compile_dir(
+            self.home / "include", quiet=1, invalidation_mode=PycInvalidationMode.CHECKED_HASH
+        ):
+            raise DoesNotFit("The untouched code does not compile.")
 
     def _install(self) -> Path:
         """A Python that finds the copy first, and everything else where the checkout has it."""
@@ -47,8 +63,6 @@ class Copy:
     def run(self, *said: str, seconds: float) -> subprocess.CompletedProcess[str]:
         """What the copy's Python says to this, started in the copy; status None if it had not ended in time."""
         env = {name: value for name, value in os.environ.items() if not name.startswith("PYTHON")}
-        # A file that is changed back within a second, and is as long as before, would be taken for what was compiled.
-        env["PYTHONDONTWRITEBYTECODE"] = "1"
         with subprocess.Popen(
             [self.python, *said],
             cwd=self.home,
@@ -70,7 +84,7 @@ class Copy:
                 raise
 
     @contextmanager
-    def with_planted(self, plant: Plant) -> Iterator[None]:
+    def with_planted(self, plant: Plant, *, check_imports: bool = True) -> Iterator[None]:
         """The copy with one mistake in it; DoesNotFit where that is not there, or does not import."""
         files = {self._file(change.file) for change in plant.changes}
         before = {file: file.read_text() for file in files}
@@ -80,8 +94,7 @@ class Copy:
                 if text.count(change.old) != 1:
                     raise DoesNotFit(f"{plant.name}: {change.file} has {text.count(change.old)} times {change.old!r}")
                 self._file(change.file).write_text(text.replace(change.old, change.new))
-            imported = self.run("-c", IMPORTS, seconds=60)
-            if imported.returncode != 0:
+            if check_imports and (imported := self.run("-c", IMPORTS, seconds=60)).returncode != 0:
                 raise DoesNotFit(f"{plant.name}: it does not import: {imported.stderr.strip().splitlines()[-1]}")
             yield
         finally:

@@ -28,7 +28,7 @@ PLANTS = [
     plant(
         "where a line begins is written down and not gone by",
         "protocol/offsets/generations.py",
-        "        beginning.keep(conn, pipeline, begun)\n",
+        "        start_offsets.keep(conn, pipeline, start)\n",
         "",
         layers=("ledger",),
     ),
@@ -42,7 +42,7 @@ PLANTS = [
     plant(
         "an answer about logs is used though more is known of them by now",
         "protocol/allocate.py",
-        "if not now.has_logs_of(kafka.known) or ",
+        "if not current.has_logs_of(kafka.known) or ",
         "if ",
         layers=("ledger",),
     ),
@@ -63,7 +63,7 @@ PLANTS = [
     plant(
         "where an interval ends is not looked for again though another run has planned",
         "protocol/allocate.py",
-        " or (offsets.wanted is not None and now != kafka.known)",
+        " or (offsets.wanted is not None and current != kafka.known)",
         "",
         layers=("ledger",),
     ),
@@ -99,7 +99,7 @@ PLANTS = [
         "a read is complete by the count of its records instead of their positions",
         "spark/slice.py",
         "        if position < r.until_offset:",
-        '        if seen[f"records_{r.partition}"] is None:',
+        "        if position == r.from_offset:",
         layers=SPARK,
     ),
     plant(
@@ -115,7 +115,7 @@ PLANTS = [
             "select writer, rows from ratchet.writers where sink = %s and slice = %s and try_number = %s",
             [sink.name, into.token.slice, into.token.try_number],
         ).fetchall()
-    reports = [Row(writer=w, rows=n, checksum="0") for w, n in found]
+    reports = [Row(writer=w, rows=n, checksum="0", manifest=None, empty_ids=0) for w, n in found]
 """,
         layers=SPARK,
     ),
@@ -141,7 +141,7 @@ PLANTS = [
     plant(
         "a pipeline writes into the table of another line",
         "sinks/schema/merge_rules.py",
-        '    if has_line and (existing or sink.is_direct or (known and "into" in known.fold)):',
+        '    if owner_exists and (existing or sink.is_direct or (known and "into" in known.fold)):',
         "    if False:",
     ),
     plant(

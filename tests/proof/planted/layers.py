@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 from tests.proof.planted.checkout import Copy
 from tests.proof.planted.plant import Plant
-from tests.proof.planted.relevance import by_relevance
+from tests.proof.planted.plants import FOUND_BY
 
 SCHEDULES = 300
 """Enough for every mistake that schedules find at all, as the planted ones show."""
@@ -16,16 +16,19 @@ SECONDS = 900
 """The default limit. A longer run counts as a hang, and thus as finding the bug."""
 FULL_SECONDS = 2400
 """The limit of a whole layer. Schedules take over 900 s beside another part."""
-BRIEF_SECONDS = 60
-"""The length of a brief run. Most bugs that a layer finds at all, it finds in this time."""
-BRIEF_TESTS = 60
-"""A brief run takes the most relevant tests; for the ledger it chooses among all of them."""
+NAMED = "named tests"
+"""The layer that runs first: a bug's tests in found_by.toml."""
+NAMED_SECONDS = 240
+"""The limit of the named tests. Reaching it does not count as finding the bug."""
 _LEDGER = (
-    "begin claims commit refused_commits applied refusals gates moves deadlines late_tries".split()
-    + "replay repartitioned doubles revisions losses schema stopped unknown_outcomes verify".split()
-    + "other_code due drop restored folds revised_keys release release_checks several_topics".split()
-    + "leftovers beginning".split(),
-    "tests/ledger/test_{}.py",
+    "test_begin test_claims test_commit commits/test_database_errors test_applied test_refusals".split()
+    + "test_gates test_moves test_deadlines test_late_tries replays/test_queue offsets/test_repartitioning".split()
+    + "test_doubles test_revisions test_losses test_schema test_stopped test_unknown_outcomes test_verify".split()
+    + "migrations/test_code_versions planning/test_due_offsets cleanup/test_drop".split()
+    + "commits/test_restored_ledger sinks/test_merge_model replays/test_keyed_sinks".split()
+    + "dead_letters/test_release dead_letters/test_release_checks offsets/test_multiple_topics".split()
+    + "commits/test_orphaned_rows offsets/test_start".split(),
+    "tests/ledger/{}.py",
 )
 _OF_SPARK = "slice sessions transforms topic_faults failures".split()
 NO_END = "no end within the time limit"
@@ -33,7 +36,7 @@ _AS_SPARK_READS = "spark/test_source.py::TestColumnar::test_it_is_as_spark_reads
 _OF_CODE = "unit/test_code.py"
 _SPARK = ([_OF_CODE, "kafka/test_kafka.py", *map("spark/test_{}.py".format, _OF_SPARK), _AS_SPARK_READS], "tests/{}")
 _PARTICIPANTS = (
-    "keyed_sinks committers two_phase custom kafka_topics interrupts".split(),
+    "keyed_sinks committers two_phase custom kafka_topics interrupts shared_stores".split(),
     "tests/participants/test_{}.py",
 )
 
@@ -44,32 +47,46 @@ class Answer:
 
     caught_by: str | None
     seconds: float
+    control: tuple[str, ...] = ()
+    """What must pass without the bug for the failure to count: tests, or the options of one simulation.
 
-
-def ask(copy: Copy, plant: Plant, layer: str, seed: int, *, brief: bool = False) -> Answer:
-    """Run a layer of tests on the copy, until something fails; schedules are drawn by the seed.
-
-    A brief run that reaches its time limit has found nothing.
+    Empty if nothing failed, or if pytest failed outside a test.
     """
-    started, seconds = time.monotonic(), BRIEF_SECONDS if brief else FULL_SECONDS
+
+
+def ask(copy: Copy, plant: Plant, layer: str, seed: int) -> Answer:
+    """Run a layer of tests on the copy, until something fails; schedules are drawn by the seed."""
+    started = time.monotonic()
     if layer == "schedules":
-        caught = by_schedules(copy, seed, "--schedules", str(SCHEDULES), seconds=seconds)
+        caught, control = _simulate(copy, f"--schedules={SCHEDULES} --seed={seed}", FULL_SECONDS)
+    else:
+        caught, control = _test(copy, plant, layer)
+    return Answer(caught, round(time.monotonic() - started, 1), control)
+
+
+def _test(copy: Copy, plant: Plant, layer: str) -> tuple[str | None, tuple[str, ...]]:
+    """Return the first failure in a layer of pytest tests, and its control."""
+    if layer == NAMED:
+        caught = by_tests(copy, *FOUND_BY[plant.name], seconds=NAMED_SECONDS, imports=plant.modules)
+        if caught == NO_END:
+            return None, ()
     else:
         names, where = LAYERS[layer]
-        files = [where.format(name) for name in names]
-        candidates = files
-        if layer == "ledger":
-            candidates = sorted(str(file.relative_to(copy.home)) for file in copy.home.glob(where.format("*")))
-        tests = by_relevance(plant, copy.home, candidates)[:BRIEF_TESTS]
-        if not brief:
-            tests += [test for test in by_relevance(plant, copy.home, files) if test not in tests]
-        caught = by_tests(copy, *tests, seconds=seconds)
-    return Answer(None if brief and caught == NO_END else caught, round(time.monotonic() - started, 1))
+        files = tuple(map(where.format, names))
+        caught = by_tests(copy, *files, seconds=FULL_SECONDS)
+        if caught == NO_END:
+            return caught, files
+    return caught, (caught.partition("[")[0],) if caught and re.match(r"\S+::", caught) else ()
 
 
-def is_confirmed(copy: Copy, caught_by: str) -> bool:
-    """Whether a failure was the bug's: it names a test, and that test passes on the untouched copy."""
-    return caught_by == NO_END or ("::" in caught_by and by_tests(copy, caught_by.partition("[")[0]) is None)
+def run_controls(copy: Copy, controls: set[str]) -> str | None:
+    """Run controls on the untouched copy, all tests in one process. Return the first failure, if any."""
+    simulations = {control for control in controls if control.startswith("--")}
+    tests = sorted(controls - simulations)
+    failure = by_tests(copy, *tests, seconds=FULL_SECONDS) if tests else None
+    for options in sorted(simulations):
+        failure = failure or _simulate(copy, options, FULL_SECONDS)[0]
+    return failure
 
 
 LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS}
@@ -77,19 +94,28 @@ LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants":
 
 def by_schedules(copy: Copy, seed: int, *many: str, seconds: float = SECONDS) -> str | None:
     """What has failed in so many schedules, the same ones for each seed; None if nothing has."""
-    done = copy.run("-m", "tests.proof.simulate", *many, "--seed", str(seed), "--unshrunk", seconds=seconds)
+    return _simulate(copy, " ".join([*many, f"--seed={seed}"]), seconds)[0]
+
+
+def _simulate(copy: Copy, options: str, seconds: float) -> tuple[str | None, tuple[str, ...]]:
+    """Return the first failure and its control: only the lot of schedules that failed, if the output names it."""
+    done = copy.run("-m", "tests.proof.simulate", *options.split(), "--unshrunk", seconds=seconds)
     if done.returncode == 0:
-        return None
+        return None, ()
     if done.returncode is None:
-        return NO_END
+        return NO_END, (options,)
+    if lot := re.search(r"^again: make simulate SEED=(\d+) SCHEDULES=(\d+)", done.stdout, re.MULTILINE):
+        options = f"--schedules={lot[2]} --seed={lot[1]} --jobs=1"
     # An assertion that has no words of its own is told by its line.
     errors = re.findall(r"^(?:(?:\w+\.)*[A-Z]\w+: | +(?=assert ))(.*)$", done.stdout + done.stderr, re.MULTILINE)
-    return errors[-1][:160] if errors else (done.stdout + done.stderr).strip().splitlines()[-1]
+    return errors[-1][:160] if errors else (done.stdout + done.stderr).strip().splitlines()[-1], (options,)
 
 
-def by_tests(copy: Copy, *which: str, seconds: float = SECONDS) -> str | None:
+def by_tests(copy: Copy, *which: str, seconds: float = SECONDS, imports: tuple[str, ...] = ()) -> str | None:
     """The first of these tests that has failed; None if none has."""
-    done = copy.run("-m", "pytest", "-x", "-q", "-p", "no:cacheprovider", *which, seconds=seconds)
+    # Imported first, so that a module that does not load is not mistaken for a failed test.
+    program = f"import {', '.join(['pytest', *imports])}; raise SystemExit(pytest.main())"
+    done = copy.run("-c", program, "-x", "-q", "-p", "no:cacheprovider", *which, seconds=seconds)
     if done.returncode == 0:
         return None
     if done.returncode is None:

@@ -83,8 +83,8 @@ PLANTS = [
     plant(
         "a group commit skips a gap",
         "protocol/commit.py",
-        "            break\n        if leftovers.under",
-        "            head += 1\n            continue\n        if leftovers.under",
+        "            break\n        if orphans.under",
+        "            head += 1\n            continue\n        if orphans.under",
         ("ledger/transactions.py", "heads.c.txid == head).values", "heads.c.txid <= head).values"),
         ("ledger/migrations/versions/0001_ledger.sql", "NEW.txid <> OLD.txid + 1 OR", "NEW.txid <= OLD.txid OR"),
     ),
@@ -241,7 +241,7 @@ PLANTS = [
     plant(
         "a revision that was asked for is asked for still when it is begun",
         "protocol/replays.py",
-        "        taken(conn, spec.name, wanted.txid)\n",
+        "        taken(conn, spec.name, entry.txid)\n",
         "",
     ),
     plant(
@@ -261,8 +261,8 @@ PLANTS = [
     plant(
         "where keys have moved is not asked again after a loss has passed over the source that waited",
         "protocol/offsets/generations.py",
-        "        forgotten = _passed_over(conn, line) if sinks else None\n",
-        "        forgotten = None\n",
+        "        skipped = _skipped_generation(conn, line) if sinks else None\n",
+        "        skipped = None\n",
         layers=("ledger",),
     ),
     plant(
@@ -274,14 +274,14 @@ PLANTS = [
     plant(
         "a topic joins at its first offset whatever the spec says",
         "protocol/offsets/topics.py",
-        '"until_offset": at} for p, at in mine.items()])',
-        '"until_offset": 0} for p, at in mine.items()])',
+        '"until_offset": offset} for p, offset in topic_starts.items()]',
+        '"until_offset": 0} for p, offset in topic_starts.items()]',
     ),
     plant(
         "plans go on by what was known before a topic joined or came back",
         "protocol/allocate.py",
-        "    line = membership.join(conn, spec, line, offsets)\n",
-        "    course = course_of(conn, line)\n    line = membership.join(conn, spec, line, offsets)\n",
+        "    line = topics.join(conn, spec, line, offsets)\n",
+        "    course = course_of(conn, line)\n    line = topics.join(conn, spec, line, offsets)\n",
         ("protocol/allocate.py", "    course = course_of(conn, line)\n    if course", "    if course"),
     ),
     plant(

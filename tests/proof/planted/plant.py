@@ -27,6 +27,12 @@ class Plant:
     changes: tuple[Change, ...]
     layers: tuple[str, ...] = LEDGER
 
+    @property
+    def modules(self) -> tuple[str, ...]:
+        """The Python modules that the bug changes."""
+        files = sorted({change.file for change in self.changes if change.file.endswith(".py")})
+        return tuple("ratchet." + file.removesuffix(".py").replace("/", ".") for file in files)
+
 
 def plant(name: str, file: str, old: str, new: str, *more: tuple[str, str, str], layers=LEDGER) -> Plant:
     """A mistake of one change, or of several."""

@@ -1,5 +1,10 @@
 """All mistakes that are planted, by what they are made in."""
 
+import tomllib
+from pathlib import Path
+
 from tests.proof.planted import data_plane, line, participants, rows
 
 PLANTS = [*rows.PLANTS, *line.PLANTS, *data_plane.PLANTS, *participants.PLANTS]
+FOUND_BY: dict[str, list[str]] = tomllib.loads(Path(__file__).with_name("found_by.toml").read_text())
+"""The tests that should find each bug, by its name."""

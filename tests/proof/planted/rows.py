@@ -14,26 +14,26 @@ PLANTS = [
     plant(
         "all rows of a transaction are taken instead of those of the writers that the votes name",
         "sinks/delta.py",
-        "    return of.c._txid == rows.txid, of.c._writer == sa.any_(_bigints(rows.writers))",
-        "    return (of.c._txid == rows.txid,)",
+        "    return stored.c._txid == rows.txid, stored.c._writer == sa.any_(_bigints(rows.writers))",
+        "    return (stored.c._txid == rows.txid,)",
     ),
     plant(
         "a writer that no vote names is left below the head",
         "protocol/orphans.py",
-        "    return tuple(left)",
+        "    return tuple(orphans)",
         "    return ()",
     ),
     plant(
         "leftovers are not looked for under the commit lock",
         "protocol/commit.py",
-        "        if leftovers.under(conn, row):",
+        "        if orphans.under(conn, row):",
         "        if False:",
     ),
     plant(
         "a void leaves its rows below the head",
         "protocol/orphans.py",
-        "    left = WriterRow.all(",
-        "    if row.state == State.VOIDED:\n        return ()\n    left = WriterRow.all(",
+        "    orphans = WriterRow.all(",
+        "    if row.state == State.VOIDED:\n        return ()\n    orphans = WriterRow.all(",
     ),
     plant(
         "rows above the head are seen",
@@ -146,7 +146,7 @@ PLANTS = [
     plant(
         "what a release has taken is not counted",
         "protocol/applied.py",
-        "        if taken:",
+        "        if removed:",
         "        if False:",
     ),
     plant(
@@ -167,8 +167,8 @@ PLANTS = [
     plant(
         "a replay that waits gives way to a release",
         "protocol/replays.py",
-        "where=or_(replays.c.given_up.is_not(None), asks_all & is_other)",
-        "where=or_(replays.c.given_up.is_not(None), is_other)",
+        "where=or_(replays.c.given_up.is_not(None), covers_existing & differs)",
+        "where=or_(replays.c.given_up.is_not(None), differs)",
         layers=("ledger",),
     ),
     plant(
