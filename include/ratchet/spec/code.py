@@ -85,7 +85,7 @@ def _digests(module: str, field: str) -> Iterator[bytes]:
     known: Found = {}
     files = {name: _file(name, known) for name in _with_parents(module)}
     if files[module] is None:
-        raise SpecError(f"Pipeline.{field}: there is no module {module!r}")
+        raise SpecError(f"Pipeline.{field}: module {module!r} was not found")
     while files:
         name, file = files.popitem()
         seen.add(name)

@@ -168,8 +168,8 @@ class _Parser:
                 if other.name == column.name:
                     raise SpecError(f"column {column.name!r} is declared twice")
                 raise SpecError(
-                    f"column {column.name!r} differs from {other.name!r} only in case, and Spark takes the two for "
-                    f"one; give it another name, and say: from {quoted(column.name)}"
+                    f"column {column.name!r} differs from {other.name!r} only in case, which Spark ignores. Rename it "
+                    f"and add: from {quoted(column.name)}"
                 )
             found[column.name.lower()] = column
             if self._peek() is None:
@@ -179,12 +179,12 @@ class _Parser:
     def _column(self) -> Column:
         first = self._peek()
         if first is None or first.says(","):
-            raise SpecError(f'an empty column in {self._ddl!r}; write "name type, name type"')
+            raise SpecError(f'empty column in {self._ddl!r}. Use the form "name type, name type"')
         self._at += 1
         if first.kind == "quoted" or not IDENTIFIER.fullmatch(first.text):
             raise SpecError(
-                f"{first.name!r} is not a legal column name; use up to 63 letters, 0 to 9 and _, a letter first, and "
-                f"take a field of another name by from: name type from {quoted(first.name)}"
+                f"{first.name!r} is not a legal column name. Use up to 63 letters, digits and underscores, starting "
+                f"with a letter. To read a field with this name, write: name type from {quoted(first.name)}"
             )
         name, kind = first.text, self._declared_type(first.text)
         nullable, origin = True, None
@@ -197,8 +197,8 @@ class _Parser:
                 origin = self._source(name, kind)
             else:
                 raise SpecError(
-                    f"column {name!r}: {self._rest(token.start)!r} is not understood; write: name type [from source] "
-                    "[not null]"
+                    f"column {name!r}: syntax error at {self._rest(token.start)!r}. Use the form: name type [from "
+                    "source] [not null]"
                 )
         return Column(name, kind, nullable, None if origin == FieldPath((name,)) else origin)
 
@@ -210,7 +210,9 @@ class _Parser:
             begin = self._tokens[start].start if start < len(self._tokens) else len(self._ddl)
             decimal, timestamp = "decimal(p,s) with s ≤ p ≤ 38", f"timestamp({'|'.join(get_args(Unit))})"
             known = ", ".join([*NAMED, decimal, timestamp, "array<…>", "map<string, …>", "struct<…>"])
-            raise SpecError(f"column {name!r} has the unknown type {self._rest(begin)!r}; known are {known}") from None
+            raise SpecError(
+                f"column {name!r} has the unknown type {self._rest(begin)!r}. Supported types: {known}"
+            ) from None
 
     def _rest(self, begin: int) -> str:
         """The text from here to the end of the column, for an error, without what stands behind the type."""
@@ -313,12 +315,12 @@ class _Parser:
         part = names[0]
         if len(names) > (2 if part == "_headers" else 1):
             raise SpecError(
-                f'column {column!r}: {part} has no such part; a field of that name is written in quotes: from "{part}"'
+                f'column {column!r}: {part} has no such part. To read a field with this name, quote it: from "{part}"'
             )
         if part == "_timestamp" and not isinstance(kind, Timestamp):
-            raise SpecError(f"column {column!r}: the record's timestamp is a timestamp, and not a {kind}")
+            raise SpecError(f"column {column!r}: the record's timestamp must be declared as timestamp, not {kind}")
         if part == "_topic" and not isinstance(kind, String):
-            raise SpecError(f"column {column!r}: the name of the record's topic is a string, and not a {kind}")
+            raise SpecError(f"column {column!r}: the record's topic must be declared as string, not {kind}")
         return RecordPart(part, names[1] if len(names) == 2 else None)
 
     def _path_part(self, column: str) -> _Token:
@@ -326,12 +328,11 @@ class _Parser:
         if token is None or token.kind == "sign" or (token.kind == "word" and quoted(token.text) != token.text):
             said = "" if token is None else f", not {token.text!r}"
             raise SpecError(
-                f'column {column!r}: from takes the name of a field, in quotes where it is odd ("user-id"){said}'
+                f"column {column!r}: expected a field name after from{said}. Quote names with special characters, as "
+                'in "user-id"'
             )
         if _HALF.search(token.name):
-            raise SpecError(
-                f"column {column!r}: {token.name!r} holds half of a surrogate pair, and no field has that name"
-            )
+            raise SpecError(f"column {column!r}: field name {token.name!r} contains an unpaired surrogate")
         self._at += 1
         return token
 
@@ -339,7 +340,7 @@ class _Parser:
         self._at += 1
         token = self._peek()
         if token is None or not token.says("null"):
-            raise SpecError(f"column {column!r}: after not comes null")
+            raise SpecError(f'column {column!r}: expected "null" after "not"')
         self._at += 1
 
     def _number(self) -> int:
@@ -355,7 +356,7 @@ class _Parser:
     def _expect(self, sign: str, column: str) -> None:
         token = self._peek()
         if token is None or not token.says(sign):
-            raise SpecError(f"column {column!r}: a {sign} is missing behind it")
+            raise SpecError(f'column {column!r}: expected "{sign}" after its declaration')
         self._at += 1
 
     def _peek(self) -> _Token | None:

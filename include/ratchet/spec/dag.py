@@ -1,4 +1,4 @@
-"""What a spec passes to its DAG in Airflow, by Airflow's names; what would break the protocol is refused."""
+"""The Airflow arguments that a spec passes to its DAG. Those that would break the protocol are rejected."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ _DATES = "a pipeline has no start or end date. Pause the DAG, or set Pipeline.sc
 
 
 class _Passed(BaseModel, frozen=True):
-    """Arguments that are passed on; those that a person gives are the ones that count."""
+    """Arguments for Airflow, with a record of which ones the spec sets."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
 
     instead: ClassVar[Mapping[str, str]]
-    """Arguments of Airflow's that are not passed, and what to do instead."""
+    """Unsupported Airflow arguments, each with a reason or an alternative."""
 
     @model_validator(mode="before")
     @classmethod
@@ -39,12 +39,12 @@ class _Passed(BaseModel, frozen=True):
 
     @property
     def given(self) -> dict[str, Any]:
-        """What a person has given, by name."""
+        """The arguments that the spec sets explicitly."""
         return {name: getattr(self, name) for name in type(self).model_fields if name in self.model_fields_set}
 
     @property
     def references(self) -> dict[str, tuple[str, ...]]:
-        """What those name that stand for objects of a person's own."""
+        """The arguments that refer to the user's objects, such as callbacks."""
         return {name: value for name, value in self.given.items() if isinstance(value, tuple)}
 
 

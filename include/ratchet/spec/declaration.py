@@ -27,7 +27,7 @@ class Declaration(BaseModel, frozen=True):
             raise SpecError(f"{kind} takes {len(positional)} positional arguments, not {len(args)}")
         for name, value in zip(positional, args, strict=False):
             if name in data:
-                raise SpecError(f"{kind}.{name}: it is given twice, by its place and by its name")
+                raise SpecError(f"{kind}.{name}: given both as a positional and as a keyword argument")
             data[name] = value
         try:
             super().__init__(**data)
@@ -59,7 +59,8 @@ def sink_columns(ddl: str) -> str:
     for column in parse_columns(column_list(ddl)):
         if column.origin is not None:
             raise ValueError(
-                f"column {column.name!r}: from belongs to the columns of a message; a sink's come from the transform"
+                f"column {column.name!r}: from is allowed only in source columns. A sink's columns come from the "
+                "transform"
             )
     return ddl
 
@@ -77,7 +78,7 @@ def optional_sink_columns(ddl: str) -> str:
 def table_name(name: str) -> str:
     """Check the name of a destination's table. It is part of an address, so each table has only one."""
     if sink_name(name).startswith("public."):
-        raise ValueError(f"{name!r} is the table {name.removeprefix('public.')!r}; leave public out")
+        raise ValueError(f"{name!r} names the default schema. Write {name.removeprefix('public.')!r} instead")
     return name
 
 
@@ -85,13 +86,14 @@ def sink_name(name: str) -> str:
     """Check the name of a sink's table."""
     if not TABLE.fullmatch(name):
         raise ValueError(
-            f"{name!r} is not a legal table name; use table or schema.table, a to z, 0 to 9 and _, a letter first"
+            f"{name!r} is not a legal table name. Use table or schema.table, with a to z, 0 to 9 and _, starting with "
+            "a letter"
         )
     whole = name if "." in name else f"public.{name}"
     if len(whole) > LONGEST_NAME - LONGEST_ENDING:
         raise ValueError(
-            f"{name!r} is too long: {whole} has {len(whole)} characters and may have {LONGEST_NAME - LONGEST_ENDING}, "
-            f"because a table of deltas and its indexes are named after it, and PostgreSQL's names end at "
-            f"{LONGEST_NAME}"
+            f"{name!r} is too long: {whole} has {len(whole)} characters, and the maximum is "
+            f"{LONGEST_NAME - LONGEST_ENDING}. Its delta table and indexes are named after it, and PostgreSQL limits "
+            f"names to {LONGEST_NAME} characters"
         )
     return name

@@ -1,6 +1,6 @@
-"""Functions of Spark's SQL that have no place in a statement over records, and what to do instead.
+"""Spark SQL functions that a transform may not use, and their alternatives.
 
-tests/spark/test_sql.py holds the lists against Spark's own registry.
+tests/spark/test_sql.py compares these lists with Spark's function registry.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ AGGREGATES = frozenset(
     variance
     """.split()
 )
-"""Functions over several rows, but `any` and `some`, which are words of predicates too: those Spark itself refuses."""
+"""Aggregate functions. `any` and `some` also occur in predicates, so rejecting them is left to Spark."""
 WINDOWS = frozenset("cume_dist dense_rank lag lead nth_value ntile percent_rank rank row_number".split())
 GENERATORS = frozenset(
     """
@@ -28,7 +28,7 @@ GENERATORS = frozenset(
     variant_explode variant_explode_outer
     """.split()
 )
-"""Functions that make several rows of one."""
+"""Functions that produce several rows from one."""
 CLOCKS = frozenset("curdate current_date current_time current_timestamp localtime localtimestamp now".split())
 CHANCE = frozenset("rand randn random randstr shuffle uniform uuid".split())
 PLACES = frozenset(
@@ -42,16 +42,16 @@ OUTSIDE = frozenset("java_method reflect try_reflect".split())
 TIME_WINDOWS = frozenset("session_window window window_time".split())
 
 FEWEST = {"unix_timestamp": 1, "aes_encrypt": 5}
-"""So many arguments make a function's result follow from them: no time of its own, no random vector."""
+"""The minimum number of arguments with which a function uses neither the current time nor a random vector."""
 NOW = frozenset({"now", "today", "tomorrow", "yesterday"})
-"""What Spark takes for a time of its own in a text that it casts to a date or a timestamp."""
+"""Strings that Spark resolves against the current time when casting to a date or timestamp."""
 MAKES_TIME = frozenset(
     """
     cast date timestamp timestamp_ltz timestamp_ntz to_date to_timestamp to_timestamp_ltz to_timestamp_ntz try_cast
     try_to_date try_to_timestamp
     """.split()
 )
-"""What casts a text to a date or a timestamp."""
+"""Functions and keywords that cast a string to a date or timestamp."""
 
 SUMS_BELONG_TO_SINKS = (
     "a statement processes each record independently. Use Accumulate for sums and counts, or Upsert for the latest "
@@ -59,7 +59,7 @@ SUMS_BELONG_TO_SINKS = (
 )
 CLOCK = "the current time changes between attempts. Use _txn_time, which is the same in every attempt and replay"
 NO_PARENTHESES = CLOCKS | SESSIONS
-"""Those of them that may be called without parentheses, where no column has their name."""
+"""Functions that can be called without parentheses, unless a column has the same name."""
 
 _INSTEAD = (
     (AGGREGATES, SUMS_BELONG_TO_SINKS),
@@ -82,5 +82,5 @@ _INSTEAD = (
 
 
 def instead_of(name: str) -> str | None:
-    """Why a function, by its name in lower case, has no place in a statement, and what has; None where it has one."""
+    """Return the reason and alternative if a function, named in lowercase, is not allowed."""
     return next((why for names, why in _INSTEAD if name in names), None)

@@ -68,7 +68,7 @@ def load_pipeline(name: str) -> Pipeline:
     specs, faults = read_specs()
     if name not in specs:
         raise SpecError(
-            f"there is no pipeline {name!r}; known are {', '.join(sorted(specs)) or 'none'}"
+            f"there is no pipeline {name!r}. Known pipelines: {', '.join(sorted(specs)) or 'none'}"
             + "".join(f"; {fault}" for fault in faults)
             + ("" if specs or faults else f". {none_found()}")
         )
@@ -107,7 +107,7 @@ def _is_named(where: str, spec: Pipeline) -> bool:
 
 def _clash(spec: Pipeline, specs: dict[str, Pipeline], owners: dict[tuple[str, str], str]) -> str | None:
     if spec.name in specs:
-        return f"Pipeline.name: a pipeline {spec.name!r} exists already"
+        return f"Pipeline.name: pipeline {spec.name!r} already exists"
     for sink in spec.sinks:
         if sink.table in owners:
             return f"Pipeline.sinks: table {sink.name!r} belongs to pipeline {owners[sink.table]!r}"

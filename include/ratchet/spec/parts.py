@@ -69,11 +69,11 @@ class DeclaredSink(Declaration, ABC, frozen=True):
                 raise ValueError(f"renamed: {old!r} is not a legal column name")
             if old in self.named:
                 raise ValueError(
-                    f"renamed: {old!r} is a column of the spec itself; leave out of renamed what is done, and let two "
-                    "columns exchange their names by way of a third one, a migration for each step"
+                    f"renamed: {old!r} is still a column of the sink. Remove completed renames from renamed. To swap "
+                    "two names, use a temporary name and migrate after each step"
                 )
             if was.count(old) > 1:
-                raise ValueError(f"renamed: two columns were {old!r}")
+                raise ValueError(f"renamed: two columns have the old name {old!r}")
         return self
 
     @property
@@ -131,22 +131,22 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         """
         if source.deletes and not self.takes_deletions:
             return (
-                f"{self.name!r} knows no deletions, and of each one in topic {source.title!r} it would get a row "
-                "without values; give a transform that says what a deletion is to it"
+                f"{self.name!r} does not support deletions, so each deletion in topic {source.title!r} would become a "
+                "row without values. Add a transform that handles deletions"
             )
         found = {column.name: column for column in source.columns}
         for column in self.needed:
             if column.name not in found:
                 return (
-                    f"{self.name!r} needs column {column.name!r}, which topic {source.title!r} does not declare; "
-                    "without a transform each sink takes the columns of its own names: declare it in the source, by "
-                    "from if the field has another name, or give a transform"
+                    f"{self.name!r} needs column {column.name!r}, which topic {source.title!r} does not declare. "
+                    "Without a transform, columns are matched by name. Declare it in the source, using from if the "
+                    "field has another name, or add a transform"
                 )
             actual = found[column.name].type
             if as_stored(actual) != as_stored(column.type) and column.type not in WIDER.get(actual, ()):
                 return (
-                    f"{self.name!r} declares column {column.name!r} {column.type}, and topic {source.title!r} "
-                    f"{actual}; make the two agree, or give a transform that casts it"
+                    f"{self.name!r} declares column {column.name!r} as {column.type}, but topic {source.title!r} "
+                    f"declares it as {actual}. Use the same type, or cast it in a transform"
                 )
         return None
 

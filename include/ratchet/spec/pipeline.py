@@ -110,7 +110,7 @@ class Pipeline(Declaration, frozen=True):
         parts = cast("Sequence[object]", given) if isinstance(given, list | tuple) else ()
         for place, part in enumerate(parts):
             if not isinstance(part, kind):
-                raise ValueError(f"number {place + 1} is a {type(part).__name__}; give an object such as {example}")
+                raise ValueError(f"item {place + 1} has type {type(part).__name__}. Use an object such as {example}")
         return given  # pyright: ignore[reportUnknownVariableType]: narrowed to a list of anything
 
     @field_validator("timezone")
@@ -129,7 +129,7 @@ class Pipeline(Declaration, frozen=True):
             return given
         if isinstance(given, str):
             raise ValueError(f'{given!r} is not "module:function"')
-        raise ValueError(f'it is a {type(given).__name__}; name a function, "module:function", or give Sql(…)')
+        raise ValueError(f'expected "module:function" or Sql(…), got {type(given).__name__}')
 
     @model_validator(mode="after")
     def _sinks_fit(self) -> Pipeline:
@@ -140,7 +140,7 @@ class Pipeline(Declaration, frozen=True):
 
     def _problems(self) -> Iterator[str]:
         if self.name == "maintenance":
-            yield "name: maintenance is the name of a DAG that ratchet has already"
+            yield ("name: maintenance is reserved for ratchet's maintenance DAG")
         if self.source.compacted:
             yield from self._check_compacted()
         tables = [sink.table for sink in self.sinks]
@@ -148,11 +148,11 @@ class Pipeline(Declaration, frozen=True):
             if tables.count(sink.table) > 1:
                 yield f"sinks: {sink.name!r} is declared twice"
             if sink.name == DEAD_LETTERS or sink.table[0].startswith("ratchet") or sink.table[0].startswith("pg_"):
-                yield f"sinks: {sink.name!r} is a name that ratchet or PostgreSQL keeps for itself"
+                yield (f"sinks: the name {sink.name!r} is reserved by ratchet or PostgreSQL")
             if self.source.is_several and sink.needs_key:
                 yield (
-                    f"sinks: {sink.name!r} keeps the last record of a key by its place in its partition, and among "
-                    "several topics a key has no such order; give it an order column"
+                    f"sinks: {sink.name!r} finds the latest record of a key by offset, but offsets of different topics "
+                    "are not comparable. Set an order column"
                 )
             misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
             if misfit:
@@ -169,37 +169,37 @@ class Pipeline(Declaration, frozen=True):
             if misfit:
                 yield f"gates: {misfit}"
         if len({gate.title for gate in self.gates}) < len(self.gates):
-            yield "gates: two gates have one name"
+            yield ("gates: two gates have the same name")
         if len({committer.function for committer in self.committers}) < len(self.committers):
             yield "committers: a function is listed twice, so it would apply each batch twice"
         if self.runs is not None and self.schedule is not None:
-            yield "runs: either a schedule decides when runs start, or records do; leave one out"
+            yield ("runs: cannot be combined with schedule. Remove one of them")
         if self.runs is not None and self.runs.min_records > self.max_records:
-            yield "runs: min_records is more than max_records, which is all that a run takes"
+            yield ("runs: min_records must not exceed max_records")
         if self.plan == "interval" and self.schedule is None:
-            yield 'plan: "interval" needs a schedule, whose intervals the runs take'
+            yield ('plan: "interval" needs a schedule to define the data intervals')
         if self.plan != "interval" and self.max_future != MAX_FUTURE:
-            yield 'max_future: only plan="interval" goes by the times of records; leave it out'
+            yield ('max_future: applies only to plan="interval". Remove it')
         if self.max_records > self.slice_records * 1000:
-            yield "slice_records: more than 1,000 slices in a transaction; make slices larger"
+            yield ("slice_records: a transaction would have more than 1,000 slices. Increase slice_records")
 
     def _check_compacted(self) -> Iterator[str]:
         """Only what does not depend on when Kafka compacts the topic: the last value of each Kafka key."""
         if self.transform is not None:
             yield (
-                "transform: topic is compacted, and what a transform makes of the records that are left may depend on "
-                "when Kafka compacts; leave it out, and transform what the sink has"
+                "transform: the topic is compacted, so the result could depend on when Kafka compacts it. Remove the "
+                "transform, and transform the sink's rows instead"
             )
         for sink in self.sinks:
             if not (sink.needs_key and sink.takes_deletions):
                 yield (
-                    f"sinks: {sink.name!r} of a compacted topic would depend on when Kafka compacts; only an Upsert "
-                    "without order, whose key is the Kafka key, has the last value of each key whenever that is"
+                    f"sinks: {sink.name!r} would depend on when Kafka compacts the topic. Use an Upsert without order "
+                    "whose key is the Kafka key"
                 )
         if self.plan == "interval":
             yield (
-                "plan: topic is compacted, and which record ends an interval depends on when Kafka compacts; leave "
-                "plan out"
+                "plan: the topic is compacted, so the end of an interval would depend on when Kafka compacts it. "
+                "Remove plan"
             )
 
     def sink(self, name: str) -> DeclaredSink:

@@ -1,4 +1,4 @@
-"""References: how a spec names functions and objects of a person's own, which it does not import."""
+"""`module:name` references, with which a spec names the user's objects without importing them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _REFERENCE = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
 
 
 def _named(given: object) -> object:
-    """One name stands for a list of one."""
+    """Accept a single reference in place of a list."""
     for part in given if isinstance(given, list | tuple) else [given]:  # pyright: ignore[reportUnknownVariableType]: a list of anything
         if not isinstance(part, str):
             kind = type(part).__name__  # pyright: ignore[reportUnknownArgumentType]: any object has a class
@@ -39,18 +39,18 @@ def _well_formed(given: tuple[str, ...]) -> tuple[str, ...]:
 
 
 References = Annotated[tuple[str, ...], BeforeValidator(_named), AfterValidator(_well_formed)]
-"""Names of objects, `module:name`, one or a list; they are imported where they are used, by tasks and the DAG."""
+"""One `module:name` reference or a list. Tasks and the DAG import them when needed."""
 Reference = Annotated[str, BeforeValidator(_one_name), AfterValidator(lambda given: _well_formed((given,))[0])]
-"""One such name."""
+"""A single `module:name` reference."""
 TimeLimit = Annotated[timedelta, Field(gt=timedelta(0), le=timedelta(days=1))]
 """How long one call of a user's code may take."""
 
 
 def load(reference: str, field: str) -> Any:
-    """What a reference in a field of a spec names; SpecError if it cannot be imported."""
+    """Import the object that a spec field refers to. Raises SpecError if that fails."""
     module, _, name = reference.partition(":")
     try:
         return getattr(importlib.import_module(module), name)
     except Exception as error:
-        said = f"{type(error).__name__}: {error}"
-        raise SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {said}") from error
+        cause = f"{type(error).__name__}: {error}"
+        raise SpecError(f"Pipeline.{field}: {reference!r} cannot be imported: {cause}") from error

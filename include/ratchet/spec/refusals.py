@@ -1,4 +1,4 @@
-"""What has no place in a statement over records, wherever in it: functions, windows, queries within it."""
+"""Rejects the functions, windows and subqueries that are not allowed anywhere in a SQL transform."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from ratchet.spec.tokens import Token, place
 
 NO_QUERY = "joins, subqueries and other tables are not supported. Use a DataFrame transform for lookups"
 _NO_WINDOW = "window functions depend on which records share a slice. Use a sink to combine records"
-_AGAIN = {
+_NONDETERMINISTIC = {
     "aes_encrypt": "the result changes between attempts. Pass an initialization vector derived from the record",
     "unix_timestamp": CLOCK,
 }
 
 
 def refused(text: str, token: Token, why: str) -> SpecError:
-    """The error about a token: its place, its text, and why it is refused or what to do instead."""
+    """Return an error with the token's position and text, and the reason or alternative."""
     return SpecError(f"{place(text, token.start)}: {token.text}: {why}")
 
 
 def refuse(text: str, tokens: Sequence[Token]) -> None:
-    """Raises SpecError at the first thing that has no place in a statement."""
+    """Raise SpecError at the first unsupported construct."""
     for i, token in enumerate(tokens):
         before, following = tokens[i - 1], tokens[i + 1 : i + 3]
         is_call = bool(following) and following[0].text == "("
@@ -39,7 +39,7 @@ def refuse(text: str, tokens: Sequence[Token]) -> None:
             raise refused(text, token, "dynamic identifiers are not supported. Write the name directly")
         why = instead_of(name)
         if why is None and name in FEWEST and _arguments(tokens[i + 1 :]) < FEWEST[name]:
-            why = _AGAIN[name]
+            why = _NONDETERMINISTIC[name]
         if why is None and token.kind == "string" and _is_now(tokens, i):
             why = CLOCK
         if why is not None:
@@ -47,20 +47,20 @@ def refuse(text: str, tokens: Sequence[Token]) -> None:
 
 
 def _is_query(following: Sequence[Token]) -> bool:
-    """Whether a query begins with these tokens, behind a parenthesis that opens."""
+    """Whether the tokens after an opening parenthesis start a query."""
     first, second = following[0].keyword, following[-1]
     # Columns may be called `table` and `values`.
-    goes_on = second.kind != "other" or second.text == "("
-    return first in ("SELECT", "WITH", "FROM") or (first in ("TABLE", "VALUES") and goes_on)
+    continues = second.kind != "other" or second.text == "("
+    return first in ("SELECT", "WITH", "FROM") or (first in ("TABLE", "VALUES") and continues)
 
 
-def _arguments(behind: Sequence[Token]) -> int:
-    """How many arguments a call has, by the tokens from its parenthesis on."""
-    if behind[1].text == ")":
+def _arguments(following: Sequence[Token]) -> int:
+    """Count a call's arguments, given the tokens from its opening parenthesis onwards."""
+    if following[1].text == ")":
         return 0
-    inner = behind[0].depth + 1
+    inner = following[0].depth + 1
     count = 1
-    for token in behind[1:]:
+    for token in following[1:]:
         if token.text == ")" and token.depth < inner:
             break
         count += token.text == "," and token.depth == inner
@@ -68,12 +68,12 @@ def _arguments(behind: Sequence[Token]) -> int:
 
 
 def _is_now(tokens: Sequence[Token], number: int) -> bool:
-    """Whether a string is a word for a time of Spark's own, and is cast to one."""
-    said = tokens[number].text.lstrip("rR").strip("'\" ").lower().split(" ")[0]
-    if said not in NOW:
+    """Whether a string such as 'now' is cast to a date or timestamp."""
+    word = tokens[number].text.lstrip("rR").strip("'\" ").lower().split(" ")[0]
+    if word not in NOW:
         return False
     words = [token.text.lower() for token in tokens[max(0, number - 2) : number]]
     is_literal = bool(words) and words[-1] in MAKES_TIME
     is_cast = len(words) == 2 and words[1] == "(" and words[0] in MAKES_TIME
-    behind = [token.text for token in tokens[number + 1 : number + 3]]
-    return is_literal or is_cast or behind == [":", ":"]
+    following = [token.text for token in tokens[number + 1 : number + 3]]
+    return is_literal or is_cast or following == [":", ":"]

@@ -21,8 +21,8 @@ Offsets = dict[int, int] | dict[str, dict[int, int]]
 """{partition: offset} of a topic; of several {topic: {partition: offset}}."""
 Beginning = Literal["earliest", "latest"] | datetime | Offsets
 """Where a line begins, as a spec says it."""
-_BEGINNINGS = 'give "earliest", "latest", a datetime with a time zone, or {partition: offset}'
-_BY_TOPIC = "of several topics it is {topic: {partition: offset}}, which names each of them"
+_BEGINNINGS = 'use "earliest", "latest", a datetime with a time zone, or {partition: offset}'
+_BY_TOPIC = "for several topics, use {topic: {partition: offset}} and list every topic"
 _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
@@ -154,17 +154,17 @@ class Topic(Declaration, frozen=True):
             return None
         several = not isinstance(name, str)
         if several and not isinstance(name, list | tuple):
-            raise ValueError(f"it is a {type(name).__name__}; give the name of a topic, or a list of names")
+            raise ValueError(f"expected a topic name or a list of names, got {type(name).__name__}")
         names = tuple(cast("Sequence[object]", name)) if several else (name,)
         if not names:
-            raise ValueError("the list is empty; name a topic, or give a pattern")
+            raise ValueError("the list is empty. Name a topic, or set pattern")
         for each in names:
             if not isinstance(each, str) or not _NAME.fullmatch(each):
-                raise ValueError(f"{each!r} is no name of a topic: letters, digits, `.`, `_` and `-`, 249 at most")
+                raise ValueError(f"{each!r} is not a valid topic name. Use up to 249 letters, digits, `.`, `_` and `-`")
             if names.count(each) > 1:
                 raise ValueError(f"{each!r} is named twice")
         if len(names) > _MOST_TOPICS:
-            raise ValueError(f"{len(names):,} topics are too many; a line has {_MOST_TOPICS:,} at most")
+            raise ValueError(f"{len(names):,} topics are too many. A pipeline can read at most {_MOST_TOPICS:,}")
         return names[0] if len(names) == 1 else names
 
     @field_validator("pattern")
@@ -173,9 +173,11 @@ class Topic(Declaration, frozen=True):
         try:
             re.compile(pattern or "")
         except re.error as error:
-            raise ValueError(f"{pattern!r} is no regular expression: {error}") from None
+            raise ValueError(f"{pattern!r} is not a valid regular expression: {error}") from None
         if pattern == "":
-            raise ValueError("it is empty; give a regular expression that matches whole names, such as orders-.*")
+            raise ValueError(
+                "the pattern is empty. Use a regular expression that matches whole names, such as orders-.*"
+            )
         return pattern
 
     @field_validator("value", mode="before")
@@ -183,7 +185,7 @@ class Topic(Declaration, frozen=True):
     def _is_a_format(cls, value: object) -> object:
         """pydantic would say the name of a class that no user knows."""
         if not isinstance(value, DeclaredFormat):
-            raise ValueError(f"it is a {type(value).__name__}; give a format such as Json(…)")
+            raise ValueError(f"expected a format such as Json(…), got {type(value).__name__}")
         return value
 
     @field_validator("key", mode="before")
@@ -192,19 +194,23 @@ class Topic(Declaration, frozen=True):
         if isinstance(key, str):
             columns = parse_columns(column_list(key))
             if len(columns) != 1:
-                raise ValueError('declare one column, for example key="customer_id bigint"; a key of JSON is a Json(…)')
+                raise ValueError(
+                    'declare one column, for example key="customer_id bigint", or use Json(…) for a JSON key'
+                )
             if columns[0].origin is not None:
-                raise ValueError(f"column {columns[0].name!r} is the whole key, and comes from nothing else")
+                raise ValueError(f"column {columns[0].name!r} is the whole key, so it cannot have a from clause")
         elif isinstance(key, DeclaredFormat):
             if not key.fields:
                 raise ValueError('the key has no columns. Declare them, as in KafkaConnect("id bigint not null")')
             if not key.one_row_per_record:
-                raise ValueError(f"a key gives one row, and this {type(key).__name__}(…) may give none, or several")
+                raise ValueError(
+                    f"a key must produce exactly one row, but this {type(key).__name__}(…) can produce none or several"
+                )
             for column in key.fields:
                 if not isinstance(column.source, FieldPath):
-                    raise ValueError(f"column {column.name!r} comes from the key, and not {column.origin}")
+                    raise ValueError(f"column {column.name!r} must come from the key, not from {column.origin}")
         elif key is not None:
-            raise ValueError(f"it is a {type(key).__name__}; give one column, or a format such as Json(…)")
+            raise ValueError(f"expected one column or a format such as Json(…), got {type(key).__name__}")
         return key
 
     @field_validator("begin", mode="before")
@@ -217,28 +223,28 @@ class Topic(Declaration, frozen=True):
             try:
                 return begin.astimezone(UTC)
             except OverflowError:
-                raise ValueError(f"{begin} is no time in UTC, whose years are 1 to 9999") from None
+                raise ValueError(f"{begin} is outside the years 1 to 9999 in UTC") from None
         if isinstance(begin, Mapping):
             places = cast("Mapping[object, object]", begin)
             if not any(isinstance(value, Mapping) for value in places.values()):
                 return _places(places)
             for topic, of in places.items():
                 if not isinstance(topic, str) or not isinstance(of, Mapping):
-                    raise ValueError(f"{topic!r}: {of!r} is not {{partition: offset}} of a topic; {_BY_TOPIC}")
+                    raise ValueError(f"invalid entry {topic!r}: {of!r}; {_BY_TOPIC}")
                 _places(cast("Mapping[object, object]", of))
             return places
         if begin not in ("earliest", "latest"):
-            raise ValueError(f"it is {begin!r}; {_BEGINNINGS}")
+            raise ValueError(f"invalid value {begin!r}; {_BEGINNINGS}")
         return begin
 
     @model_validator(mode="after")
     def _names_topics(self) -> Topic:
         if (self.name is None) == (self.pattern is None):
-            raise ValueError('give either the name of a topic, or a list of names, or pattern="…"')
+            raise ValueError('specify either a topic name, a list of names, or pattern="…"')
         if isinstance(self.begin, dict):
             by_topic = any(isinstance(of, dict) for of in self.begin.values())
             if by_topic != self.is_several:
-                raise ValueError(f"begin: {_BY_TOPIC if self.is_several else 'of one topic it is {partition: offset}'}")
+                raise ValueError(f"begin: {_BY_TOPIC if self.is_several else 'for one topic, use {partition: offset}'}")
             if self.pattern is None and by_topic and set(self.begin) != set(self.names):
                 raise ValueError(f"begin: {_BY_TOPIC}")
         return self
@@ -247,9 +253,9 @@ class Topic(Declaration, frozen=True):
     def _deletions_need_a_key(self) -> Topic:
         if self.tombstones == "delete" and self.value.deletes and not self.compacted:
             kind = type(self.value).__name__
-            raise ValueError(f'tombstones="delete": a {kind}(…) says itself what is deleted; leave tombstones out')
+            raise ValueError(f'tombstones="delete": {kind}(…) has its own delete events. Remove tombstones')
         if self.tombstones == "delete" and self.key is None:
-            raise ValueError('tombstones="delete" needs key: a deletion names its row by the Kafka key')
+            raise ValueError('tombstones="delete" needs key, because the Kafka key identifies the row to delete')
         declared = {c.name.lower() for c in self.value.fields}
         for column in self.key_columns:
             if column.name.lower() in declared:
@@ -271,20 +277,21 @@ class Topic(Declaration, frozen=True):
             return self
         if self.is_several:
             raise ValueError(
-                "compacted: it is one topic, since among several a key has no order; give each a pipeline of its own"
+                "compacted: only one topic is supported, because keys are unordered across topics. Use one pipeline "
+                "per topic"
             )
         if not self.value.describes_one_key:
             kind = type(self.value).__name__
             raise ValueError(
-                f"compacted: of a value this {kind}(…) may give no row, or several, and which values are left depends "
-                "on when Kafka compacts; give a format that has one row a value, such as Json(…)"
+                f"compacted: this {kind}(…) can produce no row or several per record, so the result would depend on "
+                "when Kafka compacts. Use a format with one row per record, such as Json(…)"
             )
         if self.tombstones != "delete":
-            raise ValueError('compacted: there a record without a value deletes its key; give tombstones="delete"')
+            raise ValueError('compacted: a tombstone deletes its key in a compacted topic. Set tombstones="delete"')
         if self.reader != "columnar":
             raise ValueError(
-                "compacted: Spark's own Kafka source takes what compaction removed at the end of a range for a loss; "
-                "leave reader out"
+                "compacted: Spark's Kafka source reports compacted offsets at the end of a range as data loss. Remove "
+                "reader"
             )
         return self
 
@@ -374,7 +381,7 @@ def _places(begin: Mapping[object, object]) -> Mapping[object, object]:
         raise ValueError(f"no partition is named; {_BEGINNINGS}")
     for partition, offset in begin.items():
         if type(partition) is not int or not 0 <= partition < _MOST_PARTITIONS:
-            raise ValueError(f"{partition!r} is no number of a partition; {_BEGINNINGS}")
+            raise ValueError(f"{partition!r} is not a valid partition number; {_BEGINNINGS}")
         if type(offset) is not int or not 0 <= offset < _MOST_OFFSETS:
-            raise ValueError(f"{offset!r} is no offset of partition {partition}; {_BEGINNINGS}")
+            raise ValueError(f"{offset!r} is not a valid offset for partition {partition}; {_BEGINNINGS}")
     return begin

@@ -1,4 +1,4 @@
-"""A transform in SQL: a statement for each sink over the records."""
+"""A SQL transform, with one statement per sink."""
 
 from __future__ import annotations
 
@@ -17,14 +17,15 @@ from ratchet.spec.tokens import tokens_of
 
 
 class Sql(Declaration, frozen=True):
-    """Statements in Spark's SQL, which make rows of each record by itself.
+    """Spark SQL statements that transform each record independently.
 
-    `Sql(orders="select id, amount * 2 as amount from records where amount > 0")`; a name with a dot is a key of a dict,
-    `Sql({"shop.orders": "…"})`. The [guide](../guides/transforms.md#transforms-in-sql) says what a statement may do.
+    An example is `Sql(orders="select id, amount * 2 as amount from records where amount > 0")`. For a sink name with a
+    dot, pass a dict: `Sql({"shop.orders": "…"})`. The [guide](../guides/transforms.md#transforms-in-sql) describes the
+    supported syntax.
     """
 
     statements: Annotated[dict[str, str], Field(min_length=1, kw_only=False)]
-    """A statement for each sink, by the sink's name; one named `dead_letters` gives records up."""
+    """One statement per sink, by sink name. A statement named `dead_letters` selects the records to reject."""
 
     def __init__(self, statements: Mapping[str, str] | None = None, /, **named: str) -> None:
         given = dict(statements or {})
@@ -38,14 +39,14 @@ class Sql(Declaration, frozen=True):
 
     @field_validator("statements")
     @classmethod
-    def _can_be_taken_apart(cls, given: dict[str, str]) -> dict[str, str]:
+    def _check_syntax(cls, given: dict[str, str]) -> dict[str, str]:
         for name, text in given.items():
             try:
                 statement_of(text)
             except SpecError as error:
-                # pydantic takes no message with half of a surrogate pair.
-                said = f"statement {name!r}, {error}".encode(errors="backslashreplace").decode()
-                raise ValueError(said) from None
+                # pydantic cannot handle a message with an unpaired surrogate.
+                message = f"statement {name!r}, {error}".encode(errors="backslashreplace").decode()
+                raise ValueError(message) from None
         return given
 
     def may_read(self, column: str) -> bool:
@@ -59,7 +60,7 @@ class Sql(Declaration, frozen=True):
         )
 
     def misfits(self, source: Topic, sinks: Sequence[DeclaredSink], beside: str) -> Iterator[str]:
-        """Why it does not fit a pipeline, a line each; `beside` is the name of a statement that has no sink."""
+        """Yield each mismatch with the source or sinks. `beside` names the statement that needs no sink."""
         names = [sink.name for sink in sinks]
         for name in self.statements:
             if name not in (*names, beside):

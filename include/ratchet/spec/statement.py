@@ -1,8 +1,8 @@
-"""A statement in Spark's SQL over the records of a topic, taken apart into what Spark is given of it.
+"""Splits a Spark SQL statement over a topic's records into expressions.
 
     select item, … from records [[as] name] [lateral view [outer] generator(…) name [[as] column, …]]… [where …]
 
-Each part is an expression, which Spark parses; a clause that would look at other records has no place here.
+Spark parses the expressions themselves. Clauses that depend on other records are rejected.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from ratchet.spec.refusals import NO_QUERY, refuse, refused
 from ratchet.spec.tokens import Token, place, tokens_of
 
 RECORDS = "records"
-"""What a statement calls the records, if not by the topic's name."""
+"""The table name for the records. The topic's name also works."""
 MADE = ("_n", "_deleted")
-"""The columns with an underscore that a statement may make; the others are the record's."""
+"""The underscore columns that a statement may define. The others are record metadata."""
 
 _ORDER = "a table's rows are unordered. Remove this clause"
 _ALL_ROWS = "every record is processed independently. Remove this clause, or filter with where"
@@ -34,40 +34,41 @@ _CLAUSES = {
     ),
     **dict.fromkeys("INTERSECT EXCEPT MINUS JOIN INNER LEFT RIGHT FULL CROSS NATURAL SEMI ANTI".split(), NO_QUERY),
 }
-"""The word with which a clause begins: what to do instead."""
-_GOES_ON = set(
+"""The error message for each unsupported clause, by its first keyword."""
+_NEEDS_OPERAND = set(
     "ALL AND AS BETWEEN CASE DISTINCT DIV ELSE ESCAPE FROM ILIKE IN IS LIKE NOT OR REGEXP RLIKE SELECT THEN WHEN "
     "WHERE".split()
 )
-"""Behind these words something must follow, so it is neither an alias nor a clause."""
+"""Keywords that need an operand, so the next word is neither an alias nor the start of a clause."""
 
 
 @dataclass(frozen=True)
 class Statement:
-    """What Spark is given of a statement: expressions, each behind as many lines and spaces as are before it in the
-    statement, so that Spark names the places in them as they are there.
+    """A statement, split into the expressions that Spark evaluates.
+
+    Each expression is padded with newlines and spaces, so that positions in Spark's errors match the statement.
     """
 
     relation: str
-    """What it reads, which must be the records."""
+    """The table in the from clause, which must be the records."""
     alias: str
     generators: tuple[str, ...]
-    """Of its lateral views: expressions that are put beside all columns, one after the other."""
+    """The expressions of the lateral views, which are added to the columns in order."""
     items: tuple[str, ...]
-    """What it selects."""
+    """The select list."""
     condition: str | None
-    """What it selects by."""
+    """The where clause."""
     makes_rows: bool
-    """Whether a generator makes several rows of a record."""
+    """Whether a generator produces several rows per record."""
     made: frozenset[str]
-    """Which of MADE it makes itself."""
+    """The columns of MADE that the statement defines."""
     returns: frozenset[str] | None
-    """The names of its columns in lower case, where all of them are known without Spark."""
+    """The lowercase output column names, if all are known without Spark."""
     bare: tuple[tuple[str, str], ...]
-    """(place, word) of words that are the clock or the session, unless a column has the name."""
+    """The position and text of words that read the clock or session, unless a column has that name."""
 
     def misfit(self, topics: Sequence[str], columns: Sequence[str]) -> str | None:
-        """Why it does not fit topics with these columns, in a line; None where it does."""
+        """Return a one-line reason why the statement cannot run on these topics and columns, or None."""
         if self.relation.lower() not in (RECORDS, *(topic.lower() for topic in topics if len(topics) == 1)):
             return f"unknown table {self.relation!r}. Use `from {RECORDS}` to read the topic's records"
         known = {column.lower() for column in columns}
@@ -79,7 +80,7 @@ class Statement:
 
 @lru_cache(maxsize=256)
 def statement_of(text: str) -> Statement:
-    """A statement, taken apart; SpecError, which begins with the place, says what has no place in one."""
+    """Parse a statement. Raises SpecError, starting with the position, for unsupported syntax."""
     tokens = tokens_of(text)
     if tokens and tokens[-1].text == ";":
         tokens = tokens[:-1]
@@ -92,7 +93,7 @@ def statement_of(text: str) -> Statement:
 
 
 class _Parser:
-    """Goes through a statement's tokens once, clause by clause."""
+    """A single-pass parser of a statement's clauses."""
 
     def __init__(self, text: str, tokens: tuple[Token, ...]):
         self._text, self._tokens, self._at = text, tokens, 1
@@ -100,7 +101,7 @@ class _Parser:
         """The names of lateral views."""
 
     def statement(self) -> Statement:
-        """The whole of it."""
+        """Parse the whole statement."""
         items = self._items()
         relation = self._relation()
         alias = self._alias() or relation
@@ -126,30 +127,30 @@ class _Parser:
 
     def _items(self) -> list[list[Token]]:
         if self._keyword() == "DISTINCT":
-            raise self._wrong(
+            raise self._error(
                 "deduplication depends on other records. Remove it, and use Upsert to keep the latest row per key"
             )
         self._at += self._keyword() == "ALL"
         items: list[list[Token]] = [[]]
-        while not (self._keyword() == "FROM" and not self._here().depth):
+        while not (self._keyword() == "FROM" and not self._token().depth):
             if self._at == len(self._tokens):
                 raise SpecError("the from clause is missing. Add `from records`")
-            if self._said() == "," and not self._here().depth:
+            if self._token_text() == "," and not self._token().depth:
                 items.append([])
             else:
-                items[-1].append(self._here())
+                items[-1].append(self._token())
             self._at += 1
         if not all(items):
-            raise self._wrong("the select list has a missing column or an extra comma")
+            raise self._error("the select list has a missing column or an extra comma")
         self._at += 1
         return items
 
     def _relation(self) -> str:
-        if self._said() == "(":
-            raise self._wrong(NO_QUERY)
+        if self._token_text() == "(":
+            raise self._error(NO_QUERY)
         parts = [self._name()]
         # A topic's name may have dots.
-        while self._said() == ".":
+        while self._token_text() == ".":
             self._at += 1
             parts.append(self._name())
         return ".".join(parts)
@@ -158,18 +159,18 @@ class _Parser:
         if self._keyword() == "AS":
             self._at += 1
             return self._name()
-        return None if self._is_over() or self._here().name is None else self._name()
+        return None if self._at_clause_end() or self._token().name is None else self._name()
 
     def _view(self) -> tuple[Sequence[Token], bool, list[str]]:
-        """(the generator's call, whether it is outer, its columns) of `lateral view …`."""
+        """Parse `lateral view …` into the generator call, whether it is outer, and its columns."""
         self._at += 1
         if self._keyword() != "VIEW":
-            raise self._wrong(NO_QUERY)
+            raise self._error(NO_QUERY)
         self._at += 1
         is_outer = self._keyword() == "OUTER"
         self._at += is_outer
         start = self._at
-        while self._at < len(self._tokens) and (self._said() != ")" or self._here().depth):
+        while self._at < len(self._tokens) and (self._token_text() != ")" or self._token().depth):
             self._at += 1
         self._at += 1
         call = self._tokens[start : self._at]
@@ -180,7 +181,7 @@ class _Parser:
         self._views.append(self._name().lower())
         columns = self._columns()
         if any(column.startswith("_") for column in columns):
-            raise self._wrong(
+            raise self._error(
                 "lateral view column names cannot start with an underscore. Alias the column in the select list, as "
                 "in `select pos as _n`",
                 -1,
@@ -190,34 +191,34 @@ class _Parser:
     def _columns(self) -> list[str]:
         if self._keyword() == "AS":
             self._at += 1
-        elif self._is_over():
+        elif self._at_clause_end():
             return []
         columns = [self._name()]
-        while self._said() == ",":
+        while self._token_text() == ",":
             self._at += 1
             columns.append(self._name())
         return columns
 
-    def _is_over(self) -> bool:
-        """Whether what is read ends here, or another clause begins."""
+    def _at_clause_end(self) -> bool:
+        """Whether the statement ends here, or another clause begins."""
         return self._at == len(self._tokens) or self._keyword() in {"WHERE", "LATERAL", *_CLAUSES}
 
     def _condition(self) -> Sequence[Token]:
         if self._at == len(self._tokens):
             return ()
         if self._keyword() != "WHERE":
-            what = NO_QUERY if self._said() == "," else _CLAUSES.get(self._keyword())
-            raise self._wrong(what or "only lateral view and where are allowed after the from clause")
+            what = NO_QUERY if self._token_text() == "," else _CLAUSES.get(self._keyword())
+            raise self._error(what or "only lateral view and where are allowed after the from clause")
         condition = self._tokens[self._at + 1 :]
         if not condition:
-            raise self._wrong("expected a condition after this")
+            raise self._error("expected a condition after this")
         for before, token in pairwise(condition):
             if token.keyword in _CLAUSES and not token.depth and _is_value(before):
                 raise refused(self._text, token, _CLAUSES[token.keyword])
         return condition
 
     def _unqualified(self) -> str:
-        """The text with spaces in place of lateral views' names: beside the others their columns have none."""
+        """Blank out lateral view qualifiers, because their columns are added without one."""
         text = self._text
         for i, (alias, dot) in enumerate(pairwise(self._tokens)):
             is_first = i == 0 or self._tokens[i - 1].text != "."
@@ -230,57 +231,57 @@ class _Parser:
 
     def _bare(self, made: set[str]) -> Iterator[tuple[str, str]]:
         for i, token in enumerate(self._tokens):
-            before, behind = self._tokens[i - 1], self._tokens[i + 1 : i + 2]
+            before, following = self._tokens[i - 1], self._tokens[i + 1 : i + 2]
             is_word = token.keyword.lower() in NO_PARENTHESES - made
             if not is_word or before.text == "." or before.keyword == "AS" or _is_value(before):
                 continue
-            if not behind or behind[0].text not in ("(", "."):
+            if not following or following[0].text not in ("(", "."):
                 yield place(self._text, token.start), token.text
 
-    def _here(self) -> Token:
+    def _token(self) -> Token:
         return self._tokens[self._at]
 
-    def _said(self) -> str:
-        return self._here().text if self._at < len(self._tokens) else ""
+    def _token_text(self) -> str:
+        return self._token().text if self._at < len(self._tokens) else ""
 
     def _keyword(self) -> str:
-        return self._here().keyword if self._at < len(self._tokens) else ""
+        return self._token().keyword if self._at < len(self._tokens) else ""
 
     def _name(self) -> str:
         if self._at >= len(self._tokens):
             raise refused(self._text, self._tokens[-1], "expected a name after this")
-        name = self._here().name
+        name = self._token().name
         if name is None:
-            raise self._wrong("expected a name")
+            raise self._error("expected a name")
         self._at += 1
         return name
 
-    def _wrong(self, why: str, ahead: int = 0) -> SpecError:
+    def _error(self, why: str, ahead: int = 0) -> SpecError:
         return refused(self._text, self._tokens[min(self._at + ahead, len(self._tokens) - 1)], why)
 
 
 def _expression(text: str, part: Sequence[Token]) -> str:
-    """A part of the statement, behind as many lines and spaces as are before it."""
+    """Return part of the statement, padded to keep its line and column."""
     start, end = part[0].start, part[-1].end
     line = text.rfind("\n", 0, start) + 1
     return "\n" * text.count("\n", 0, start) + " " * (start - line) + text[start:end]
 
 
 def _generator(text: str, call: Sequence[Token], is_outer: bool, columns: Sequence[str]) -> str:
-    said = _expression(text, call)
+    expression = _expression(text, call)
     if is_outer and call[0].text.lower() not in {"explode_outer", "posexplode_outer", "inline_outer"}:
         outer = f"{call[0].text}_outer"
         if outer.lower() not in GENERATORS:
             raise refused(text, call[0], "this generator has no outer variant. Remove outer")
-        # The places behind the name are Spark's to tell: its longer name takes some of the spaces.
-        head, _, rest = said.partition(call[0].text)
-        said = head.removesuffix(" " * len("_outer")) + outer + rest
+        # The longer name uses up padding, so that Spark reports later positions correctly.
+        head, _, rest = expression.partition(call[0].text)
+        expression = head.removesuffix(" " * len("_outer")) + outer + rest
     named = ", ".join(f"`{column.replace('`', '``')}`" for column in columns)
-    return f"{said} as ({named})" if columns else said
+    return f"{expression} as ({named})" if columns else expression
 
 
 def _names_of(text: str, item: Sequence[Token]) -> tuple[list[str] | None, list[str]]:
-    """(the names of an item's columns, or None where only Spark knows them; those that it gives by alias)."""
+    """Return a select item's column names (None if only Spark knows them), and the aliases that it defines."""
     last, before = item[-1], item[-2] if len(item) > 1 else None
     made: list[str] = []
     known: list[str] | None = None
@@ -303,10 +304,10 @@ def _names_of(text: str, item: Sequence[Token]) -> tuple[list[str] | None, list[
 
 
 def _opens(item: Sequence[Token]) -> int:
-    """The number of the parenthesis that the item's last one closes."""
+    """Return the index of the parenthesis that the item's last token closes."""
     return max(i for i, token in enumerate(item) if token.text == "(" and token.depth == item[-1].depth)
 
 
 def _is_value(token: Token) -> bool:
-    """Whether a value ends with a token, so that a word behind it is an alias, or begins a clause."""
-    return token.kind != "other" and token.keyword not in _GOES_ON or token.text in (")", "]")
+    """Whether the token ends a value, so that the next word is an alias or starts a clause."""
+    return token.kind != "other" and token.keyword not in _NEEDS_OPERAND or token.text in (")", "]")

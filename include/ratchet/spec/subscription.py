@@ -1,4 +1,4 @@
-"""Which topics a spec means: those that it names, or those whose names match its pattern."""
+"""The topics that a spec subscribes to, by name or by pattern."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 
 MARKS = "ratchet_marks"
-"""The topic in which it is noted what each pipeline has sent to each topic; no pattern matches it."""
+"""The topic that stores the commit markers of Kafka destinations. Patterns never match it."""
 
 
 @dataclass(frozen=True)
@@ -16,15 +16,15 @@ class Subscription:
     names: tuple[str, ...] = ()
     pattern: str | None = None
     compacted: bool = False
-    """Whether the topics are said to be compacted."""
+    """Whether the spec declares the topics as compacted."""
 
     def wants(self, name: str) -> bool:
-        """Whether a topic of this name is meant; no pattern means a topic of Kafka's own, or that of the marks."""
+        """Whether the topic is subscribed. Patterns exclude Kafka's internal topics and the commit marker topic."""
         if self.pattern is None:
             return name in self.names
         return not name.startswith("__") and name != MARKS and re.fullmatch(self.pattern, name) is not None
 
     @property
     def title(self) -> str:
-        """How people read it: a name, names, or the pattern."""
+        """The names or the pattern, for messages."""
         return ", ".join(self.names) or str(self.pattern)

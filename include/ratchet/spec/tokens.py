@@ -1,4 +1,4 @@
-"""The tokens of a statement in Spark's SQL as its lexer tells them apart, without comments and spaces."""
+"""Splits Spark SQL into tokens as Spark's lexer does, dropping comments and whitespace."""
 
 from __future__ import annotations
 
@@ -24,39 +24,39 @@ _COMMENT_EDGE = re.compile(r"/\*|\*/")
 
 @dataclass(frozen=True)
 class Token:
-    """A word, a name in backquotes, a string, or one character of anything else, from `start` to `end` of its text."""
+    """A word, a backquoted name, a string or any other single character, with its position in the statement."""
 
     kind: str
     text: str
     start: int
     depth: int
-    """How many parentheses are open around it; those that open and close have that of what is around them."""
+    """The number of enclosing parentheses. A parenthesis does not count its own pair."""
 
     @property
     def end(self) -> int:
-        """Where it ends."""
+        """The position after its last character."""
         return self.start + len(self.text)
 
     @property
     def name(self) -> str | None:
-        """What it names, without backquotes; None where it is no name."""
+        """The identifier without backquotes, or None for other tokens."""
         if self.kind == "quoted":
             return self.text[1:-1].replace("``", "`")
         return self.text if self.kind == "word" else None
 
     @property
     def keyword(self) -> str:
-        """Its text as a keyword; "" where it can be none."""
+        """The uppercase text of a word, or "" for other tokens."""
         return self.text.upper() if self.kind == "word" else ""
 
 
 def tokens_of(text: str) -> tuple[Token, ...]:
-    """All tokens; SpecError, with the place, where a string, a comment or a parenthesis is not closed."""
+    """Return all tokens. Raises SpecError with the position of an unclosed string, comment or parenthesis."""
     return tuple(_tokens(text))
 
 
 def place(text: str, at: int) -> str:
-    """A place in a text as errors name it, from line 1 and character 1."""
+    """Format a position for error messages, counting lines and characters from 1."""
     line = text.count("\n", 0, at) + 1
     return f"line {line}, character {at - text.rfind(chr(10), 0, at)}"
 
@@ -64,29 +64,29 @@ def place(text: str, at: int) -> str:
 def _tokens(text: str) -> Iterator[Token]:
     at, opened = 0, list[int]()
     while at < len(text):
-        found = _TOKEN.match(text, at)
-        assert found is not None
-        kind, said = str(found.lastgroup), found.group()
+        match = _TOKEN.match(text, at)
+        assert match is not None
+        kind, lexeme = str(match.lastgroup), match.group()
         if kind == "comment":
-            at = _behind_comment(text, at)
+            at = _comment_end(text, at)
             continue
-        if kind == "other" and said in "'\"`":
-            raise SpecError(f"{place(text, at)}: the {said} is not closed")
-        if said == ")":
+        if kind == "other" and lexeme in "'\"`":
+            raise SpecError(f"{place(text, at)}: the {lexeme} is not closed")
+        if lexeme == ")":
             if not opened:
                 raise SpecError(f"{place(text, at)}: the ) has no matching (")
             opened.pop()
         if kind != "space":
-            yield Token(kind, said, at, len(opened))
-        if said == "(":
+            yield Token(kind, lexeme, at, len(opened))
+        if lexeme == "(":
             opened.append(at)
-        at = found.end()
+        at = match.end()
     if opened:
         raise SpecError(f"{place(text, opened[-1])}: the ( is not closed")
 
 
-def _behind_comment(text: str, start: int) -> int:
-    """Where a comment ends, which may have others within it."""
+def _comment_end(text: str, start: int) -> int:
+    """Return the end of a comment, which may contain nested comments."""
     if text.startswith("/*+", start):
         raise SpecError(
             f"{place(text, start)}: hints are not supported because they can separate the rows of a record. Remove "

@@ -1,4 +1,4 @@
-"""Types of columns, as values; `str()` gives the declaration that `ratchet.spec.columns` reads."""
+"""Column types. `str()` returns the declaration that `ratchet.spec.columns` parses."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _BARE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 def quoted(name: str) -> str:
-    """A name as a declaration has it: bare where it is an identifier, else in double quotes."""
+    """Double-quote a name for a declaration, unless it is a plain identifier."""
     return name if _BARE.fullmatch(name) else '"' + name.replace('"', '""') + '"'
 
 
@@ -28,7 +28,7 @@ class Boolean:
 
 @dataclass(frozen=True)
 class Integer:
-    """A signed integer of so many bits."""
+    """A signed integer."""
 
     bits: Literal[16, 32, 64]
 
@@ -41,7 +41,7 @@ class Integer:
 
 @dataclass(frozen=True)
 class Floating:
-    """A binary floating-point number of so many bits."""
+    """A binary floating-point number."""
 
     bits: Literal[32, 64]
 
@@ -51,7 +51,7 @@ class Floating:
 
 @dataclass(frozen=True)
 class Decimal:
-    """A number of at most `precision` digits, `scale` of them behind the point."""
+    """A number with at most `precision` digits, `scale` of them after the decimal point."""
 
     precision: int
     scale: int
@@ -86,10 +86,10 @@ MICROS: dict[Unit, tuple[int, int]] = {
 
 @dataclass(frozen=True)
 class Timestamp:
-    """A moment in microseconds.
+    """A timestamp with microsecond precision.
 
-    Without `unit` it is sent as ISO 8601 text, else as a number of these units since 1970. Finer parts are cut off, or
-    refused if `strict`.
+    The input is ISO 8601 text or, with `unit`, a number of those units since 1970. Extra precision is truncated, or
+    rejected if `strict`.
     """
 
     unit: Unit | None = None
@@ -129,7 +129,7 @@ class Array:
 
 @dataclass(frozen=True)
 class Map:
-    """An object of any names, all of whose values have one type."""
+    """An object with arbitrary string keys and values of one type."""
 
     value: Type
 
@@ -170,12 +170,12 @@ NAMED: dict[str, Type] = {str(kind): kind for kind in _WORDS}
 
 
 def is_scalar(kind: Type) -> bool:
-    """Whether its values have one order everywhere, so that they can be keys."""
+    """Whether the type's values have the same order in every system, so that they can be keys."""
     return not isinstance(kind, Json | Array | Map | Struct)
 
 
 def is_document(kind: Type) -> bool:
-    """Whether PostgreSQL holds it as jsonb: JSON, structs, maps, and arrays of these, of arrays, UUIDs and moments."""
+    """Whether it is stored as jsonb: JSON, structs, maps, and arrays of these, of arrays, UUIDs or timestamps."""
     if isinstance(kind, Array):
         # The encoder of binary COPY has no arrays of UUIDs, and none of timestamps with a time zone.
         return isinstance(kind.element, Uuid | Timestamp) or not is_scalar(kind.element)
@@ -198,4 +198,4 @@ def as_stored(kind: Type) -> Type:
 
 
 WIDER: dict[Type, tuple[Type, ...]] = {SMALLINT: (INT, BIGINT), INT: (BIGINT,), FLOAT: (DOUBLE,)}
-"""The types to which values may be widened, as nothing of them is lost."""
+"""The lossless widenings of each type."""
