@@ -82,7 +82,7 @@ class Demo:
             try:
                 warm(spec, spark, self.kafka)
             except RatchetError as error:
-                self.console.print(f"Spark was not warmed for {spec.name}: {error}", markup=False)
+                self.console.print(f"could not warm up Spark for {spec.name}: {error}", markup=False)
 
     def drain(self) -> None:
         """Return when all that is published is committed, and all is published.
@@ -108,8 +108,8 @@ class Demo:
                 seen, moved_at = (now, dict(counts)), time.monotonic()
             if time.monotonic() > moved_at + PATIENCE_SECONDS:
                 raise StackError(
-                    f"nothing has moved for {PATIENCE_SECONDS} s: {now.committed:,} records are committed; "
-                    f"{now.trouble or 'no transaction was aborted'}; look at the runs in Airflow and its logs"
+                    f"no progress for {PATIENCE_SECONDS} s: {now.committed:,} records are committed; "
+                    f"{now.trouble or 'no transaction was aborted'}. Check the runs and task logs in Airflow."
                 )
             time.sleep(0.5)
 
@@ -155,7 +155,7 @@ def main() -> int:
         with Stack(DEMO, say=say, before_airflow=prepare, meanwhile=meanwhile, slices_at_once=CORES) as stack:
             equal = _show(console, stack, demos[0])
             if os.environ.get("CI") != "true":
-                console.print("press Ctrl-C to end everything, or run `ratchet stack down` in another terminal")
+                console.print("press Ctrl-C to stop the servers, or run `ratchet stack down` in another terminal")
                 signal.pause()
     except KeyboardInterrupt:
         console.print("ended")

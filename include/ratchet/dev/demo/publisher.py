@@ -38,8 +38,8 @@ def make_topic(kafka: Kafka, content: Content) -> dict[int, int]:
     ends = content.ends
     if offsets.stable.keys() != ends.keys() or any(offsets.stable[p] > ends[p] for p in ends):
         raise StackError(
-            f"topic {content.topic!r} holds {offsets.stable} records per partition, the demo publishes {ends}: "
-            "something else was published to it; `ratchet stack clean` forgets the demo's state"
+            f"topic {content.topic!r} has {offsets.stable} records per partition, but the demo publishes {ends}, so "
+            "another producer wrote to it. Run `ratchet stack clean` to delete the demo's data."
         )
     return offsets.stable
 
@@ -96,14 +96,15 @@ def _send(producer: Producer, topic: str, batch: list[Message]) -> None:
     producer.flush()
     if faults:
         raise StackError(
-            f"topic {topic!r}: {len(faults)} records could not be published: {faults[0]}; look at kafka.log below "
-            ".state/demo/logs, and start the demo again: it goes on where it stopped"
+            f"topic {topic!r}: {len(faults)} records could not be published: {faults[0]}. Check kafka.log in "
+            ".state/demo/logs, then run the demo again to resume."
         )
     for message in batch:
         if (message.partition, message.offset) not in placed:
             raise StackError(
-                f"topic {topic!r}, partition {message.partition}: the record that belongs at offset {message.offset} "
-                "is elsewhere: somebody else publishes to it; `ratchet stack clean` forgets the demo's state"
+                f"topic {topic!r}, partition {message.partition}: a record was not written at the expected offset "
+                f"{message.offset}, so another producer is writing to it. Run `ratchet stack clean` to delete the "
+                "demo's data."
             )
 
 

@@ -77,7 +77,7 @@ def overlap(name: str, most: Overlap) -> str:
 
 def proof(checks: list[Check]) -> Table:
     """Sinks and pandas beside each other."""
-    table = Table(title="the sinks and pandas over the same CSV files, as multisets", title_justify="left")
+    table = Table(title="sinks compared with pandas on the same CSV files", title_justify="left")
     for header in ("what", "sink", "pandas", "equal"):
         table.add_column(header, justify="right" if header in ("sink", "pandas") else "left")
     for check in checks:

@@ -1,4 +1,4 @@
-"""Warming Spark for a pipeline: the way of its slices, gone once over records that are there, and nothing staged."""
+"""Warms up Spark for a pipeline by processing a few existing records without staging anything."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from ratchet.spark.slice import recompute
 from ratchet.spec.pipeline import Pipeline
 
 OFFSETS = 500
-"""How many offsets of each partition are read: what takes time is the first, not their number."""
+"""The offsets to read per partition. A few are enough, because the first one bears the startup cost."""
 
 
 def warm(spec: Pipeline, spark: str, kafka: dict[str, str]) -> None:
-    """Decode and transform some of the topic's first records on the server at `spark`, and leave the session to others.
+    """Decode and transform the topic's first records on the server at `spark`, and keep the session for reuse.
 
-    What a first slice would wait for is done then: Java's classes are loaded, the plans' code is generated, and the
-    Python workers have imported what they need. A topic without records warms nothing. Raises what `recompute` raises.
+    This loads Java classes, generates query code and imports the Python workers' modules before the first slice needs
+    them. An empty topic warms nothing. Raises the same errors as `recompute`.
     """
     with Kafka(kafka) as client:
         offsets = client.offsets(spec.source)

@@ -1,4 +1,4 @@
-"""The addresses of a stack that runs, in a file by which the `ratchet` command of the same checkout finds it."""
+"""Publishes a running stack's addresses in a file, where the project's `ratchet` command finds them."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ DEMO = CHECKOUT / ".state" / "demo"
 
 @dataclass(frozen=True)
 class Addresses:
-    """How a client reaches each server of a stack; None for one that the stack does not have."""
+    """The address of each server, or None if the stack does not include it."""
 
     ledger: str | None
     kafka: Mapping[str, str] | None
@@ -27,19 +27,19 @@ class Addresses:
 
     @property
     def variables(self) -> dict[str, str]:
-        """The environment that names these servers to the `ratchet` command."""
+        """The environment variables that point the `ratchet` command at these servers."""
         kafka = None if self.kafka is None else json.dumps(self.kafka)
-        said = {
+        values = {
             "RATCHET_LEDGER_URL": self.ledger,
             "RATCHET_KAFKA": kafka,
             "RATCHET_SPARK": self.spark,
             "RATCHET_AIRFLOW_URL": self.airflow,
         }
-        return {name: value for name, value in said.items() if value is not None}
+        return {name: value for name, value in values.items() if value is not None}
 
 
 def publish(home: Path, addresses: Addresses) -> None:
-    """Write them for the other processes of this user; the ledger's has a password."""
+    """Write the addresses to a file that only this user can read, because the ledger URL has a password."""
     fresh = _file(home).with_suffix(".new")
     fresh.unlink(missing_ok=True)
     with os.fdopen(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
@@ -48,23 +48,23 @@ def publish(home: Path, addresses: Addresses) -> None:
 
 
 def withdraw(home: Path) -> None:
-    """Let nobody find the stack any more."""
+    """Remove the published addresses."""
     _file(home).unlink(missing_ok=True)
 
 
 def published(home: Path) -> Addresses | None:
-    """Those of the stack whose state is below `home`, if it is up; what a killed one has left counts for nothing."""
+    """Return the addresses of the stack in `home` if it is running. A file left by a killed stack is ignored."""
     if running(home) is None:
         return None
     try:
         return Addresses(**json.loads(_file(home).read_text()))
     except (OSError, ValueError, TypeError):
-        # It is starting, is another user's, or is one of another version.
+        # The stack is still starting, or belongs to another user or version.
         return None
 
 
 def running(home: Path) -> psutil.Process | None:
-    """The process that runs the servers of `home`, if that very one lives; its id alone may be a stranger's by now."""
+    """Return the supervisor of `home` if it is alive. The start time is compared because process ids are reused."""
     try:
         pid, started = json.loads((Path(home) / "supervisor.pid").read_text())
         process = psutil.Process(pid)

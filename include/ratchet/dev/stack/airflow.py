@@ -76,7 +76,7 @@ class Airflow:
                 conn.execute(
                     "insert into slot_pool (pool, slots, description, include_deferred) values (%s, %s, %s, false) "
                     "on conflict (pool) do update set slots = excluded.slots",
-                    [POOL, self._slices_at_once, "slices at work at the same time"],
+                    [POOL, self._slices_at_once, "Limits the number of concurrent slices"],
                 )
 
     def servers(self, logs: Path) -> list[Server]:

@@ -9,10 +9,10 @@ import signal
 import typer
 from rich.console import Console
 
-stack_app = typer.Typer(no_args_is_help=True, help="The embedded servers of this project.")
+stack_app = typer.Typer(no_args_is_help=True, help="Manage this project's embedded servers.")
 
 
-@stack_app.command("up")
+@stack_app.command("up", help="Run the embedded servers until Ctrl-C or `ratchet stack down`.")
 def stack_up() -> None:
     """Start the servers and stay until Ctrl-C or `ratchet stack down`."""
     from ratchet.dev.stack import CHECKOUT, CORES, Stack
@@ -30,14 +30,14 @@ def stack_up() -> None:
     try:
         with Stack(DEMO, slices_at_once=CORES) as stack:
             console.print(f"Airflow: {stack.airflow_url} (no password)", soft_wrap=True, highlight=False)
-            console.print("the ratchet command of this project finds these servers by itself")
+            console.print("ratchet commands in this project use these servers automatically")
             console.print("for other tools: ratchet stack env")
             signal.pause()
     except KeyboardInterrupt:
-        console.print("ended")
+        console.print("stopped")
 
 
-@stack_app.command("down")
+@stack_app.command("down", help="Stop the servers started by `ratchet demo` or `ratchet stack up`.")
 def stack_down() -> None:
     """End the servers that `ratchet demo` or `ratchet stack up` has started."""
     from ratchet.dev.stack import down
@@ -46,7 +46,7 @@ def stack_down() -> None:
     typer.echo(down(DEMO))
 
 
-@stack_app.command("env")
+@stack_app.command("env", help="Print the servers' addresses as shell exports. The output includes a password.")
 def stack_env() -> None:
     """Print the addresses of the servers as a shell sets them, for other tools; one of them has a password."""
     from ratchet.dev.stack.addresses import DEMO, published
@@ -54,18 +54,20 @@ def stack_env() -> None:
 
     found = published(DEMO)
     if found is None:
-        raise StackError("the servers of this project do not run; start them with `ratchet stack up`")
+        raise StackError("the embedded servers are not running. Start them with `ratchet stack up`.")
     for name, value in found.variables.items():
         typer.echo(f"export {name}={shlex.quote(value)}")
 
 
-@stack_app.command("status")
+@stack_app.command(
+    "status", help="Show whether the servers are running, and their recent events. Exits with status 1 if they are not."
+)
 def stack_status() -> None:
     """Say whether the servers run, and what became of them; exit status 1 if they do not run."""
     from ratchet.dev.stack.addresses import DEMO, running
 
     process = running(DEMO)
-    typer.echo(f"the servers run (process {process.pid})" if process else "nothing runs")
+    typer.echo(f"the servers are running (process {process.pid})" if process else "the servers are not running")
     said = DEMO / "supervisor.log"
     if said.exists():
         typer.echo("\n".join(said.read_text().splitlines()[-10:]))
@@ -73,7 +75,7 @@ def stack_status() -> None:
         raise typer.Exit(1)
 
 
-@stack_app.command("clean")
+@stack_app.command("clean", help="Stop the embedded servers and delete all their data.")
 def stack_clean() -> None:
     """End the servers and forget all that they have stored."""
     from ratchet.dev.stack import down
@@ -81,4 +83,4 @@ def stack_clean() -> None:
 
     typer.echo(down(DEMO))
     shutil.rmtree(DEMO, ignore_errors=True)
-    typer.echo("forgotten")
+    typer.echo("deleted the servers' data")

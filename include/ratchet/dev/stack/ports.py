@@ -31,15 +31,16 @@ class Ports:
         fixed = os.environ.get(setting)
         if fixed is not None:
             if not fixed.isdecimal() or not 0 < int(fixed) < 65536:
-                raise StackError(f"{setting}={fixed} is no port; give a number from 1 to 65535, or unset it")
+                raise StackError(f"{setting}={fixed} is not a valid port. Use a number from 1 to 65535, or unset it.")
             if not _is_free(int(fixed)):
                 raise StackError(
-                    f"port {fixed} is taken by another program; end that, or set {setting} to a free port, or unset it"
+                    f"port {fixed} is in use by another program. Stop that program, set {setting} to a free port, or "
+                    "unset it."
                 )
             return int(fixed)
         port = self._chosen.get(name)
         if port is not None and not _is_free(port):
-            self._say(f"port {port} of {name} is taken by another program now; choosing another")
+            self._say(f"port {port} of {name} is now in use by another program; choosing another")
             port = None
         if port is None:
             port = _find_free(set(self._chosen.values()))
@@ -65,7 +66,7 @@ def _find_free(taken: set[int]) -> int:
     for port in random.sample(candidates, len(candidates)):
         if _is_free(port):
             return port
-    raise StackError(f"every port of {HOST} from 15000 to {_first_of_clients()} is taken; end some servers")
+    raise StackError(f"all ports of {HOST} from 15000 to {_first_of_clients()} are in use. Stop some servers.")
 
 
 def _first_of_clients() -> int:

@@ -138,4 +138,6 @@ def _as_somebody(home: Path) -> list[str]:
         reached = subprocess.run([*command, "test", "-w", str(home)], cwd="/", capture_output=True)
         if tried.returncode == reached.returncode == 0:
             return command
-    raise StackError(f"PostgreSQL refuses to run as root, and nobody else can work in {home}; run as an ordinary user")
+    raise StackError(
+        f"PostgreSQL refuses to run as root, and no other user can write to {home}. Run as an ordinary user."
+    )

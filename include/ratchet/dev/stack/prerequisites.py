@@ -22,7 +22,9 @@ def java() -> Path:
         "install a Java 17 or 21 runtime (Debian: apt-get install openjdk-17-jre-headless), or set JAVA_HOME to one"
     )
     if not found or not Path(found).exists():
-        raise StackError(f"Kafka and Spark need Java, and {'JAVA_HOME has' if home else 'PATH has'} none; {wanted}")
+        raise StackError(
+            f"Kafka and Spark need Java, which was not found in {'JAVA_HOME' if home else 'PATH'}; {wanted}"
+        )
     try:
         done = subprocess.run([found, "-XshowSettings:properties", "-version"], capture_output=True, timeout=60)
     except (OSError, subprocess.TimeoutExpired) as error:
@@ -30,7 +32,7 @@ def java() -> Path:
     said = done.stderr.decode(errors="replace")
     version = re.search(r"^ *java\.specification\.version = (?:1\.)?(\d+)", said, re.MULTILINE)
     if not version or int(version[1]) not in JAVAS:
-        is_ = f"Java {version[1]}" if version else "no Java that tells its version"
+        is_ = f"Java {version[1]}" if version else "an unknown Java version"
         raise StackError(f"{found} is {is_}; Kafka and Spark need Java 17 or 21; {wanted}")
     # PATH may hold a version manager's script: its directory is not where Java is.
     named = re.search(r"^ *java\.home = (.+)$", said, re.MULTILINE)
@@ -43,7 +45,7 @@ def disk(home: Path) -> None:
     free = shutil.disk_usage(home).free / 2**30
     if free < NEEDED_GIB:
         raise StackError(
-            f"the disk of {home} has {free:.1f} GiB left; the servers need {NEEDED_GIB}; make room and try again"
+            f"the disk of {home} has {free:.1f} GiB left; the servers need {NEEDED_GIB}. Free some space and try again."
         )
 
 

@@ -76,9 +76,9 @@ class Server:
     def last_lines(self, count: int = 15) -> str:
         """The end of the log, for an error message."""
         if not self.log.exists():
-            return "  it has written nothing"
+            return "  (the log is empty)"
         lines = self.log.read_text(errors="replace").splitlines()
-        return "\n".join(f"  {line}" for line in lines[-count:]) or "  it has written nothing"
+        return "\n".join(f"  {line}" for line in lines[-count:]) or "  (the log is empty)"
 
 
 def family(leader: int, started: float) -> list[psutil.Process]:

@@ -240,7 +240,7 @@ class Stack:
             process = running(self.home)
             who = f" (process {process.pid})" if process else ""
             raise StackError(
-                f"the servers of {self.home} run already{who}; end them with `ratchet stack down`"
+                f"the servers of {self.home} are already running{who}. Stop them with `ratchet stack down`."
             ) from None
         self._lock = lock
         # Those of a stack that was killed; its ports may be others' by now.
@@ -291,10 +291,10 @@ def down(home: Path) -> str:
     """End the stack whose state is below `home`, from another process; returns a line for the user."""
     process = running(home)
     if process is None:
-        return "nothing runs"
+        return "the servers are not running"
     process.send_signal(signal.SIGTERM)
     try:
         process.wait(timeout=60)
     except psutil.TimeoutExpired:
         end([process, *process.children(recursive=True)], signal.SIGTERM, 5)
-    return f"ended (process {process.pid} and all it had started)"
+    return f"stopped (process {process.pid} and its children)"

@@ -51,7 +51,7 @@ class Supervisor:
         for name, pid, started in json.loads(self._record.read_text()):
             left = family(pid, started)
             if left:
-                self._say(f"ending what an earlier run has left of {name} (process {left[0].pid})")
+                self._say(f"stopping {name} left over from an earlier run (process {left[0].pid})")
                 end(left, signal.SIGINT if name == "postgres" else signal.SIGTERM, patience=10)
         self._record.unlink()
 
@@ -105,7 +105,7 @@ class Supervisor:
                 if server.ready() and not server.ended:
                     return
                 if server.ended:
-                    said = f"{server.name} ended while it was starting (exit status {server.process.returncode})"
+                    said = f"{server.name} exited during startup (exit status {server.process.returncode})"
                     raise StackError(f"{said}; its log {server.log} ends with:\n{server.last_lines()}")
             if time.monotonic() > deadline:
                 said = f"{server.name} is not ready after {server.seconds_to_start:.0f} s"
@@ -118,7 +118,7 @@ class Supervisor:
                 self._look()
             except (OSError, psutil.Error) as error:
                 # Were this thread to end, so would every server.
-                self._tell(f"the supervisor goes on after an error: {error}")
+                self._tell(f"the supervisor is continuing after an error: {error}")
             self._stopping.wait(0.05 if self._wanted else LOOK_EVERY)
         self._end_all()
 
@@ -168,11 +168,11 @@ class Supervisor:
             self._failures[name] = failures + 1
             self._due[name] = now + pause
             status = server.process.returncode if server.process else None
-            self._tell(f"{name} ended (exit status {status}); starting it again in {pause} s; its log is {server.log}")
+            self._tell(f"{name} exited (exit status {status}); restarting it in {pause} s; its log is {server.log}")
         if now >= self._due[name]:
             del self._due[name]
             if self._launch(server):
-                self._tell(f"{name} was started again (process {server.process.pid if server.process else '?'})")
+                self._tell(f"{name} was restarted (process {server.process.pid if server.process else '?'})")
             else:
                 self._tell(f"{name} cannot be started: {self._refused[name]}")
 
