@@ -1,1 +1,1 @@
-"""What a person sees of pipelines: read-only values of one snapshot of the ledger, for command, page and metrics."""
+"""Read-only views of pipelines, each from one ledger snapshot, for commands, the page and metrics."""

@@ -1,4 +1,4 @@
-"""How far lines are behind Kafka, in records and seconds, and when retention deletes what they have not taken."""
+"""Kafka lag in records and seconds, and the time at which retention may delete uncommitted records."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from ratchet.source.topics import Ends, Place
 from ratchet.spec.pipeline import Pipeline
 
 Times = Callable[[Mapping[Place, int]], Mapping[Place, datetime]]
-"""Asks for the times of records at these offsets, as `Topics.times` does; what is not told is left out."""
+"""Fetches the timestamps of the records at these offsets, like `Topics.times`. Unknown ones are omitted."""
 
 
 @dataclass(frozen=True)
@@ -71,117 +71,123 @@ class Lag:
 def lags(
     conn: Connection, names: Collection[str], ends: Mapping[str, Ends], times: Times = lambda _: {}
 ) -> dict[str, Lag]:
-    """How far these lines are behind what the brokers hold; without those that have no line."""
-    lines = standings(conn, names)
+    """Return the lag of each named pipeline, omitting those that have never run."""
+    positions = standings(conn, names)
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
-    flying = _in_flight(conn, lines)
-    asked: dict[Place, set[int]] = {}
-    for name, of in lines.items():
-        if not _are_the_same(of, ends):
+    in_flight = _in_flight(conn, positions)
+    wanted: dict[Place, set[int]] = {}
+    for name, position in positions.items():
+        if not _topics_match(position, ends):
             continue
-        for partition, (since, _) in _open(of, ends, flying.get(name, {})).items():
-            topic, at = of.line.topics.place(partition)
-            offsets = asked.setdefault((topic, at), set())
+        for partition, (since, _) in _uncommitted_bounds(position, ends, in_flight.get(name, {})).items():
+            topic, at = position.line.topics.place(partition)
+            offsets = wanted.setdefault((topic, at), set())
             offsets.add(since)
             if ends[topic].retention_bytes is not None:
                 offsets.add(ends[topic].beginning[at])
-    found = _times(asked, times)
-    return {name: _lag(now, of, ends, flying.get(name, {}), found) for name, of in lines.items()}
+    timestamps = _fetch_timestamps(wanted, times)
+    return {
+        name: _lag(now, position, ends, in_flight.get(name, {}), timestamps) for name, position in positions.items()
+    }
 
 
 def topics_asked(conn: Connection, specs: Iterable[Pipeline]) -> set[str]:
-    """The names of the topics of which Kafka is asked: those of the lines and, of others, those that a spec names."""
+    """Return the topics to look up in Kafka: those in the ledger or, before a first run, those in the spec."""
     specs = list(specs)
-    lines = standings(conn, [spec.name for spec in specs])
-    named: set[str] = set()
+    positions = standings(conn, [spec.name for spec in specs])
+    names: set[str] = set()
     for spec in specs:
-        named |= {*lines[spec.name].line.topics.names} if spec.name in lines else {*spec.source.names}
-    return named
+        names |= {*positions[spec.name].line.topics.names} if spec.name in positions else {*spec.source.names}
+    return names
 
 
-_Flying = dict[tuple[str, int], tuple[int, int]]
-"""{(topic id, partition): (the first offset that is planned and not committed, how many are)}."""
+_InFlight = dict[tuple[str, int], tuple[int, int]]
+"""The first offset and the number of planned but uncommitted offsets, by (topic id, partition)."""
 
 
-def _in_flight(conn: Connection, lines: Mapping[str, Position]) -> dict[str, _Flying]:
-    """{pipeline: its offsets in flight}, of the transactions behind each head."""
+def _in_flight(conn: Connection, positions: Mapping[str, Position]) -> dict[str, _InFlight]:
+    """Return each pipeline's in-flight offsets, which belong to the transactions after its head."""
     h, p, r, t = heads.c, pipelines.c, ranges.c, topics.c
     txids = func.generate_series(h.txid + 1, p.last_txid).table_valued("txid").render_derived("txids")
-    # OFFSET 0 has PostgreSQL look up each transaction by itself, whatever it expects of their number.
-    mine = select(ranges).where(r.pipeline == h.pipeline, r.txid == txids.c.txid).offset(0).lateral("mine")
-    m = mine.c
+    # OFFSET 0 makes PostgreSQL look up each transaction separately, regardless of its row estimate.
+    planned = select(ranges).where(r.pipeline == h.pipeline, r.txid == txids.c.txid).offset(0).lateral("mine")
+    m = planned.c
     count = func.sum(m.until_offset - m.from_offset)
     query = (
         select(h.pipeline, t.topic_id, m.partition, func.min(m.from_offset), count)
         .join(pipelines, p.pipeline == h.pipeline)
         .join(txids, true())
-        .join(mine, true())
-        .join(topics, topic_rows.is_of(mine))
-        .where(h.pipeline.in_(list(lines)))
+        .join(planned, true())
+        .join(topics, topic_rows.is_of(planned))
+        .where(h.pipeline.in_(list(positions)))
         .group_by(h.pipeline, t.topic_id, m.partition)
     )
-    found: dict[str, _Flying] = {}
+    by_pipeline: dict[str, _InFlight] = {}
     for pipeline, topic_id, partition, first, offsets in conn.execute(query):
-        found.setdefault(pipeline, {})[topic_id, partition] = (first, int(offsets))
-    return found
+        by_pipeline.setdefault(pipeline, {})[topic_id, partition] = (first, int(offsets))
+    return by_pipeline
 
 
-def _are_the_same(of: Position, ends: Mapping[str, Ends]) -> bool:
-    """Whether all topics of the line are told of, and are those that its ranges are of."""
+def _topics_match(position: Position, ends: Mapping[str, Ends]) -> bool:
+    """Whether Kafka reports all of the pipeline's topics, with the ids that the ledger has."""
     return all(
-        each.name in ends and ends[each.name].topic_id == each.topic_id for each in of.line.topics if not each.left
+        each.name in ends and ends[each.name].topic_id == each.topic_id
+        for each in position.line.topics
+        if not each.left
     )
 
 
-def _open(of: Position, ends: Mapping[str, Ends], flying: _Flying) -> dict[int, tuple[int, int]]:
-    """{partition: (the first offset that is not committed, up to where it is planned)}, of those that have any."""
-    found: dict[int, tuple[int, int]] = {}
-    for number, each in enumerate(of.line.topics):
+def _uncommitted_bounds(
+    position: Position, ends: Mapping[str, Ends], in_flight: _InFlight
+) -> dict[int, tuple[int, int]]:
+    """Return (first uncommitted offset, planned end offset) for each partition with uncommitted records."""
+    bounds: dict[int, tuple[int, int]] = {}
+    for number, each in enumerate(position.line.topics):
         if each.left:
             continue
         for at, stable in sorted(ends[each.name].stable.items()):
             partition = of_line(number, at)
-            # As in a plan: a partition that has come since the line began starts at 0.
-            planned = of.planned.get(partition, 0)
-            since = flying.get((each.topic_id, partition), (planned, 0))[0]
+            # As in planning, a partition added after the pipeline started begins at offset 0.
+            planned = position.planned.get(partition, 0)
+            since = in_flight.get((each.topic_id, partition), (planned, 0))[0]
             if since < stable:
-                found[partition] = since, planned
-    return found
+                bounds[partition] = since, planned
+    return bounds
 
 
-def _times(asked: Mapping[Place, Collection[int]], times: Times) -> dict[tuple[Place, int], datetime]:
-    """{(place, offset): the record's time}; of a partition each look asks for one offset."""
-    found: dict[tuple[Place, int], datetime] = {}
-    left = {place: sorted(offsets) for place, offsets in asked.items()}
-    while left:
-        look = {place: offsets.pop() for place, offsets in left.items()}
-        found |= {(place, look[place]): at for place, at in times(look).items()}
-        left = {place: offsets for place, offsets in left.items() if offsets}
-    return found
+def _fetch_timestamps(wanted: Mapping[Place, Collection[int]], times: Times) -> dict[tuple[Place, int], datetime]:
+    """Return record timestamps by (partition, offset). One request can have only one offset per partition."""
+    timestamps: dict[tuple[Place, int], datetime] = {}
+    remaining = {place: sorted(offsets) for place, offsets in wanted.items()}
+    while remaining:
+        request = {place: offsets.pop() for place, offsets in remaining.items()}
+        timestamps |= {(place, request[place]): at for place, at in times(request).items()}
+        remaining = {place: offsets for place, offsets in remaining.items() if offsets}
+    return timestamps
 
 
 def _lag(
     now: datetime,
-    of: Position,
+    position: Position,
     ends: Mapping[str, Ends],
-    flying: _Flying,
+    in_flight: _InFlight,
     times: Mapping[tuple[Place, int], datetime],
 ) -> Lag:
-    line, in_flight = of.line, sum(offsets for _, offsets in flying.values())
-    named = ", ".join(names_of(line))
-    if not _are_the_same(of, ends):
-        told = all(each.name in ends for each in line.topics if not each.left)
-        again = any(ends[each.name].topic_id != each.topic_id for each in line.topics if each.name in ends)
-        unknown = (None, None, 0, told, again, ())
-        return Lag(line.pipeline, named, now, in_flight, 0, in_flight, *unknown, line.paused_behind)
+    line, in_flight_count = position.line, sum(offsets for _, offsets in in_flight.values())
+    topic_names = ", ".join(names_of(line))
+    if not _topics_match(position, ends):
+        is_reported = all(each.name in ends for each in line.topics if not each.left)
+        is_recreated = any(ends[each.name].topic_id != each.topic_id for each in line.topics if each.name in ends)
+        unknown = (None, None, 0, is_reported, is_recreated, ())
+        return Lag(line.pipeline, topic_names, now, in_flight_count, 0, in_flight_count, *unknown, line.paused_behind)
     parts: list[PartitionLag] = []
     waiting = 0
-    for partition, (since, planned) in _open(of, ends, flying).items():
+    for partition, (since, planned) in _uncommitted_bounds(position, ends, in_flight).items():
         place = topic, at = line.topics.place(partition)
-        told = ends[topic]
-        stable, beginning = told.stable[at], told.beginning[at]
-        behind = max(stable - max(planned, beginning), 0)
-        waiting += behind
+        log = ends[topic]
+        stable, beginning = log.stable[at], log.beginning[at]
+        unplanned = max(stable - max(planned, beginning), 0)
+        waiting += unplanned
         parts.append(
             PartitionLag(
                 topic,
@@ -190,20 +196,20 @@ def _lag(
                 since,
                 planned,
                 stable,
-                behind + flying.get((told.topic_id, partition), (0, 0))[1],
+                unplanned + in_flight.get((log.topic_id, partition), (0, 0))[1],
                 max(beginning - planned, 0),
                 times.get((place, since)),
-                _deleted_at(now, told, at, since, times.get((place, since)), times.get((place, beginning))),
+                _deleted_at(now, log, at, since, times.get((place, since)), times.get((place, beginning))),
             )
         )
     oldest = min((part.oldest_at for part in parts if part.oldest_at), default=None)
     return Lag(
         line.pipeline,
-        named,
+        topic_names,
         now,
-        waiting + in_flight,
+        waiting + in_flight_count,
         waiting,
-        in_flight,
+        in_flight_count,
         max((now - oldest).total_seconds(), 0.0) if oldest else None,
         min((part.deleted_at for part in parts if part.deleted_at), default=None),
         sum(part.lost for part in parts),
@@ -215,24 +221,24 @@ def _lag(
 
 
 def _deleted_at(
-    now: datetime, told: Ends, partition: int, since: int, oldest: datetime | None, first: datetime | None
+    now: datetime, log: Ends, partition: int, since: int, oldest: datetime | None, first: datetime | None
 ) -> datetime | None:
-    """When the record at `since` may be deleted at the earliest.
+    """Return the earliest time at which retention may delete the record at offset `since`.
 
-    By time, when it is as old as is kept: its segment goes no earlier. By size, when so many bytes have come behind it
-    as are kept, at the pace at which the log has grown since its first record.
+    Time-based retention cannot delete its segment before the record reaches `retention.ms`. Size-based retention needs
+    `retention.bytes` of newer data, which is estimated from the log's growth rate since its first record.
     """
-    moments: list[datetime] = []
-    if told.retention_ms is not None and oldest:
-        moments.append(oldest + timedelta(milliseconds=min(told.retention_ms, _LONGEST_MS)))
-    held, size = told.stable[partition] - told.beginning[partition], told.bytes.get(partition)
-    if told.retention_bytes is not None and size and held > 0 and first and first < now:
-        behind = size * (told.stable[partition] - since) / held
-        pace = size / (now - first).total_seconds()
-        seconds = max(told.retention_bytes - behind, 0) / pace
-        moments.append(now + timedelta(seconds=min(seconds, _LONGEST_MS / 1000)))
-    return min(moments, default=None)
+    deadlines: list[datetime] = []
+    if log.retention_ms is not None and oldest:
+        deadlines.append(oldest + timedelta(milliseconds=min(log.retention_ms, _LONGEST_MS)))
+    retained, size = log.stable[partition] - log.beginning[partition], log.bytes.get(partition)
+    if log.retention_bytes is not None and size and retained > 0 and first and first < now:
+        newer_bytes = size * (log.stable[partition] - since) / retained
+        growth_rate = size / (now - first).total_seconds()
+        seconds = max(log.retention_bytes - newer_bytes, 0) / growth_rate
+        deadlines.append(now + timedelta(seconds=min(seconds, _LONGEST_MS / 1000)))
+    return min(deadlines, default=None)
 
 
 _LONGEST_MS = 100 * 365 * 86_400_000
-"""A hundred years; a topic that keeps records for longer keeps them for ever."""
+"""One hundred years. Longer retention is effectively unlimited."""

@@ -1,4 +1,4 @@
-"""Dead letters: how many there are by reason and by transaction, and the letters themselves, a page at a time."""
+"""Dead-letter counts by reason and by transaction, and paginated listings."""
 
 from __future__ import annotations
 
@@ -19,24 +19,24 @@ from ratchet.ledger.topics import PER_TOPIC
 from ratchet.ledger.transactions import is_newest, is_unfinished
 
 PAGE = 100
-"""So many letters are on a page where nobody says how many."""
+"""The default page size."""
 SCANNED = 20_000
-"""Where a reason is asked for, so many letters are looked at for a page."""
+"""The maximum number of dead letters scanned for one page when filtering by reason."""
 COUNTED = 100_000
-"""So many letters are counted, the newest ones."""
+"""Only this many of the newest dead letters are counted."""
 GROUPS = 100
-"""So many reasons, and so many transactions, are told of."""
+"""The maximum number of reasons, and of transactions, to report."""
 
-# The view, which the readers' role may read as well.
+# Use the view, because the reader role has access to it.
 _c = dead_letters.c
-_AT = (_c.topic_number * PER_TOPIC + _c.partition).label("at")
-"""The partition of the line."""
-_ORDER = (_c.txid.desc(), _AT, _c.offset)
+_PARTITION = (_c.topic_number * PER_TOPIC + _c.partition).label("at")
+"""The partition number across all of the pipeline's topics."""
+_ORDER = (_c.txid.desc(), _PARTITION, _c.offset)
 
 
 @dataclass(frozen=True)
 class ByReason:
-    """How many letters have a reason, and the first and last transaction of them."""
+    """The number of dead letters with one reason, and their first and last transaction."""
 
     reason: str
     letters: int
@@ -46,7 +46,7 @@ class ByReason:
 
 @dataclass(frozen=True)
 class ByTransaction:
-    """How many letters a transaction has."""
+    """The number of dead letters in one transaction."""
 
     txid: int
     letters: int
@@ -54,9 +54,9 @@ class ByTransaction:
 
 @dataclass(frozen=True)
 class Asked:
-    """Releases that a person has asked for and no run has begun: of so many transactions, from the first to the last.
+    """Queued releases that no run has started, with the number and range of their transactions.
 
-    `error` is the text that the reasons of their letters contain, empty for all.
+    `error` is the text that selects dead letters by reason, or empty for all.
     """
 
     who: str
@@ -70,9 +70,9 @@ class Asked:
 
 @dataclass(frozen=True)
 class Counts:
-    """The newest dead letters of a pipeline, counted; `is_all` where there are no older ones.
+    """Counts of a pipeline's newest dead letters. `is_all` is true if there are no older ones.
 
-    `asked` are the releases that wait for a run, `going_on` the transactions of those that runs work on.
+    `asked` lists the queued releases, and `going_on` the txids of releases in progress.
     """
 
     pipeline: str
@@ -118,7 +118,7 @@ class Letter:
 
 @dataclass(frozen=True)
 class Letters:
-    """A page of dead letters, the newest transaction first; `next` asks for the one behind it, None at the end."""
+    """A page of dead letters, newest transaction first. `next` is the next page's cursor, or None at the end."""
 
     pipeline: str
     letters: tuple[Letter, ...]
@@ -126,11 +126,11 @@ class Letters:
 
 
 def counts(ledger: Ledger, pipeline: str) -> Counts:
-    """How many dead letters there are by reason and by transaction."""
+    """Count dead letters by reason and by transaction."""
     with ledger.snapshot() as conn:
-        of = select(_c.error, _c.txid).where(*_mine(conn, pipeline)).order_by(_c.txid.desc())
-        newest = of.limit(COUNTED + 1).subquery("newest")
-        # One more is read, to know whether there are more.
+        visible = select(_c.error, _c.txid).where(*_visible(conn, pipeline)).order_by(_c.txid.desc())
+        newest = visible.limit(COUNTED + 1).subquery("newest")
+        # The extra row shows whether the count is complete.
         number = func.count().label("letters")
         n = newest.c
         reasons = select(n.error, number, func.min(n.txid), func.max(n.txid)).group_by(n.error)
@@ -142,23 +142,23 @@ def counts(ledger: Ledger, pipeline: str) -> Counts:
             counted <= COUNTED,
             tuple(ByReason(*r) for r in conn.execute(reasons.order_by(number.desc(), n.error).limit(GROUPS))),
             tuple(ByTransaction(*r) for r in conn.execute(by_txid.order_by(n.txid.desc()).limit(GROUPS))),
-            _asked(conn, pipeline),
-            _going_on(conn, pipeline),
+            _queued_releases(conn, pipeline),
+            _running_releases(conn, pipeline),
         )
 
 
-def _asked(conn: Connection, pipeline: str) -> tuple[Asked, ...]:
+def _queued_releases(conn: Connection, pipeline: str) -> tuple[Asked, ...]:
     c = replays.c
-    of = (c.who, c.reason, c.releases)
-    query = select(*of, func.count(), func.min(c.txid), func.max(c.txid), func.max(c.at)).group_by(*of)
-    mine = query.where(c.pipeline == pipeline, c.given_up.is_(None), c.releases.is_not(None))
-    return tuple(Asked(*row) for row in conn.execute(mine.order_by(func.min(c.id)).limit(GROUPS)))
+    group = (c.who, c.reason, c.releases)
+    query = select(*group, func.count(), func.min(c.txid), func.max(c.txid), func.max(c.at)).group_by(*group)
+    queued = query.where(c.pipeline == pipeline, c.given_up.is_(None), c.releases.is_not(None))
+    return tuple(Asked(*row) for row in conn.execute(queued.order_by(func.min(c.id)).limit(GROUPS)))
 
 
-def _going_on(conn: Connection, pipeline: str) -> tuple[int, ...]:
+def _running_releases(conn: Connection, pipeline: str) -> tuple[int, ...]:
     c = transactions.c
-    mine = (c.pipeline == pipeline, is_unfinished(), is_newest(), c.releases.is_not(None), c.halted_at.is_(None))
-    return tuple(conn.execute(select(c.txid).where(*mine).order_by(c.txid)).scalars())
+    conditions = (c.pipeline == pipeline, is_unfinished(), is_newest(), c.releases.is_not(None), c.halted_at.is_(None))
+    return tuple(conn.execute(select(c.txid).where(*conditions).order_by(c.txid)).scalars())
 
 
 def letters(
@@ -170,22 +170,26 @@ def letters(
     most: int = PAGE,
     most_bytes: int | None = None,
 ) -> Letters:
-    """A page of dead letters, of one reason or of one transaction if these are given; `after` is what a page says.
+    """Return the page of dead letters after the cursor `after`, optionally filtered by reason or transaction.
 
-    Where a reason is rare a page may have fewer than `most`, or none, and yet not be the last one.
+    With a rare reason, a page can be short or empty without being the last.
     """
     with ledger.snapshot() as conn:
-        mine = [*_mine(conn, pipeline), *([_c.txid == txid] if txid is not None else []), *_behind(after)]
-        wanted = mine if reason is None else [*mine, _c.error == reason, *_within(conn, mine)]
-        rows = conn.execute(_picked(most_bytes).where(*wanted).order_by(*_ORDER).limit(most + 1)).all()
-        last = _place(rows[most - 1]) if len(rows) > most else None
+        conditions = [
+            *_visible(conn, pipeline),
+            *([_c.txid == txid] if txid is not None else []),
+            *_after_cursor(after),
+        ]
+        wanted = conditions if reason is None else [*conditions, _c.error == reason, *_within_scan(conn, conditions)]
+        rows = conn.execute(_select_letters(most_bytes).where(*wanted).order_by(*_ORDER).limit(most + 1)).all()
+        last = _cursor(rows[most - 1]) if len(rows) > most else None
         if last is None and reason is not None:
-            last = _scanned(conn, mine)
+            last = _scan_end(conn, conditions)
         return Letters(pipeline, tuple(map(_letter, rows[:most])), last)
 
 
 def each(ledger: Ledger, pipeline: str, reason: str | None, txid: int | None, most: int) -> Iterator[Letter]:
-    """The letters one after the other, at most so many; a page at a time is in memory."""
+    """Yield up to `most` dead letters, holding one page in memory at a time."""
     after, left = None, most
     while left > 0:
         page = letters(ledger, pipeline, reason, txid, after, min(PAGE, left))
@@ -196,50 +200,50 @@ def each(ledger: Ledger, pipeline: str, reason: str | None, txid: int | None, mo
             return
 
 
-def _mine(conn: Connection, pipeline: str) -> list[ColumnElement[bool]]:
-    """The condition for the letters that readers see; the head is named, so that an index is used up to it."""
+def _visible(conn: Connection, pipeline: str) -> list[ColumnElement[bool]]:
+    """Return the conditions for visible dead letters. Passing the head as a value lets it bound the index scan."""
     head = conn.execute(select(heads.c.txid).where(heads.c.pipeline == pipeline)).scalar_one_or_none()
     return [_c.pipeline == pipeline, _c.txid <= (head or 0)]
 
 
-def _behind(after: str | None) -> list[ColumnElement[bool]]:
+def _after_cursor(after: str | None) -> list[ColumnElement[bool]]:
     if after is None:
         return []
     try:
         txid, partition, offset = map(int, after.split("."))
     except ValueError:
         raise SettingsError(f"Invalid dead-letter cursor {after!r}. Use the cursor from the previous page.") from None
-    further = or_(_AT > partition, and_(_AT == partition, _c.offset > offset))
+    further = or_(_PARTITION > partition, and_(_PARTITION == partition, _c.offset > offset))
     return [_c.txid <= txid, or_(_c.txid < txid, further)]
 
 
-def _scanned(conn: Connection, mine: Sequence[ColumnElement[bool]]) -> str | None:
-    """The last of so many letters as are looked at for a page; None where there are no more than that."""
-    query = select(_c.txid, _AT, _c.offset).where(*mine).order_by(*_ORDER).offset(SCANNED - 1).limit(1)
+def _scan_end(conn: Connection, conditions: Sequence[ColumnElement[bool]]) -> str | None:
+    """Return the cursor of the last dead letter scanned for a page, or None if the scan reaches the end."""
+    query = select(_c.txid, _PARTITION, _c.offset).where(*conditions).order_by(*_ORDER).offset(SCANNED - 1).limit(1)
     row = conn.execute(query).one_or_none()
-    return None if row is None else _place(row)
+    return None if row is None else _cursor(row)
 
 
-def _within(conn: Connection, mine: Sequence[ColumnElement[bool]]) -> list[ColumnElement[bool]]:
-    """The condition for the letters that are looked at."""
-    last = _scanned(conn, mine)
+def _within_scan(conn: Connection, conditions: Sequence[ColumnElement[bool]]) -> list[ColumnElement[bool]]:
+    """Return the conditions that limit the scan for one page."""
+    last = _scan_end(conn, conditions)
     if last is None:
         return []
     txid, partition, offset = map(int, last.split("."))
-    before = or_(_AT < partition, and_(_AT == partition, _c.offset <= offset))
+    before = or_(_PARTITION < partition, and_(_PARTITION == partition, _c.offset <= offset))
     return [_c.txid >= txid, or_(_c.txid > txid, before)]
 
 
-def _place(row: Row[*tuple[Any, ...]]) -> str:
-    """Of a row that begins with txid, partition and offset."""
+def _cursor(row: Row[*tuple[Any, ...]]) -> str:
+    """Return the cursor of a row whose first columns are txid, partition and offset."""
     return ".".join(map(str, row[:3]))
 
 
-def _picked(most_bytes: int | None) -> Select[*tuple[Any, ...]]:
+def _select_letters(most_bytes: int | None) -> Select[*tuple[Any, ...]]:
     value = _c.value if most_bytes is None else func.substring(_c.value, 1, most_bytes)
     return select(
         _c.txid,
-        _AT,
+        _PARTITION,
         _c.offset,
         _c.partition,
         _c.topic,
@@ -253,7 +257,7 @@ def _picked(most_bytes: int | None) -> Select[*tuple[Any, ...]]:
 
 
 def _letter(row: Row[*tuple[Any, ...]]) -> Letter:
-    value, value_base64 = _both(row.value)
+    value, value_base64 = _text_and_base64(row.value)
     return Letter(
         row.txid,
         row.topic,
@@ -261,7 +265,7 @@ def _letter(row: Row[*tuple[Any, ...]]) -> Letter:
         row.offset,
         row.timestamp,
         row.error,
-        *_both(row.key),
+        *_text_and_base64(row.key),
         value,
         value_base64,
         row.size,
@@ -270,20 +274,20 @@ def _letter(row: Row[*tuple[Any, ...]]) -> Letter:
     )
 
 
-def _both(held: bytes | None) -> tuple[str | None, str | None]:
-    """(text where it is UTF-8, base64); two Nones of a null."""
-    if held is None:
+def _text_and_base64(data: bytes | None) -> tuple[str | None, str | None]:
+    """Return the bytes as text (None unless valid UTF-8) and as base64. Both are None for a null."""
+    if data is None:
         return None, None
     try:
-        said = held.decode()
+        text = data.decode()
     except UnicodeDecodeError:
-        said = None
-    return said, b64encode(held).decode()
+        text = None
+    return text, b64encode(data).decode()
 
 
-def _is_json(said: str | None) -> bool:
+def _is_json(text: str | None) -> bool:
     try:
-        json.loads(said or "")
+        json.loads(text or "")
     except (ValueError, RecursionError):
         return False
     return True
@@ -291,4 +295,4 @@ def _is_json(said: str | None) -> bool:
 
 def _headers(stored: list[dict[str, Any]] | None) -> Iterator[Header]:
     for key, value in kept.headers(stored or ()):
-        yield Header(key, *_both(value))
+        yield Header(key, *_text_and_base64(value))

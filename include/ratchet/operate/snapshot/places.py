@@ -1,4 +1,4 @@
-"""Where a record is, and where a row comes from: offset → transaction and rows, row → transactions and offsets."""
+"""Record lineage: from an offset to its transaction and rows, and from a row to its transactions and offsets."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ from ratchet.values.plain import plain
 
 _CANCELED = "57014"
 MOST = 100
-"""So many rows, and so many places that rows come from, are told at most."""
+"""The maximum number of rows, or of origins, to report."""
 
 
 class Unknown(StrEnum):
     """The reason that a record's rows in a sink cannot be identified."""
 
     NOT_COMMITTED = "not_committed"
-    """Nobody sees rows of the transaction yet, or it is voided."""
+    """The transaction is not committed yet, or was voided."""
     COMBINED = "combined"
-    """A row stands for many records, as in an Accumulate."""
+    """Each row aggregates many records, as in an Accumulate."""
     MERGED = "merged"
-    """The transaction's deltas are merged into a base, which keeps the last row of each key."""
+    """Compaction has merged the transaction's deltas, keeping only the latest row of each key."""
     REPLACED = "replaced"
-    """There is none: the transform gave none, or a later record of its key in the same transaction replaced it."""
+    """The transform produced no row, or a later record with the same key in the transaction replaced it."""
     EXPIRED = "expired"
-    """The rows were older than the sink keeps them."""
+    """The rows were older than the sink's retention period."""
     DIRECT = "direct"
     """The rows are only in the sink's destination."""
 
@@ -85,7 +85,7 @@ class Where:
     planned_until: int | None
     places: tuple[Place, ...]
     is_of_several: bool = False
-    """Whether the line has other topics besides."""
+    """Whether the pipeline reads several topics."""
 
 
 @dataclass(frozen=True)
@@ -115,9 +115,9 @@ class Origins:
 
 
 def where(ledger: Ledger, spec: Pipeline, partition: int, offset: int, topic: str | None = None) -> Where:
-    """Which transactions have the record at an offset, one for each source of the line, and its rows in each sink.
+    """Find the transaction that contains an offset in each source generation, and the record's rows in each sink.
 
-    Of a line of several topics `topic` says of which one; SettingsError where it is not said, or is none of them.
+    Raises SettingsError if `topic` is not one of the pipeline's, or is omitted although there are several.
     """
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
@@ -125,35 +125,35 @@ def where(ledger: Ledger, spec: Pipeline, partition: int, offset: int, topic: st
             return Where(spec.name, topic, partition, offset, None, None, ())
         at = partition_of(spec.name, line.topics, topic, partition)
         r, s = ranges.c, sources.c
-        # Ranges follow one another: the first that ends behind the offset is the only one that can have it.
-        mine = (r.pipeline == s.pipeline, r.source == s.source, r.partition == at, r.until_offset > offset)
-        holds = select(ranges).where(*mine).order_by(r.until_offset).limit(1).lateral("holds")
-        query = select(s.source, holds.c.txid, holds.c.from_offset, holds.c.until_offset)
-        query = query.join(holds, true()).where(s.pipeline == spec.name, holds.c.from_offset <= offset)
+        # Ranges are consecutive, so only the first one that ends after the offset can contain it.
+        conditions = (r.pipeline == s.pipeline, r.source == s.source, r.partition == at, r.until_offset > offset)
+        candidate = select(ranges).where(*conditions).order_by(r.until_offset).limit(1).lateral("holds")
+        query = select(s.source, candidate.c.txid, candidate.c.from_offset, candidate.c.until_offset)
+        query = query.join(candidate, true()).where(s.pipeline == spec.name, candidate.c.from_offset <= offset)
         rows = conn.execute(query.order_by(s.source)).all()
-        places = tuple(_place(conn, spec, line, at, offset, *row) for row in rows)
+        places = tuple(_locate(conn, spec, line, at, offset, *row) for row in rows)
         return Where(
             spec.name, line.topics.name(at), partition, offset, *_planned(conn, line, at), places, len(line.topics) > 1
         )
 
 
 def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], seconds: float = 0) -> Origins:
-    """Which transactions and records have made the visible rows of a sink in which columns have these values.
+    """Find the transactions and records that produced a sink's visible rows with these column values.
 
-    With `seconds` no query takes longer. Raises SettingsError where there is no such sink or column, a value is none of
-    its type, a key is not whole, a partition may be of several topics, or the time is over.
+    A nonzero `seconds` is the query timeout. Raises SettingsError for an unknown sink or column, a value of the wrong
+    type, an incomplete key, a partition whose topic is ambiguous, or a timeout.
     """
-    of = _sink(spec, sink, key)
+    target = _searchable_sink(spec, sink, key)
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
             return Origins(spec.name, sink, tuple(key), (), False, 0)
-        # A moment without a zone is the same one everywhere.
+        # Interpret timestamps without a time zone in the same way on every server.
         conn.execute(text("set local timezone to 'UTC'"))
         conn.execute(text(f"set local statement_timeout to {int(seconds * 1000)}"))
         try:
-            named = key if of.key_names else key_in_line(spec.name, line.topics, key)
-            rows = conn.execute(of.made_by(spec.name, named, line.head).limit(MOST + 1)).all()
+            filters = key if target.key_names else key_in_line(spec.name, line.topics, key)
+            rows = conn.execute(target.made_by(spec.name, filters, line.head).limit(MOST + 1)).all()
         except OperationalError as error:
             if getattr(error.orig, "sqlstate", None) != _CANCELED:
                 raise
@@ -168,22 +168,24 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
                 f"type ({state})"
             ) from None
         names = ", ".join(line.topics.names)
-        seen = {txid: _applied(conn, spec.name, txid) for txid in {row[0] for row in rows}}
-        made = sorted({(row[0], row[1], row[2]) for row in rows[:MOST]}, key=lambda at: (at[0], at[1] or 0, at[2] or 0))
+        revisions = {txid: _visible_revision_number(conn, spec.name, txid) for txid in {row[0] for row in rows}}
+        positions = sorted(
+            {(row[0], row[1], row[2]) for row in rows[:MOST]}, key=lambda at: (at[0], at[1] or 0, at[2] or 0)
+        )
         return Origins(
             spec.name,
             sink,
             tuple(key),
             tuple(
-                Made(txid, seen[txid], *(line.topics.place(p) if p is not None else (names, None)), o)
-                for txid, p, o in made
+                Made(txid, revisions[txid], *(line.topics.place(p) if p is not None else (names, None)), o)
+                for txid, p, o in positions
             ),
             len(rows) > MOST,
-            line.compacted if of.is_compacted else 0,
+            line.compacted if target.is_compacted else 0,
         )
 
 
-def _place(
+def _locate(
     conn: Connection,
     spec: Pipeline,
     line: Line,
@@ -194,10 +196,10 @@ def _place(
     from_offset: int,
     until_offset: int,
 ) -> Place:
-    row = _shown(conn, spec.name, txid)
+    row = _visible_revision(conn, spec.name, txid)
     c = losses.c
-    mine = (c.pipeline == spec.name, c.txid == txid, c.source == source, c.partition == partition)
-    lost = select(c.reason).where(*mine, c.from_offset <= offset, c.until_offset > offset).limit(1)
+    conditions = (c.pipeline == spec.name, c.txid == txid, c.source == source, c.partition == partition)
+    lost = select(c.reason).where(*conditions, c.from_offset <= offset, c.until_offset > offset).limit(1)
     return Place(
         source,
         line.topics.name(partition),
@@ -207,11 +209,11 @@ def _place(
         from_offset,
         until_offset,
         conn.execute(lost).scalar_one_or_none(),
-        tuple(_found(conn, spec, line, sink, row, partition, offset) for sink in sinks_of(spec)),
+        tuple(_sink_rows(conn, spec, line, sink, row, partition, offset) for sink in sinks_of(spec)),
     )
 
 
-def _found(
+def _sink_rows(
     conn: Connection, spec: Pipeline, line: Line, sink: Sink, row: Transaction, partition: int, offset: int
 ) -> Found:
     query = sink.rows_at(spec.name, row.txid, partition, offset)
@@ -221,10 +223,10 @@ def _found(
         return Found(sink.name, (), Unknown.DIRECT)
     if query is None:
         return Found(sink.name, (), Unknown.COMBINED)
-    # Where revisions have moved rows about, PostgreSQL would read the whole table.
+    # After revisions have scattered the rows, PostgreSQL would otherwise scan the whole table.
     with delta.by_index(conn):
         cells = conn.execute(query.limit(MOST)).mappings().all()
-    # Readers see Kafka's number of a partition, and the topic beside it.
+    # Readers see Kafka's partition number, with the topic in a separate column.
     shown = (
         {name: of_kafka(value) if name == POSITION[0].name else value for name, value in each.items()} for each in cells
     )
@@ -238,40 +240,40 @@ def _found(
     return Found(sink.name, (), None)
 
 
-def _shown(conn: Connection, pipeline: str, txid: int) -> Transaction:
-    """The revision that sinks show; where none does, the newest one."""
+def _visible_revision(conn: Connection, pipeline: str, txid: int) -> Transaction:
+    """Return the revision that is visible in the sinks, or else the newest one."""
     c = transactions.c
-    mine = (c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
-    applied = select(transactions).where(*mine).order_by(c.revision.desc()).limit(1)
+    conditions = (c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
+    applied = select(transactions).where(*conditions).order_by(c.revision.desc()).limit(1)
     return Transaction.one_or_none(conn.execute(applied)) or newest_revision(conn, pipeline, txid)
 
 
-def _applied(conn: Connection, pipeline: str, txid: int) -> int:
-    """The revision that sinks show; 0 where its rows are pruned."""
+def _visible_revision_number(conn: Connection, pipeline: str, txid: int) -> int:
+    """Return the number of the visible revision, or 0 if the transaction was pruned."""
     c = transactions.c
-    mine = (c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
-    return conn.execute(select(func.coalesce(func.max(c.revision), 0)).where(*mine)).scalar_one()
+    conditions = (c.pipeline == pipeline, c.txid == txid, c.state == State.COMMITTED)
+    return conn.execute(select(func.coalesce(func.max(c.revision), 0)).where(*conditions)).scalar_one()
 
 
 def _planned(conn: Connection, line: Line, partition: int) -> tuple[int | None, int | None]:
-    """From where and up to where a partition of the present source is planned."""
+    """Return the start and end of a partition's planned offsets in the current source generation."""
     r = ranges.c
-    mine = (r.pipeline == line.pipeline, r.source == line.source, r.partition == partition)
-    ends = select(r.until_offset).where(*mine)
+    conditions = (r.pipeline == line.pipeline, r.source == line.source, r.partition == partition)
+    ends = select(r.until_offset).where(*conditions)
     first = conn.execute(ends.order_by(r.until_offset).limit(1)).scalar_one_or_none()
     last = conn.execute(ends.order_by(r.until_offset.desc()).limit(1)).scalar_one_or_none()
     return first, last
 
 
-def _sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Sink:
+def _searchable_sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Sink:
     sinks = {sink.name: sink for sink in sinks_of(spec)}
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
-    of = sinks[name]
-    columns = of.key_names or [*(column.name for column in (*of.written, TXID)), TOPIC]
+    target = sinks[name]
+    columns = target.key_names or [*(column.name for column in (*target.written, TXID)), TOPIC]
     for column in key:
         if column not in columns:
             raise SettingsError(f"{spec.name}: {name} has no searchable column {column!r}; it has {', '.join(columns)}")
-    if of.key_names and set(key) != set(of.key_names) or not key:
+    if target.key_names and set(key) != set(target.key_names) or not key:
         raise SettingsError(f"{spec.name}: a search of {name} needs its whole key: {', '.join(columns)}")
-    return of
+    return target

@@ -1,4 +1,4 @@
-"""What readers see of a transaction: the first result or that of a replay, and what releases have added to it."""
+"""A transaction's visible result: the original or a replay, plus the rows that releases added."""
 
 from __future__ import annotations
 
@@ -26,39 +26,41 @@ class Result:
 
 
 def rows_of(row: Transaction) -> dict[str, int]:
-    """{sink: how many rows of it a commit has brought}."""
-    return {sink: int(str(of.get("rows", 0))) for sink, of in (row.applied or {}).items()}
+    """Return the number of committed rows by sink."""
+    return {sink: int(str(applied.get("rows", 0))) for sink, applied in (row.applied or {}).items()}
 
 
 def result_of(rows: Iterable[Transaction]) -> Result | None:
-    """What readers see of the transaction whose rows these are, itself and its revisions; None where they see none."""
-    shown = _shown(rows)
-    if not shown:
+    """Return the visible result, given a transaction and its revisions, or None if nothing is visible."""
+    visible = _visible_revisions(rows)
+    if not visible:
         return None
-    return Result(shown[0].revision, tuple(row.revision for row in shown[1:]), shown[0].records or 0, _sum(shown))
+    return Result(
+        visible[0].revision, tuple(row.revision for row in visible[1:]), visible[0].records or 0, _sum(visible)
+    )
 
 
 def letters_before(row: Transaction, rows: Iterable[Transaction]) -> int | None:
-    """How many dead letters a transaction with these rows had before a release of some; None of what is no release."""
+    """Count the transaction's dead letters before the release `row`. Returns None if it is not a release."""
     if row.releases is None:
         return None
-    return _sum(_shown(of for of in rows if of.revision < row.revision)).get(DEAD_LETTERS, 0)
+    return _sum(_visible_revisions(other for other in rows if other.revision < row.revision)).get(DEAD_LETTERS, 0)
 
 
-def _shown(rows: Iterable[Transaction]) -> list[Transaction]:
-    """The newest committed revision that is no release, and the releases that were committed after it."""
-    # A void that was replayed is COMMITTED, too, and has applied nothing.
-    done = [row for row in rows if row.state == State.COMMITTED and row.applied is not None]
-    done = sorted((row for row in done if not is_repair(row.applied)), key=lambda row: row.revision)
-    whole = max((n for n, row in enumerate(done) if row.releases is None), default=0)
-    return done[whole:]
+def _visible_revisions(rows: Iterable[Transaction]) -> list[Transaction]:
+    """Return the newest committed revision that is not a release, and the releases committed after it."""
+    # A voided transaction becomes COMMITTED when it is replayed, but has applied nothing itself.
+    committed = [row for row in rows if row.state == State.COMMITTED and row.applied is not None]
+    committed = sorted((row for row in committed if not is_repair(row.applied)), key=lambda row: row.revision)
+    base = max((n for n, row in enumerate(committed) if row.releases is None), default=0)
+    return committed[base:]
 
 
-def _sum(shown: Iterable[Transaction]) -> dict[str, int]:
-    """{sink: rows}, without the dead letters that releases have taken away."""
-    found: dict[str, int] = {}
-    for row in shown:
+def _sum(visible: Iterable[Transaction]) -> dict[str, int]:
+    """Sum the rows by sink, subtracting the dead letters that releases removed."""
+    totals: dict[str, int] = {}
+    for row in visible:
         for sink, count in rows_of(row).items():
-            of: Mapping[str, Any] = (row.applied or {})[sink]
-            found[sink] = found.get(sink, 0) + count - (of["taken"]["rows"] if "taken" in of else 0)
-    return found
+            applied: Mapping[str, Any] = (row.applied or {})[sink]
+            totals[sink] = totals.get(sink, 0) + count - (applied["taken"]["rows"] if "taken" in applied else 0)
+    return totals

@@ -1,4 +1,4 @@
-"""One transaction with all that the ledger has of it: ranges, slices, tries, votes, gates, claims, history."""
+"""The ledger's full record of one transaction: ranges, slices, attempts, votes, gates, claims and history."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from ratchet.operate.snapshot.status import Standing, statuses
 from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
 
 NEWEST = 500
-"""So many events, and so many slices of all epochs, are read of a transaction at most: the newest ones."""
+"""Only this many of a transaction's newest events, and of its newest slices across epochs, are read."""
 
 
 @dataclass(frozen=True)
@@ -170,32 +170,32 @@ class Whole:
 
 
 def transaction(ledger: Ledger, pipeline: str, txid: int) -> Whole:
-    """One transaction; Fenced where there is none, or it is pruned."""
+    """Read one transaction. Raises Fenced if it does not exist or was pruned."""
     with ledger.snapshot() as conn:
         return read(conn, pipeline, txid)
 
 
 def of_run(ledger: Ledger, pipeline: str, dag_id: str, run_id: str) -> tuple[Binding, ...]:
-    """Which transactions of a pipeline a DAG run has worked on, one for each clear, the latest first."""
+    """Return the transactions that a DAG run worked on, one for each clear, latest first."""
     c = runs.c
-    mine = (c.dag_id == dag_id, c.run_id == run_id, c.pipeline == pipeline)
+    conditions = (c.dag_id == dag_id, c.run_id == run_id, c.pipeline == pipeline)
     with ledger.snapshot() as conn:
-        found = conn.execute(select(runs).where(*mine).order_by(c.clear_number.desc()).limit(NEWEST))
-        return tuple(Binding.all(found))
+        rows = conn.execute(select(runs).where(*conditions).order_by(c.clear_number.desc()).limit(NEWEST))
+        return tuple(Binding.all(rows))
 
 
 def read(conn: Connection, pipeline: str, txid: int) -> Whole:
-    """The same within a snapshot."""
+    """Like `transaction`, within an existing snapshot."""
     read_transaction(conn, pipeline, txid)
     status = statuses(conn, [pipeline])[pipeline]
     c = transactions.c
-    found = select(transactions).where(c.pipeline == pipeline, c.txid == txid).order_by(c.revision)
-    rows = Transaction.all(conn.execute(found))
+    query = select(transactions).where(c.pipeline == pipeline, c.txid == txid).order_by(c.revision)
+    rows = Transaction.all(conn.execute(query))
     planned = _ranges(conn, pipeline, txid)
     line = read_line(conn, pipeline)
-    assert line is not None, "a foreign key holds each transaction to its pipeline"
-    said = _newest_events(conn, pipeline, txid)
-    asked = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid)
+    assert line is not None, "a foreign key guarantees that the pipeline exists"
+    history = _newest_events(conn, pipeline, txid)
+    request = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid)
     result = result_of(rows)
     return Whole(
         pipeline,
@@ -210,10 +210,10 @@ def read(conn: Connection, pipeline: str, txid: int) -> Whole:
         planned,
         _losses(conn, pipeline, txid),
         _slices(conn, line, txid, planned),
-        (*_refusals(said), *(verdict for row in rows for verdict in _verdicts(row.epoch, row.verdict))),
-        tuple(_claims(said)),
-        Replay.one_or_none(conn.execute(asked)),
-        said,
+        (*_failed_gates(history), *(verdict for row in rows for verdict in _verdicts(row.epoch, row.verdict))),
+        tuple(_claims(history)),
+        Replay.one_or_none(conn.execute(request)),
+        history,
         time_ranges_of(conn, pipeline, [txid]).get(txid),
         next((row.code_hash for row in rows if result and row.revision == result.revision), None),
     )
@@ -264,15 +264,15 @@ def _losses(conn: Connection, pipeline: str, txid: int) -> tuple[Loss, ...]:
         topics.c.topic, c.source, c.partition % PER_TOPIC, c.from_offset, c.until_offset, c.who, c.reason, c.at
     )
     query = query.join(topics, topic_rows.is_of(losses))
-    mine = query.where(c.pipeline == pipeline, c.txid == txid).order_by(c.source, c.partition, c.from_offset)
-    return tuple(Loss(*row) for row in conn.execute(mine))
+    ordered = query.where(c.pipeline == pipeline, c.txid == txid).order_by(c.source, c.partition, c.from_offset)
+    return tuple(Loss(*row) for row in conn.execute(ordered))
 
 
 def _slices(conn: Connection, line: Line, txid: int, planned: tuple[Range, ...]) -> tuple[Slice, ...]:
     c = slices.c
-    mine = select(slices).where(c.pipeline == line.pipeline, c.txid == txid)
-    rows = SliceRow.all(conn.execute(mine.order_by(c.epoch.desc(), c.slice).limit(NEWEST)))
-    # A plan is of one source.
+    query = select(slices).where(c.pipeline == line.pipeline, c.txid == txid)
+    rows = SliceRow.all(conn.execute(query.order_by(c.epoch.desc(), c.slice).limit(NEWEST)))
+    # All ranges of a plan belong to one source generation.
     source = planned[0].source if planned else 0
     names = line.topics
     return tuple(
@@ -286,8 +286,8 @@ def _slices(conn: Connection, line: Line, txid: int, planned: tuple[Range, ...])
             row.records,
             row.dead_letters,
             tuple(
-                SinkVote(sink, of["rows"], str(of["checksum"]), len(of["writers"]))
-                for sink, of in sorted((row.sinks or {}).items())
+                SinkVote(sink, vote["rows"], str(vote["checksum"]), len(vote["writers"]))
+                for sink, vote in sorted((row.sinks or {}).items())
             ),
             row.seconds or {},
             tuple(column for column, _, _ in row.absent or ()),
@@ -300,35 +300,35 @@ def _slices(conn: Connection, line: Line, txid: int, planned: tuple[Range, ...])
 
 def _newest_events(conn: Connection, pipeline: str, txid: int) -> tuple[Event, ...]:
     c = events.c
-    mine = select(events).where(c.pipeline == pipeline, c.txid == txid)
-    # By its place in the transaction, which an index has, and not by its id among all events of the pipeline.
-    newest = Event.all(conn.execute(mine.order_by(c.revision.desc(), c.seq.desc()).limit(NEWEST)))
+    query = select(events).where(c.pipeline == pipeline, c.txid == txid)
+    # Order by position within the transaction, which is indexed, instead of by the pipeline-wide id.
+    newest = Event.all(conn.execute(query.order_by(c.revision.desc(), c.seq.desc()).limit(NEWEST)))
     return tuple(sorted(newest, key=lambda event: event.id))
 
 
-def _verdicts(epoch: int, said: Mapping[str, Mapping[str, object]] | None) -> Iterable[Verdict]:
-    for gate, numbers in (said or {}).items():
+def _verdicts(epoch: int, results: Mapping[str, Mapping[str, object]] | None) -> Iterable[Verdict]:
+    for gate, numbers in (results or {}).items():
         why = numbers.get("why")
         rest = {name: number for name, number in numbers.items() if name not in ("yes", "why")}
         yield Verdict(epoch, gate, bool(numbers.get("yes")), str(why) if why else None, rest)
 
 
-def _refusals(said: Iterable[Event]) -> Iterable[Verdict]:
-    """What gates said of epochs that were aborted for it; of the others their verdict is stored."""
-    for event in said:
+def _failed_gates(history: Iterable[Event]) -> Iterable[Verdict]:
+    """Yield the gate results that aborted an epoch. The others are stored on the transaction."""
+    for event in history:
         if event.move == State.ABORTED and "gates" in event.detail:
             yield from _verdicts(event.epoch, event.detail["gates"])
 
 
-def _claims(said: Iterable[Event]) -> Iterable[Claim]:
-    """The claims that a history tells of."""
-    found: list[Claim] = []
-    for event in said:
+def _claims(history: Iterable[Event]) -> Iterable[Claim]:
+    """Reconstruct the claims from a transaction's history."""
+    claims: list[Claim] = []
+    for event in history:
         if event.move == "claim" or (event.move == State.OPEN and event.detail.get("from") is None):
             number = event.detail.get("claim", 1)
-            found.append(Claim(number, event.revision, event.epoch, event.who, event.at, None, None))
-        elif event.move in ("end", "halt") and found and found[-1].ended_at is None:
-            last = found.pop()
+            claims.append(Claim(number, event.revision, event.epoch, event.who, event.at, None, None))
+        elif event.move in ("end", "halt") and claims and claims[-1].ended_at is None:
+            last = claims.pop()
             ended = (event.at, str(event.detail.get("why")))
-            found.append(Claim(last.number, last.revision, last.epoch, last.run, last.at, *ended))
-    return found
+            claims.append(Claim(last.number, last.revision, last.epoch, last.run, last.at, *ended))
+    return claims
