@@ -84,11 +84,15 @@ for command in _OF_OTHER_MODULES:
     app.command()(command)
 
 
-@app.command()
+@app.command(help="Create or upgrade the ledger, update the sink tables to match the specs, and grant privileges.")
 def migrate(
     names: Annotated[list[str] | None, NAMES] = None,
-    pipeline_role: Annotated[str | None, typer.Option(help="A role to give what runs and operators need.")] = None,
-    reader_role: Annotated[str | None, typer.Option(help="A role to let read the tables and the ledger.")] = None,
+    pipeline_role: Annotated[
+        str | None, typer.Option(help="Grant this role the privileges that tasks and operators need.")
+    ] = None,
+    reader_role: Annotated[
+        str | None, typer.Option(help="Grant this role read access to the sinks and the ledger.")
+    ] = None,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -130,7 +134,7 @@ def migrate(
         raise refused
 
 
-@app.command()
+@app.command(help="Check every spec and the code that it refers to, without contacting a server.")
 def validate() -> None:
     """Check every spec, and that its transform and what it names besides can be imported, without any server."""
     from ratchet.commands.validate import validate_specs
@@ -138,7 +142,7 @@ def validate() -> None:
     validate_specs()
 
 
-@app.command()
+@app.command(help="List the events of a pipeline or transaction in order, with their time, actor and reason.")
 def history(
     name: Annotated[str, NAME],
     txid: Annotated[int | None, TXID] = None,
@@ -174,7 +178,7 @@ def _why(event: Event) -> str:
     return event.detail.get("why") or ", ".join(f"{key} {value}" for key, value in said.items())
 
 
-@app.command()
+@app.command(help="Retry a halted transaction, or a replay that was given up, in the next run. Fix the cause first.")
 def retry(
     name: Annotated[str, NAME],
     txid: Annotated[int | None, TXID] = None,
@@ -188,7 +192,7 @@ def retry(
         say(actions.retry(ledger, load_pipeline(name), txid, who()), as_json)
 
 
-@app.command()
+@app.command(help="Discard a transaction's staged rows, so that the next run processes it again.")
 def abort(
     name: Annotated[str, NAME],
     txid: Annotated[int, TXID],
@@ -203,7 +207,7 @@ def abort(
         say(actions.abort(ledger, load_pipeline(name), txid, reason_given(reason), who()), as_json)
 
 
-@app.command()
+@app.command(help="Skip a transaction, so that the pipeline continues without its records.")
 def void(
     name: Annotated[str, NAME],
     txid: Annotated[int, TXID],
@@ -219,7 +223,10 @@ def void(
         say(actions.void(ledger, load_pipeline(name), txid, reason_given(reason), who(), dry_run=dry_run), as_json)
 
 
-@app.command(name="accept-loss")
+@app.command(
+    name="accept-loss",
+    help="Continue after Kafka deleted unprocessed records, or after a topic was recreated or truncated.",
+)
 def accept_loss(
     name: Annotated[str, NAME],
     reason: Annotated[str, REASON],
@@ -244,13 +251,13 @@ def accept_loss(
         say(said, as_json)
 
 
-@app.command()
+@app.command(help="Continue after keys have moved between partitions, for example because partitions were added.")
 def repartitioned(
     name: Annotated[str, NAME],
     reason: Annotated[str, REASON],
     at: Annotated[
         str | None,
-        typer.Option(help="Since when producers give keys to other partitions, as 2024-05-01T10:00:00+00:00."),
+        typer.Option(help="When producers switched to the new partitioning, such as 2024-05-01T10:00:00+00:00."),
     ] = None,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
@@ -275,13 +282,11 @@ def _codes(begun: str) -> list[str]:
     return [one.code for one in EXPLAINED if one.code.startswith(begun.upper())]
 
 
-@app.command()
+@app.command(help="Show the cause, effect and remedy of an error code.")
 def explain(
     code: Annotated[
         str,
-        typer.Argument(
-            help="As it stands before an error, such as RAT-306.", show_default=False, autocompletion=_codes
-        ),
+        typer.Argument(help="The error code, such as RAT-306.", show_default=False, autocompletion=_codes),
     ],
 ) -> None:
     """Say what an error code means, what was changed, and what to do."""
@@ -305,7 +310,7 @@ def main(run: Callable[[], None] = app) -> None:
         if os.environ.get("RATCHET_DEBUG") or not _some_are_private():
             raise
         typer.echo("".join(traceback.format_tb(error.__traceback__)), err=True, nl=False)
-        said = f"error: {named(error)}; with RATCHET_DEBUG=1 it is said in full, and may quote values of records"
+        said = f"error: {named(error)}. Set RATCHET_DEBUG=1 for the full message, which may contain record values."
         typer.echo(said, err=True)
         raise SystemExit(1) from None
 

@@ -472,7 +472,7 @@ def explained(code: str) -> Explanation:
     for entry in EXPLAINED:
         if entry.code == f"RAT-{digits}":
             return entry
-    raise SettingsError(f"there is no error code {code}; there are {', '.join(entry.code for entry in EXPLAINED)}")
+    raise SettingsError(f"unknown error code {code}. Known codes: {', '.join(entry.code for entry in EXPLAINED)}")
 
 
 def document() -> str:

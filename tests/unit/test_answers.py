@@ -9,7 +9,8 @@ from jsonschema import Draft202012Validator, ValidationError
 from typer.main import get_command
 
 from ratchet.cli import app
-from ratchet.commands.json_schemas import answers, document
+from ratchet.commands.json_schemas import answers
+from ratchet.reference.json_output import document
 from tests.answers import SCHEMAS, answer
 
 

@@ -75,7 +75,7 @@ def variables() -> Mapping[str, str]:
     stack = published(DEMO)
     if stack is None:
         return os.environ
-    typer.echo("using the stack of this project", err=True)
+    typer.echo("using this project's embedded servers", err=True)
     return {**os.environ, **stack.variables}
 
 
@@ -118,7 +118,7 @@ def ledger_of_environment(lock_seconds: float = 0) -> Iterator[Ledger]:
 
 def who() -> str:
     """Return the actor to record in the history."""
-    return f"{getpass.getuser()} by command"
+    return f"{getpass.getuser()} (CLI)"
 
 
 def say(outcome: Outcome, as_json: bool) -> None:

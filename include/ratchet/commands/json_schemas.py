@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from typing import Any
 
 from pydantic import TypeAdapter
@@ -111,8 +110,3 @@ def schema(command: str) -> dict[str, Any]:
         definition |= {"required": [*fields], "additionalProperties": False}
     root |= {"title": f"ratchet {command} --json"}
     return {"$schema": "https://json-schema.org/draft/2020-12/schema", **root}
-
-
-def document(command: str) -> str:
-    """Render docs/schemas/COMMAND.json."""
-    return json.dumps(schema(command), indent=2, ensure_ascii=False) + "\n"

@@ -112,7 +112,7 @@ def replay(
     period = None if from_time is None else parse_period(from_time, to_time, zone)
     selection = Selection(period, stale, voided, range(first, (last or first) + 1) if first else None, zone)
     if reason is None and not dry_run:
-        raise typer.BadParameter("say why; it is kept in the history", param_hint="--reason")
+        raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     reason = "dry run" if dry_run else reason_given(reason or "")
     with ledger_of_environment() as ledger:
         if period:

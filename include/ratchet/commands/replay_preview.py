@@ -51,7 +51,7 @@ def _compare(
     from ratchet.spark.slice import encode
 
     connections = servers(spec)
-    with progress(f"{spec.name}: processing once more", len(txids)) as reporter, session_for(spec, spark) as session:
+    with progress(f"{spec.name}: reprocessing", len(txids)) as reporter, session_for(spec, spark) as session:
         again = partial(encode, session, spec, servers=connections)
         for txid in txids:
             for result in differences(
@@ -61,5 +61,5 @@ def _compare(
                     typer.echo("\n".join(lines_of(result)), err=err)
                     yield result
                 else:
-                    typer.echo(f"transaction {txid} is left out: {result[1]}", err=err)
+                    typer.echo(f"skipping transaction {txid}: {result[1]}", err=err)
             reporter.step()

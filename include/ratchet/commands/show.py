@@ -104,7 +104,7 @@ def _format_transaction(details: Whole, timezone: str) -> Iterator[str | Table]:
         )
     if details.replay:
         given_up = f"; given up: {details.replay.given_up}" if details.replay.given_up else ""
-        kind = "a revision" if details.replay.releases is None else "a release of dead letters"
+        kind = "a replay" if details.replay.releases is None else "a release of dead letters"
         yield f"{kind} was requested by {details.replay.who}: {details.replay.reason}{given_up}"
     table = plain_table("at (UTC)", "epoch", "event", "actor", "reason", title="history")
     for event in details.history:

@@ -1,4 +1,4 @@
-"""The page docs/reference/spec.md: every field of a spec, with its type, its default and its docstring."""
+"""Generates docs/reference/spec.md, which lists the type, default and description of every spec field."""
 
 from __future__ import annotations
 
@@ -39,6 +39,8 @@ from ratchet import (
     Topic,
     Upsert,
 )
+from ratchet.ledger.work import counted
+from ratchet.reference.descriptions import CLASSES, FIELDS
 from ratchet.reference.prose import row, sentences, table
 from ratchet.spec.dag import DagArguments, TaskArguments
 from ratchet.spec.declaration import Declaration
@@ -81,6 +83,7 @@ _AIRFLOW = (
 )
 _LINKS = {
     DeclaredSink: "[sink](#sinks)",
+    DeclaredDestination: "[destination](#destinations)",
     DeclaredGate: "[gate](#gates)",
     DeclaredFormat: "[format](#formats)",
     Topic: "[`Topic`](#topic)",
@@ -105,7 +108,8 @@ def document() -> str:
     for heading, kinds in SECTIONS.items():
         lines += ["", f"## {heading}"]
         for kind in kinds:
-            lines += ["", f"### {kind.__name__}", "", *sentences(inspect.getdoc(kind)), *_positional_note(kind)]
+            description = CLASSES.get(kind) or inspect.getdoc(kind)
+            lines += ["", f"### {kind.__name__}", "", *sentences(description), *_positional_note(kind)]
             lines += ["", *_fields(kind)]
     lines += [*_AIRFLOW, "", "### DAG arguments", "", *_passed(DagArguments)]
     lines += ["", "### Task arguments", "", "Put these in `default_args`.", "", *_passed(TaskArguments)]
@@ -115,9 +119,9 @@ def document() -> str:
 
 
 def meanings(kind: type[BaseModel]) -> dict[str, str]:
-    """Map each field to its docstring, including inherited fields."""
+    """Map each field to its description, including inherited fields."""
     return dict(
-        pair for base in reversed(kind.__mro__) if issubclass(base, Declaration) for pair in _field_docstrings(base)
+        pair for base in reversed(kind.__mro__) if issubclass(base, Declaration) for pair in _own_descriptions(base)
     )
 
 
@@ -127,12 +131,12 @@ def shown(kind: type[BaseModel]) -> dict[str, FieldInfo]:
     return dict(sorted(fields.items(), key=lambda item: not item[1].is_required()))
 
 
-def _field_docstrings(kind: type[BaseModel]) -> Iterator[tuple[str, str]]:
+def _own_descriptions(kind: type[BaseModel]) -> Iterator[tuple[str, str]]:
     (body,) = (node.body for node in ast.parse(inspect.getsource(kind)).body if isinstance(node, ast.ClassDef))
     for field, following in zip(body, body[1:], strict=False):
         match field, following:
             case ast.AnnAssign(target=ast.Name(id=name)), ast.Expr(value=ast.Constant(value=str() as doc)):
-                yield name, inspect.cleandoc(doc)
+                yield name, FIELDS.get(kind, {}).get(name) or inspect.cleandoc(doc)
             case _:
                 pass
 
@@ -172,8 +176,9 @@ def _describe_type(kind: Any) -> str:
             return " or ".join(f"`{_plain(value)}`" for value in inner)
         case origin if origin in (Union, UnionType):
             # The default column already shows None for an optional field.
-            return " or ".join(_describe_type(part) for part in inner if part is not NoneType)
-        case origin if origin is dict:
+            return " or ".join(dict.fromkeys(_describe_type(part) for part in inner if part is not NoneType))
+        case origin if origin is dict or inner[0] == tuple[str, str]:
+            # A mapping may be stored as pairs, but a spec writes it as a dict.
             return "dict"
         case _:
             return f"list of {_describe_type(inner[0])}"
@@ -184,10 +189,12 @@ def _limits(part: Any) -> Iterator[str]:
         for kind, name, words in _LIMITS:
             if isinstance(each, kind):
                 limit = getattr(each, name)
-                yield words.format(f"{limit.days:,} days" if isinstance(limit, timedelta) else f"{limit:,}")
+                yield words.format(counted(limit.days, "day") if isinstance(limit, timedelta) else f"{limit:,}")
 
 
 def _default(field: FieldInfo) -> str:
+    if field.default == () and _type_of(field) == "dict":
+        return "`{}`"
     return "–" if field.is_required() else f"`{_plain(field.default)}`"
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from ratchet import error_catalog
 from ratchet.commands import json_schemas
-from ratchet.reference import commands, fields
+from ratchet.reference import commands, fields, json_output
 from ratchet.telemetry import measures
 
 DOCS = Path(__file__).resolve().parents[3] / "docs"
@@ -17,7 +17,5 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "reference/spec.md": fields.document,
     "reference/errors.md": error_catalog.document,
     "reference/metrics.md": measures.document,
-    **{
-        f"schemas/{command}.json": partial(json_schemas.document, command) for command in sorted(json_schemas.answers())
-    },
+    **{f"schemas/{command}.json": partial(json_output.document, command) for command in sorted(json_schemas.answers())},
 }
