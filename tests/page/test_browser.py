@@ -17,10 +17,10 @@ from ratchet.page.responses import document
 from ratchet.protocol.commit import commit
 from ratchet.source.topics import Ends
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.ledger.inspection.test_phases import earlier
+from tests.ledger.offsets.test_multiple_topics import all_of
 from tests.ledger.several import Cluster, log, spec_of
 from tests.ledger.staging import SPEC, Log, committed, do, fail, prepare, start
-from tests.ledger.test_phases import earlier
-from tests.ledger.test_several_topics import all_of
 
 from .browsing import SIZES, axe_of, settled, shot
 from .conftest import made_anew

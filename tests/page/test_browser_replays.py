@@ -14,7 +14,7 @@ from ratchet.ledger.schema import transactions
 from ratchet.operate import replay
 from ratchet.operate.dates import parse_period
 from ratchet.operate.requests.outcome import finish
-from tests.ledger.test_phases import earlier
+from tests.ledger.inspection.test_phases import earlier
 
 from .browsing import settled, shot
 from .dated import ZONE, Sales
