@@ -46,9 +46,9 @@ def test_records_that_trickle_in_count_as_older_by_a_hundredth_at_most_and_cost_
     for tick in range(10_000):
         seen.sees(tick / 10, {0: tick + 1})
         seen.waiting(tick / 10, {})
-    assert len(seen._grown) <= 201
+    assert len(seen._samples) <= 201
     seen.waiting(1000, {0: 9_900})
-    assert 0 <= 990 - seen._grown[0][0] <= 0.6
+    assert 0 <= 990 - seen._samples[0][0] <= 0.6
 
 
 def test_what_is_there_at_the_first_look_counts_as_waiting_for_long_enough():

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.protocol.tombstones import _MOST_LOOKS, Look, Term, term, with_look
+from ratchet.protocol.tombstones import _MAX_OBSERVATIONS, Look, Term, term, with_look
 
 START = datetime(2030, 1, 1, tzinfo=UTC)
 STEP = st.tuples(st.sampled_from(["write", "plan", "look"]), st.integers(0, 1), st.integers(1, 3))
@@ -34,7 +34,7 @@ def test_no_unread_record_was_written_before_the_time_counts_from_which_it_may_b
                 kept[now] = timedelta(hours=number)
                 looks = with_look(looks, Look(at(now), kept[now], stable), ends)
                 first = now if first is None else first
-                assert len(looks) <= _MOST_LOOKS + 1
+                assert len(looks) <= _MAX_OBSERVATIONS + 1
                 unread = {p: end for p, end in ends.items() if end < len(written[p])}
                 if unread:
                     found = term(looks, unread)
@@ -56,9 +56,9 @@ def test_a_look_that_found_nothing_unread_begins_the_time_and_another_one_does_n
 
 def test_of_many_looks_the_first_stays_and_the_shortest_time_counts():
     looks: list[Look] = []
-    for now in range(4 * _MOST_LOOKS):
+    for now in range(4 * _MAX_OBSERVATIONS):
         looks = with_look(looks, Look(at(now), timedelta(hours=1 if now == 5 else 9), {0: now + 1}), {0: 0})
-        assert len(looks) <= _MOST_LOOKS + 1 and looks[-1].at == at(now)
+        assert len(looks) <= _MAX_OBSERVATIONS + 1 and looks[-1].at == at(now)
     assert term(looks, {0: 0}) == Term(at(0), timedelta(hours=1))
     assert with_look(looks, Look(at(999), timedelta(hours=9), {0: 999}), {0: 999})[0].at == at(999)
 

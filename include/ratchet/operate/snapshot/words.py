@@ -180,5 +180,5 @@ def why_of(status: Status, row: Standing) -> str:
         case Waits.TURN:
             first = next((t for t in status.unfinished if t.txid == row.before and not t.revision), None)
             # A transaction after the head that is not unfinished must be voided, and the head passes it next.
-            waits = behind(first) if first else f"waits for {row.before}, which is {State.VOIDED}"
+            waits = behind(first) if first else f"waiting for transaction {row.before}, which is {State.VOIDED}"
             return f"prepared; {waits}; {owner}"
