@@ -23,7 +23,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.delivery.deliver import look
+from ratchet.protocol.delivery.deliver import peek_marker
 from ratchet.sinks.lookup import sink_of
 from ratchet.spec.subscription import MARKS
 from ratchet.values.endpoint import Endpoint
@@ -143,7 +143,7 @@ class Sent:
         """What somebody sees who does not send."""
         with self.ledger.begin() as conn:
             (of,) = steps.destinations_of(conn, self.spec.name)
-        return look(self.ledger, self.spec, self.opens, of)
+        return peek_marker(self.ledger, self.spec, self.opens, of)
 
     def records(self, level: str = "read_committed") -> list[Record]:
         return read(self.properties, self.topic, level=level)

@@ -79,7 +79,7 @@ class Rig(Driven):
     def asked(self, spec: Pipeline, records: int = 4) -> None:
         """So many records come, and a person asks for them; the run is lost before it begins anything."""
         send(self.properties, spec.source.name, records)
-        assert due.ask_besides(self.ledger, spec, partial(self.client.offsets, spec.source.name)) is None
+        assert due.fetch_and_mark_due(self.ledger, spec, partial(self.client.offsets, spec.source.name)) is None
 
     def maintain(self, *specs: Pipeline) -> tuple[dict[str, str], list[str]]:
         """One pass: {pipeline: what failed}, and {pipeline}: {line} of what was said."""

@@ -20,7 +20,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
-from ratchet.protocol.arrivals import FIRST_SECONDS
+from ratchet.protocol.arrivals import MIN_BACKOFF_SECONDS
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skipped
 from ratchet.source.kafka import Kafka
@@ -210,7 +210,7 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             resumed = time.monotonic()
             resume(rig.ledger, spec, "why", "me")
             await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record is waiting"])
-            assert time.monotonic() - resumed < FIRST_SECONDS
+            assert time.monotonic() - resumed < MIN_BACKOFF_SECONDS
 
     asyncio.run(scenario())
 

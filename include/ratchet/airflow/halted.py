@@ -28,7 +28,9 @@ def tell(ledger: Ledger, spec: Pipeline, actor: str) -> None:
     from ratchet.protocol import notices
 
     try:
-        for notice in notices.tell(ledger, spec, actor, lambda name, halt: _call_with_timeout(spec, name, halt)):
+        for notice in notices.notify_callbacks(
+            ledger, spec, actor, lambda name, halt: _call_with_timeout(spec, name, halt)
+        ):
             log = get_logger()
             (log.info if notice.error is None else log.error)(str(notice))
     except Exception as error:

@@ -253,9 +253,9 @@ class Pass:
 
     def _look(self, ledger: Ledger, spec: Pipeline, brokers: Kafka) -> None:
         """Look at a compacted topic whose line may be quiet, by which is told that no deletion is missed."""
-        from ratchet.protocol.tombstones import attend
+        from ratchet.protocol.tombstones import refresh_observation
 
-        attend(ledger, spec, partial(brokers.offsets, spec.source))
+        refresh_observation(ledger, spec, partial(brokers.offsets, spec.source))
 
     def _records(self, ledger: Ledger, spec: Pipeline, brokers: Kafka, *, is_new: bool) -> None:
         """Look how many records wait, if no run is active that would take them."""

@@ -19,7 +19,7 @@ from ratchet.airflow.run_launcher import begins_to_come
 from ratchet.errors import BrokerUnreachable, LedgerUnreachable, RatchetError, UnknownTopic
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger, quiet_clients
-from ratchet.protocol.arrivals import Arrived, Arriving
+from ratchet.protocol.arrivals import ArrivalTracker, Arriving
 from ratchet.spec.subscription import Subscription
 
 if TYPE_CHECKING:
@@ -40,7 +40,7 @@ RECONNECT_SECONDS = 600.0
 
 @dataclass(eq=False)
 class _Watch:
-    arrived: Arrived
+    arrived: ArrivalTracker
     events: asyncio.Queue[str] = field(default_factory=asyncio.Queue[str])
     last_warning: str | None = None
 
@@ -70,7 +70,7 @@ class TopicWatcher:
 
     async def watch(self, arriving: Arriving) -> AsyncIterator[str]:
         """Yield a reason whenever the pipeline needs a run."""
-        watch = _Watch(Arrived(arriving))
+        watch = _Watch(ArrivalTracker(arriving))
         self._watches.add(watch)
         if self._task is None or self._task.done():
             # An empty context keeps the shared task's messages out of the first trigger's log.
@@ -172,7 +172,7 @@ class _Look:
             ends, missing = _end_offsets(watch.settings.source, stable)
             if missing is not None:
                 watch.warn_once(f"{missing} does not exist or has a partition without a leader; waiting for it")
-            elif watch.arrived.sees(now, ends):
+            elif watch.arrived.observe(now, ends):
                 grown.append(watch)
         if not grown:
             return [], None
@@ -194,9 +194,9 @@ class _Look:
         arrived, settings = watch.arrived, watch.settings
         if standing is None and settings.begins_late:
             # With begin="latest", records that arrive before the first run would be skipped.
-            if not arrived.may_ask(now, None) or arrived.holds(now, self._has_pending_run(settings)):
+            if not arrived.may_request(now, None) or arrived.awaits_run(now, self._has_pending_run(settings)):
                 return None
-            arrived.asked(now, None)
+            arrived.record_request(now, None)
             return "the pipeline starts with this run, at the last stable offsets"
         records = arrived.waiting(now, standing.line.topics.places(standing.planned) if standing else {})
         is_between = standing is not None and standing.is_between
@@ -204,14 +204,14 @@ class _Look:
             return None
         position = (standing.line.last_txid, standing.line.head) if standing else None
         if standing and not standing.line.has_room(settings.max_in_flight):
-            arrived.forgets_asking()
+            arrived.reset_backoff()
             return None
-        if not arrived.may_ask(now, position):
+        if not arrived.may_request(now, position):
             return None
         reason = self._confirmed_reason(watch, now)
-        if reason is None or arrived.holds(now, self._has_pending_run(settings)):
+        if reason is None or arrived.awaits_run(now, self._has_pending_run(settings)):
             return None
-        arrived.asked(now, position)
+        arrived.record_request(now, position)
         return reason
 
     def _confirmed_reason(self, watch: _Watch, now: float) -> str | None:
@@ -234,7 +234,7 @@ class _Look:
             return f"pending records cannot be planned: {error}"
         watch.warn_once(None)
         if pending is None:
-            watch.arrived.rests(now)
+            watch.arrived.postpone(now)
             return None
         return watch.arrived.why(now, pending.records)
 

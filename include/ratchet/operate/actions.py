@@ -30,7 +30,7 @@ from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Cause
-from ratchet.protocol.tombstones import Look
+from ratchet.protocol.tombstones import Observation
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -108,7 +108,7 @@ def accept_loss(
     if not any(spec.source.wants(name) for name in line.topics.names):
         raise TopicChanged(f"{spec.name}: the ledger tracks {line.topics.title}, not {spec.source.title}")
     offsets = kafka_offsets(None, replace(known.logs, may_lack=True))
-    again = topics.made_again(line.topics, offsets)
+    again = topics.recreated_topics(line.topics, offsets)
     if again:
         # Of another topic's logs nothing is known.
         lineages = {p: of for p, of in known.lineages.items() if number_of(p) not in again}
@@ -129,12 +129,12 @@ def accept_loss(
         changes += _lose_unplanned(conn, spec, lock(conn, spec), stays, reason, who)
         accepted = None
         if spec.source.compacted:
-            new = tombstones.look(asked_at, stays)
+            new = tombstones.observation_of(asked_at, stays)
             accepted = _lose_tombstones(conn, spec, lock(conn, spec), new, reason, who, anew=opened is not None)
         if not changes and not left and opened is None and accepted is None:
             raise IllegalMove(f"{spec.name}: Kafka has every offset that is needed; there is no loss to accept")
         # The run that met the loss could not ask; and offsets of the source before mean nothing any more.
-        due.ask(conn, lock(conn, spec), stays)
+        due.mark_due(conn, lock(conn, spec), stays)
         outcome, met = advanced(conn, spec, Move.ACCEPT_LOSS, changes, lock(conn, spec), dry_run=dry_run)
         return replace(outcome, opened=opened, left=left, accepted=accepted), met
 
@@ -194,8 +194,8 @@ def _lose_unplanned(
 def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: str, who: str) -> Opened | None:
     """The next source, where a log of the newest was cut or a topic made again."""
     course = plan.course_of(conn, line)
-    again = topics.made_again(line.topics, offsets)
-    cut = generations.cut_logs({p: at for p, at in course.fixed.items() if number_of(p) not in again}, offsets)
+    again = topics.recreated_topics(line.topics, offsets)
+    cut = generations.truncated_logs({p: at for p, at in course.fixed.items() if number_of(p) not in again}, offsets)
     # Also of topics that are left: what is planned of them may have to be read yet.
     planned = plan.previous_until(conn, line.pipeline, line.source) | course.taken
     if not again and not cut:
@@ -225,7 +225,7 @@ def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: st
 
 
 def _lose_tombstones(
-    conn: Connection, spec: Pipeline, line: Line, new: Look, reason: str, who: str, *, anew: bool
+    conn: Connection, spec: Pipeline, line: Line, new: Observation, reason: str, who: str, *, anew: bool
 ) -> str | None:
     """Go on without the deletions that may be missing, in a line; None where all are there.
 
@@ -242,7 +242,7 @@ def _lose_tombstones(
     why = None if anew else tombstones.missing(conn, line, new, course)
     if not late and why is None and not anew:
         return None
-    tombstones.note(conn, line, [new])
+    tombstones.store_observations(conn, line, [new])
     said = why or f"{line.topics.title} was read too late, or starts a new source generation"
     said += "; earlier deletions may be missing, and the deadline for reading tombstones restarts now"
     for row in late:
@@ -304,7 +304,7 @@ def _lose_planned(
 def _lose_of(
     conn: Connection, spec: Pipeline, line: Line, row: Transaction, offsets: TopicOffsets, reason: str, who: str
 ) -> list[Change]:
-    again = topics.made_again(line.topics, offsets)
+    again = topics.recreated_topics(line.topics, offsets)
     source = generations.source_of(conn, row.pipeline, row.txid)
     ends = generations.ends(conn, row.pipeline, source)
     mine = (slices.c.pipeline == row.pipeline, slices.c.txid == row.txid, slices.c.epoch == row.epoch)

@@ -126,7 +126,7 @@ def may_want_records(spec: Pipeline, position: Standing | None) -> bool:
 
     If arriving records start the runs, the triggerer watches the topic instead.
     """
-    if not due.is_asked_for(spec) or position is None or not position.line.has_room(spec.max_in_flight):
+    if not due.is_tracked(spec) or position is None or not position.line.has_room(spec.max_in_flight):
         return False
     due_offsets = position.line.due or {}
     return position.is_between or any(at > position.planned.get(int(p), 0) for p, at in due_offsets.items())

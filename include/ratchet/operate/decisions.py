@@ -61,7 +61,7 @@ def advanced(
     committed = result.committed
     while dry_run and result.leftovers is not None:
         # A real action removes the orphaned rows outside the lock, and then continues.
-        orphans.remove_within(conn, orphans.under(conn, result.leftovers))
+        orphans.remove_within(conn, orphans.of_transaction(conn, result.leftovers))
         result = advance(conn, spec, lock(conn, spec), by=None)
         committed += result.committed
     current = lock(conn, spec)

@@ -21,7 +21,7 @@ from ratchet.operate import direct_sinks
 from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
 from ratchet.protocol.delivery.deliver import Open, follow, opened, undisturbed
-from ratchet.protocol.delivery.rows import whole
+from ratchet.protocol.delivery.rows import all_rows
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.port import Sink
@@ -174,7 +174,7 @@ def attach(
                     target = Mark(last, step.token if step else steps.new_token())
                     content = None
                     if how is How.ANEW:
-                        content = whole(conn, sink, since, () if with_skipped else destination.skips)
+                        content = all_rows(conn, sink, since, () if with_skipped else destination.skips)
                         notes += _omitted(conn, spec.name, sink, since, content.skipped)
                     else:
                         warnings, surplus = check_kept_rows(conn, store, kept, sink, since)
@@ -272,7 +272,7 @@ def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tu
             f"WARNING: rows of transactions up to {expired} have expired from {sink.name}, so the rebuild removes them "
             "from the destination too"
         )
-    if skipped and (count := whole(conn, sink, head).count(skipped)):
+    if skipped and (count := all_rows(conn, sink, head).count(skipped)):
         notes.append(f"the rebuild omits {counted(count, 'skipped row')}, which --with-skipped would send")
     return notes
 

@@ -16,7 +16,7 @@ from ratchet.protocol import due
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.offsets import topics
-from ratchet.protocol.offsets.start import Beginning, chosen, of_first
+from ratchet.protocol.offsets.start import StartingOffsets, of_first, resolve_start
 from ratchet.protocol.plan import Course, Slice, course_of, starts
 from ratchet.protocol.sizing import RecordSize
 from ratchet.source.interval import IntervalEnd
@@ -114,7 +114,7 @@ def upcoming(
 
     result = preview(drains=False)
     not_due = None
-    if isinstance(result, Begun) and result.how == "allocated" and due.is_asked_for(spec):
+    if isinstance(result, Begun) and result.how == "allocated" and due.is_tracked(spec):
         follow_up = preview(drains=True)
         not_due = follow_up.message if isinstance(follow_up, Skipped) else None
     begun = result if isinstance(result, Begun) else None
@@ -198,7 +198,7 @@ def _tables(ledger: Ledger, spec: Pipeline) -> Tables:
     return Tables((*ledger_changes, *(each.describe(dry_run=True) for each in changes if each.is_change)), None, hidden)
 
 
-def _planning_position(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, Beginning | None]:
+def _planning_position(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) -> tuple[Course, StartingOffsets | None]:
     """Return where planning continues, and the starting offsets if the pipeline has no transactions yet."""
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
@@ -207,7 +207,7 @@ def _planning_position(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets) ->
             course = course.next if course.is_at_end else course
             new = topics.starts(spec, line.topics, offsets)
             return replace(course, previous=new | course.previous), of_first(conn, line)
-    begins = chosen(spec, offsets)
+    begins = resolve_start(spec, offsets)
     return Course(begins.starts), begins
 
 

@@ -11,7 +11,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import LineTopic
 from ratchet.ledger.work import OffsetRange, counted, name_of, utc
 from ratchet.protocol.offsets.generations import Cause
-from ratchet.protocol.pause import behind_of, why_paused
+from ratchet.protocol.pause import pause_position, why_paused
 
 
 class Move(StrEnum):
@@ -187,12 +187,16 @@ def _describe_pause(outcome: Outcome) -> list[str]:
         lines = [f"{name} would be resumed" if dry else f"{name} is resumed"]
     elif dry:
         resumes = f"`ratchet resume {name} --reason …` would resume it"
-        lines = [f"{name} would be paused {behind_of(pause)}: no later transaction would start or commit; {resumes}"]
+        lines = [
+            f"{name} would be paused {pause_position(pause)}: no later transaction would start or commit; {resumes}"
+        ]
     else:
         lines = [why_paused(name, pause)]
     if outcome.lifted:
         before, is_ = outcome.lifted, "is" if dry else "was"
-        lines.append(f"it {is_} paused {behind_of(before)} by {before.who} since {utc(before.at)}: {before.reason}")
+        lines.append(
+            f"it {is_} paused {pause_position(before)} by {before.who} since {utc(before.at)}: {before.reason}"
+        )
     return lines
 
 

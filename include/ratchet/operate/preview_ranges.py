@@ -12,7 +12,7 @@ from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, SliceToken, SliceWork
 from ratchet.operate.naming import partition_of
 from ratchet.protocol.offsets import topics as offsets_topics
-from ratchet.protocol.offsets.start import chosen
+from ratchet.protocol.offsets.start import resolve_start
 from ratchet.protocol.plan import Course, check_readable, course_of, plan
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -27,8 +27,8 @@ def next_records(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, most: in
     with ledger.snapshot() as conn:
         line = read_line(conn, spec.name)
         if line is None:
-            course = Course(chosen(spec, offsets).starts)
-        elif recreated := offsets_topics.made_again(line.topics, offsets):
+            course = Course(resolve_start(spec, offsets).starts)
+        elif recreated := offsets_topics.recreated_topics(line.topics, offsets):
             raise TopicChanged(
                 f"{spec.name}: {titled([line.topics.names[n] for n in sorted(recreated)])} was recreated, and the "
                 "ledger's offsets refer to the old topic. Select records with --partition and --offset."

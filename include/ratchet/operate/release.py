@@ -125,7 +125,7 @@ def ask(
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "it has dead letters"
             wanted, refused = _releasable(conn, spec, line, part, errors)
-            queued = replays.ask(conn, spec, wanted, who, reason, errors)
+            queued = replays.enqueue(conn, spec, wanted, who, reason, errors)
             waiting = replays.waiting(conn, spec.name)
         released |= {txid: wanted[txid] for txid in queued}
         before += [txid for txid in wanted if txid not in released]

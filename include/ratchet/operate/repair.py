@@ -9,7 +9,7 @@ from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.errors import IllegalMove
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import known_destination
-from ratchet.protocol.delivery.deliver import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
 from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:
@@ -48,7 +48,7 @@ def repair(ledger: Ledger, spec: Pipeline, opens: Open, *, dry_run: bool = False
         raise IllegalMove(f"{spec.name} has no Delta Lake table, and `ratchet repair` applies to nothing else.")
     with ledger.begin() as conn:
         rows = [known_destination(conn, spec.name, address) for address in addresses]
-    started = [row for row in rows if look(ledger, spec, opens, row) is not None]
+    started = [row for row in rows if peek_marker(ledger, spec, opens, row) is not None]
     tables: list[RepairedTable] = []
     for row in started:
         with opened(spec, opens, row) as (_, _, client):

@@ -23,13 +23,13 @@ from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.offsets.generations import (
     Cause,
-    announce,
+    create_pending,
     ends,
     known,
     needs_partitions,
     newest,
-    remember,
     source_of,
+    store_lineages,
 )
 from ratchet.protocol.plan import Course
 from ratchet.source.offsets import TopicOffsets
@@ -93,14 +93,14 @@ def repartitioned(
         course = plan.course_of(conn, line)
         plan.check_readable(spec.name, course, offsets)
         # The new starting offsets refer to the current leader epochs.
-        remember(conn, line, seen, offsets.lineages)
+        store_lineages(conn, line, seen, offsets.lineages)
         first = _first_comparable_source(conn, line)
         taken = _finished_offsets(conn, line, first)
         starts = {p: max(start, taken.get(p, 0)) for p, start in _starts(conn, line, course, offsets, at).items()}
-        number = announce(conn, line, offsets, starts, Cause.REPARTITIONED)
+        number = create_pending(conn, line, offsets, starts, Cause.REPARTITIONED)
         changes = _defer_planned(conn, spec, line, first, starts, reason, who)
         # The run that failed on the new partitions could not mark their records as due.
-        due.ask(conn, line, offsets)
+        due.mark_due(conn, line, offsets)
         boundaries = [
             (offsets.topics.place(p), start, course.previous.get(p, 0)) for p, start in sorted(starts.items())
         ]

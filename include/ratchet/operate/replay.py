@@ -170,7 +170,7 @@ def ask_each(
             needed = _still_stale(conn, spec, wanted) if stale else wanted
             if detached_sinks(conn, spec):
                 repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
-            queued = replays.ask(conn, spec, needed, who, reason)
+            queued = replays.enqueue(conn, spec, needed, who, reason)
             waiting = replays.waiting(conn, spec.name)
         txids += queued
         before += sorted(set(wanted) - set(queued))
@@ -219,7 +219,7 @@ def cancel_each(
         with ledger.begin(dry_run=dry_run) as conn:
             _lock(conn, spec)
             for txid in part:
-                cancelled += replays.forget(conn, spec.name, txid, txid, who, reason)
+                cancelled += replays.cancel_queued(conn, spec.name, txid, txid, who, reason)
             failed = select(transactions).where(
                 c.pipeline == spec.name, is_selected(c.txid, part), is_given_up(), ~is_dismissed()
             )

@@ -171,11 +171,13 @@ def _candidates(conn: Connection, spec: Pipeline, line: Line, destination: Desti
     """Yield the next delivery and, for a detached destination, the rows that a rebuild would send."""
     sink, declaration = declared(spec, destination)
     with suppress(*(() if destination.is_attached else (StageMismatch,))):
-        pending = delivery_rows.next_of(conn, destination, sink, declaration, Mark(destination.step, destination.token))
+        pending = delivery_rows.next_change(
+            conn, destination, sink, declaration, Mark(destination.step, destination.token)
+        )
         if pending is not None and not isinstance(pending[1], Staged):
             yield pending[1]
     if not destination.is_attached:
-        yield delivery_rows.whole(conn, sink, line.head, destination.skips)
+        yield delivery_rows.all_rows(conn, sink, line.head, destination.skips)
 
 
 def _condition(line: Line, content: Content, selector: str | Mapping[str, str]) -> sql.Composable:

@@ -12,7 +12,7 @@ from ratchet.destinations import row_ids
 from ratchet.ledger import schema
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.protocol.delivery.rows import whole
+from ratchet.protocol.delivery.rows import all_rows
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.port import Sink
 
@@ -63,7 +63,7 @@ def _current_skips(conn: Connection, sink: Sink, line: Line, destination: Destin
     ids = {skip.row for skip in destination.skips}
     matches = row_ids.any_version(unchanged, key) + sql.SQL(" or ") + row_ids.among(ids, key, sink.declared)
     return set(
-        whole(conn, sink, line.head).matching([sql.Identifier("_txid"), row_ids.identity(key)], matches, len(ids))
+        all_rows(conn, sink, line.head).matching([sql.Identifier("_txid"), row_ids.identity(key)], matches, len(ids))
     )
 
 

@@ -24,7 +24,7 @@ from ratchet.operate.verify_contents import Contents
 from ratchet.operate.verify_pinning import NotComparable, Pinned, pin
 from ratchet.operate.verify_reading import changed_after, foreign_rows, reading
 from ratchet.protocol.applied import voted
-from ratchet.protocol.delivery.deliver import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
 from ratchet.sinks import retention
 from ratchet.sinks.port import Check
 from ratchet.sinks.stored_sums import Sums
@@ -53,7 +53,7 @@ def tally(
                 raise NotComparable("nothing was sent yet")
             mark = None
             with suppress(Undecided):
-                mark = look(ledger, spec, opens, destination)
+                mark = peek_marker(ledger, spec, opens, destination)
             if destination.direct:
                 # Every `verify` reads its rows.
                 busy = () if mark else (f"{address}: the commit marker, because a delivery is in progress",)

@@ -19,7 +19,7 @@ from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.verify_losses import remainders
 from ratchet.operate.verify_reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
 from ratchet.protocol.applied import voted
-from ratchet.protocol.delivery.deliver import Open, look, opened
+from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
 from ratchet.protocol.delivery.rows import to_publish
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
@@ -64,7 +64,7 @@ def verify_direct(
     try:
         with opened(spec, opens, destination) as (_, _, client), client.open_reader() as version:
             if version is None:
-                look(ledger, spec, opens, destination)
+                peek_marker(ledger, spec, opens, destination)
                 title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"
                 return Check(title + _losses(lost), 1, (), (f"{address}: all rows, because {UNREADABLE}",))
             for staged in pending:

@@ -23,13 +23,13 @@ from ratchet.protocol.offsets.generations import Known
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.plan import anchor, check_readable, course_of, cut, plan, store, store_cut, taken_by
 from ratchet.protocol.sizing import Capacity
-from ratchet.protocol.tombstones import Look
+from ratchet.protocol.tombstones import Observation
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
 
 @dataclass(frozen=True)
-class Wants:
+class RunLimits:
     """The limits on what a run may load: a number of offsets, and the end of its data interval.
 
     If `asks` is true, the run marks all current records as due. Otherwise it loads only those that already are.
@@ -46,7 +46,7 @@ class Wants:
 
 
 @dataclass(frozen=True)
-class AskKafka:
+class OffsetsRequest:
     """A request to fetch offsets from Kafka, with the ledger state to compare them with."""
 
     known: Known
@@ -57,7 +57,7 @@ class AskKafka:
 
 
 @dataclass(frozen=True)
-class KafkaSaid:
+class OffsetsResponse:
     """Kafka's offsets and the ledger state when they were requested. Later plans may reach beyond them."""
 
     offsets: TopicOffsets
@@ -72,9 +72,9 @@ class KafkaSaid:
     """The measurements of a large backlog, if sizes are derived from them."""
 
 
-def lengthen(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: KafkaSaid | None, wants: Wants
-) -> Begun | Skipped | Halted | TombstonesLost | AskKafka:
+def allocate_next(
+    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: OffsetsResponse | None, wants: RunLimits
+) -> Begun | Skipped | Halted | TombstonesLost | OffsetsRequest:
     """Allocate the next transaction, unless the pipeline is halted, paused or at max_in_flight."""
     halt = halts.halt(conn, spec.name)
     if halt:
@@ -84,7 +84,7 @@ def lengthen(
         if wants.asks:
             if kafka is None or not generations.known(conn, line).has_logs_of(kafka.known):
                 return ask(conn, line)
-            due.ask(conn, line, kafka.offsets)
+            due.mark_due(conn, line, kafka.offsets)
         return _no_room(spec, line)
     if spec.plan == "interval" and wants.interval_end is None:
         why = (
@@ -96,12 +96,18 @@ def lengthen(
 
 
 def load_for(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: KafkaSaid | None, wants: Wants, request: Request
-) -> Begun | Skipped | Halted | TombstonesLost | AskKafka | None:
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    kafka: OffsetsResponse | None,
+    wants: RunLimits,
+    request: Request,
+) -> Begun | Skipped | Halted | TombstonesLost | OffsetsRequest | None:
     """Allocate a transaction for a request's unplanned records, or return None if it has none."""
     if note_planned(conn, line, request).unplanned is None:
         return None
-    result = lengthen(conn, spec, line, run, kafka, wants)
+    result = allocate_next(conn, spec, line, run, kafka, wants)
     if isinstance(result, Skipped) and result.reason is Skip.NO_RECORDS:
         # The offsets cannot be reached, as when the topic was recreated.
         requests.change(conn, request, unplanned=None, until_txid=line.last_txid)
@@ -134,14 +140,14 @@ def _no_room(spec: Pipeline, line: Line) -> Skipped:
     )
 
 
-def ask(conn: Connection, line: Line) -> AskKafka:
+def ask(conn: Connection, line: Line) -> OffsetsRequest:
     """Build a request for Kafka's offsets from the current ledger state."""
-    return AskKafka(generations.known(conn, line))
+    return OffsetsRequest(generations.known(conn, line))
 
 
 def _allocate(
-    conn: Connection, spec: Pipeline, run: Run, line: Line, kafka: KafkaSaid, wants: Wants
-) -> Begun | Skipped | TombstonesLost | AskKafka:
+    conn: Connection, spec: Pipeline, run: Run, line: Line, kafka: OffsetsResponse, wants: RunLimits
+) -> Begun | Skipped | TombstonesLost | OffsetsRequest:
     """Store the next txid and its plan in one database transaction. The caller holds the pipeline's lock."""
     offsets = kafka.offsets
     current = generations.known(conn, line)
@@ -165,37 +171,39 @@ def _allocate(
             # Another run has planned from newer offsets, so the apparent loss may not be real.
             return ask(conn, line)
         raise
-    observations: list[Look] = []
+    observations: list[Observation] = []
     if spec.source.compacted:
-        observed = tombstones.hear(conn, line, tombstones.look(kafka.asked_at, offsets), course)
+        observed = tombstones.record_observation(conn, line, tombstones.observation_of(kafka.asked_at, offsets), course)
         if isinstance(observed, TombstonesLost):
             # Not raised here: the observation must be stored.
             return observed
         observations = observed
-    generations.remember(conn, line, kafka.known, offsets.lineages)
+    generations.store_lineages(conn, line, kafka.known, offsets.lineages)
     if wants.asks:
-        due.ask(conn, line, offsets)
+        due.mark_due(conn, line, offsets)
     wanted = offsets.wanted if wants.asks or offsets.wanted else due.limit(spec, line, offsets)
     cap = wants.max_records or (kafka.capacity.max_records(spec) if kafka.capacity else spec.max_records)
     planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
         start = start_offsets.of_first(conn, line)
         why = "; ".join((_explain_empty_plan(conn, line, offsets, wants), *([str(start)] if start else [])))
-        if due.is_asked_for(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
+        if due.is_tracked(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
             why = (
                 "all records requested by a scheduled or manual run are already planned; newer records wait for the "
                 "next such run"
             )
         return Skipped(Skip.NO_RECORDS, f"{spec.name}: {why}")
-    window = tombstones.term(observations, {r.partition: r.from_offset for r in planned}) if observations else None
+    window = (
+        tombstones.read_window(observations, {r.partition: r.from_offset for r in planned}) if observations else None
+    )
     row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=window)
     store(conn, spec.name, row.txid, line.source, planned)
     slice_records = kafka.capacity.slice_records(sum(map(len, planned))) if kafka.capacity else spec.slice_records
     store_cut(conn, spec.name, row.txid, cut(planned, slice_records))
     start = start_offsets.of_first(conn, line)
     joined = topics.joined(conn, line, row.txid)
-    notes = [str(each) for each in (start, start_offsets.tell_change(conn, spec, line)) if each]
-    notes += [topics.told(each) for each in joined]
+    notes = [str(each) for each in (start, start_offsets.report_rule_change(conn, spec, line)) if each]
+    notes += [topics.describe_join(each) for each in joined]
     summary = {"from": None, "ranges": [str(r) for r in planned], "why": "; ".join(("allocated", *notes))}
     detail = {**summary, "begins": start.stored} if start else summary
     detail |= {"joins": [each.stored for each in joined]} if joined else {}
@@ -205,7 +213,7 @@ def _allocate(
     return given(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
 
 
-def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wants: Wants) -> str:
+def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wants: RunLimits) -> str:
     """Explain why there are no records to plan."""
     held = offsets.held_back()
     suffix = f"; {held}" if held else ""

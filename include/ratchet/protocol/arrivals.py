@@ -12,13 +12,13 @@ from ratchet.spec.subscription import Subscription
 Ends = Mapping[tuple[str, int], int]
 """Offsets by (topic, partition)."""
 
-LOOK_ANYHOW_SECONDS = 15.0
+IDLE_CHECK_SECONDS = 15.0
 """How often the ledger is checked while the topic does not grow, because an operator may have changed the pipeline."""
-FIRST_SECONDS, MOST_SECONDS = 10.0, 60.0
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 10.0, 60.0
 """The initial and maximum backoff after a run that made no progress."""
-REST_SECONDS = 3.0
+BLOCKED_CHECK_SECONDS = 3.0
 """How often the ledger is checked while no run can load the records, as when the pipeline is halted."""
-HELD_SECONDS = 60.0
+PENDING_RUN_SECONDS = 60.0
 """How long to wait for an existing run to begin. It may be scheduled for much later."""
 _SAMPLES = 100
 """The ages of waiting records are tracked to a precision of `max_wait` divided by this."""
@@ -39,7 +39,7 @@ class Arriving:
     begins_late: bool = False
 
 
-class Arrived:
+class ArrivalTracker:
     """Tracks the arrival of a pipeline's records. Times are seconds on the caller's clock.
 
     Records that exist at the first poll have an unknown age, and count as having waited long enough.
@@ -50,11 +50,11 @@ class Arrived:
         self._ends: Ends | None = None
         self._samples: deque[tuple[float, Ends]] = deque()
         """The end offsets with the time at which they were first seen, oldest first."""
-        self._check_at, self._request_at, self._backoff = 0.0, 0.0, FIRST_SECONDS
+        self._check_at, self._request_at, self._backoff = 0.0, 0.0, MIN_BACKOFF_SECONDS
         self._requested_position: object = ()
         self._held_since: float | None = None
 
-    def sees(self, now: float, ends: Ends) -> bool:
+    def observe(self, now: float, ends: Ends) -> bool:
         """Record the end offsets, and return whether the ledger should be checked."""
         if ends != self._ends:
             first = self._ends is None
@@ -76,7 +76,7 @@ class Arrived:
         while self._samples and all(planned.get(p, 0) >= offset for p, offset in self._samples[0][1].items()):
             self._samples.popleft()
         backlog = sum(max(0, offset - planned.get(p, 0)) for p, offset in self._ends.items())
-        self._check_at = now if backlog else now + LOOK_ANYHOW_SECONDS
+        self._check_at = now if backlog else now + IDLE_CHECK_SECONDS
         return backlog
 
     def why(self, now: float, records: int) -> str | None:
@@ -93,27 +93,29 @@ class Arrived:
             return f"{counted(records, 'record')} {waited}"
         return None
 
-    def may_ask(self, now: float, position: object) -> bool:
+    def may_request(self, now: float, position: object) -> bool:
         """Return whether a run may be requested: the pipeline has made progress, or the backoff has passed."""
         return position != self._requested_position or now >= self._request_at
 
-    def asked(self, now: float, position: object) -> None:
+    def record_request(self, now: float, position: object) -> None:
         """Record that a run was requested, and double the backoff if the last one made no progress."""
-        self._backoff = min(2 * self._backoff, MOST_SECONDS) if position == self._requested_position else FIRST_SECONDS
+        self._backoff = (
+            min(2 * self._backoff, MAX_BACKOFF_SECONDS) if position == self._requested_position else MIN_BACKOFF_SECONDS
+        )
         self._requested_position, self._request_at = position, now + self._backoff
 
-    def forgets_asking(self) -> None:
+    def reset_backoff(self) -> None:
         """Reset the backoff while no work can start, so that earlier runs do not delay the first one after a pause."""
         self._requested_position = ()
 
-    def holds(self, now: float, is_coming: bool) -> bool:
+    def awaits_run(self, now: float, is_coming: bool) -> bool:
         """Return whether to keep waiting for an existing run that has not begun."""
         if not is_coming:
             self._held_since = None
             return False
         self._held_since = now if self._held_since is None else self._held_since
-        return now - self._held_since < HELD_SECONDS
+        return now - self._held_since < PENDING_RUN_SECONDS
 
-    def rests(self, now: float) -> None:
+    def postpone(self, now: float) -> None:
         """Postpone the next check unless the topic grows, because no work can start now."""
-        self._check_at = now + REST_SECONDS
+        self._check_at = now + BLOCKED_CHECK_SECONDS

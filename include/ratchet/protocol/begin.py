@@ -27,7 +27,15 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
 from ratchet.protocol import claims, decoders, due, halts, replays, sizing, tombstones
-from ratchet.protocol.allocate import AskKafka, KafkaSaid, Wants, ask, lengthen, load_for, note_planned
+from ratchet.protocol.allocate import (
+    OffsetsRequest,
+    OffsetsResponse,
+    RunLimits,
+    allocate_next,
+    ask,
+    load_for,
+    note_planned,
+)
 from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, given
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.deadlines import abort_overdue
@@ -89,9 +97,11 @@ def begin(
     cap = spec.max_records if max_records is None else max_records
     if not 1 <= cap <= spec.max_records:
         raise SpecError(f"{spec.name}: max_records is {cap}; use a value from 1 to {spec.max_records:,}")
-    wants = Wants(max_records, interval_end if spec.plan == "interval" else None, due.is_asked_for(spec) and not drains)
+    wants = RunLimits(
+        max_records, interval_end if spec.plan == "interval" else None, due.is_tracked(spec) and not drains
+    )
     wants = replace(wants, replay_first=replay_first, for_request=for_request)
-    kafka: KafkaSaid | None = None
+    kafka: OffsetsResponse | None = None
     while True:
         # Step 1: ask Airflow, and in the second round Kafka, without a lock: never while holding one.
         with ledger.begin() as conn:
@@ -105,14 +115,14 @@ def begin(
                 if dry_run and kafka and kafka.can_plan:
                     generations.register(conn, spec, kafka.offsets)
                 found = _decide(conn, spec, run, asked, kafka, wants)
-                if dry_run and kafka and isinstance(found, AskKafka) and found.known.source != kafka.known.source:
+                if dry_run and kafka and isinstance(found, OffsetsRequest) and found.known.source != kafka.known.source:
                     # It has begun the source that waited, which is undone with the rest; its logs are the same.
                     found = _decide(conn, spec, run, asked, replace(kafka, known=found.known), wants)
         except (RecordsLost, TopicChanged) as error:
             # Nothing can be planned until a person has decided; what is committed can be replayed meanwhile.
             with ledger.begin(dry_run=dry_run) as conn:
                 found = _replay(conn, spec, run, wants, error)
-        if isinstance(found, AskKafka):
+        if isinstance(found, OffsetsRequest):
             # Step 3: only who allocates needs Kafka; what is prepared is finished without it.
             try:
                 kafka = _heard(ledger, spec, kafka_offsets, wants, found, dry_run=dry_run)
@@ -127,7 +137,7 @@ def begin(
                     found = _replay(conn, spec, run, wants, error, only_releases=True)
         has_other_work = isinstance(found, Begun) and found.how in ("adopted", "resumed", "replayed")
         is_busy = not (dry_run or for_request) and (isinstance(found, Halted) or has_other_work)
-        unheard = due.ask_besides(ledger, spec, kafka_offsets) if wants.asks and is_busy else None
+        unheard = due.fetch_and_mark_due(ledger, spec, kafka_offsets) if wants.asks and is_busy else None
         if isinstance(found, RatchetError):
             raise found
         if isinstance(found, Begun) and unheard:
@@ -136,15 +146,21 @@ def begin(
 
 
 def _heard(
-    ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets, wants: Wants, asked: AskKafka, *, dry_run: bool
-) -> KafkaSaid:
+    ledger: Ledger,
+    spec: Pipeline,
+    kafka_offsets: KafkaOffsets,
+    wants: RunLimits,
+    asked: OffsetsRequest,
+    *,
+    dry_run: bool,
+) -> OffsetsResponse:
     """What Kafka says when so much is known; TopicChanged where its topic is not the line's."""
     known = asked.known
     if asked.is_for_decoder:
         # A recreated topic must not block prepared work, so it counts as having no records.
         logs = kafka_offsets(None, replace(known.logs, may_lack=True))
         logs = logs.of([n for n, each in enumerate(known.topics) if logs.topics.ids.get(each.name) == each.topic_id])
-        return KafkaSaid(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
+        return OffsetsResponse(logs, known, tombstones.now(ledger, spec), logs, can_plan=False)
     before = end_of_interval(ledger, spec, wants.interval_end, wants.max_records or spec.max_records)
     if before and not asked.is_for_plan:
         # A large new batch must not block a replay or other work that is planned already.
@@ -161,7 +177,7 @@ def _heard(
         # The spec does not name a topic that is left, and Kafka may have what was planned of it.
         is_left = any(each.left for each in known.topics)
         of_all = kafka_offsets(None, replace(known.logs, may_lack=True)) if is_left else offsets
-    return KafkaSaid(offsets, generations.just_begun(offsets) if begins else known, asked_at, of_all)
+    return OffsetsResponse(offsets, generations.just_begun(offsets) if begins else known, asked_at, of_all)
 
 
 def _decide(
@@ -169,9 +185,9 @@ def _decide(
     spec: Pipeline,
     run: Run,
     asked: dict[tuple[str, str], bool],
-    kafka: KafkaSaid | None,
-    wants: Wants,
-) -> Begun | Skipped | RatchetError | AskKafka:
+    kafka: OffsetsResponse | None,
+    wants: RunLimits,
+) -> Begun | Skipped | RatchetError | OffsetsRequest:
     """Resume, adopt, stop at a halt, skip, or allocate, for which Kafka must have been asked before.
 
     Where there is nothing else to do, the revision that is asked for and due is begun: live transactions go first.
@@ -179,7 +195,7 @@ def _decide(
     """
     line = lock_pipeline(conn, spec.name)
     if line is None:
-        return AskKafka(generations.NOTHING_KNOWN)
+        return OffsetsRequest(generations.NOTHING_KNOWN)
     abort_overdue(conn, spec.name)
     if wants.for_request:
         return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
@@ -189,15 +205,15 @@ def _decide(
         return found
     if wants.replay_first and (queued := replays.begin_next(conn, spec, line, run)[0]):
         return _replayed(conn, spec, *queued)
-    found = lengthen(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants)
-    return found if isinstance(found, Begun | AskKafka) else _replay(conn, spec, run, wants, found)
+    found = allocate_next(conn, spec, line, run, kafka if kafka and kafka.can_plan else None, wants)
+    return found if isinstance(found, Begun | OffsetsRequest) else _replay(conn, spec, run, wants, found)
 
 
 def _replay(
     conn: Connection,
     spec: Pipeline,
     run: Run,
-    wants: Wants,
+    wants: RunLimits,
     nothing: Skipped | RatchetError,
     *,
     only_releases: bool = False,
@@ -223,8 +239,14 @@ def _replayed(conn: Connection, spec: Pipeline, claim: Claim, wanted: Replay, *l
 
 
 def _for_request(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, is_active: IsActive, kafka: KafkaSaid | None, wants: Wants
-) -> Begun | Skipped | RatchetError | AskKafka:
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    run: Run,
+    is_active: IsActive,
+    kafka: OffsetsResponse | None,
+    wants: RunLimits,
+) -> Begun | Skipped | RatchetError | OffsetsRequest:
     """Find work for the run's request, in this order: its own claims, abandoned work, replays, unread records."""
     request = requests.of_run(conn, spec.name, run)
     held = [row for row in claims.held_by(conn, spec.name, run) if not (row.revision and row.halted_at)]
@@ -246,8 +268,8 @@ def _for_request(
 
 
 def _resume(
-    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: KafkaSaid | None
-) -> Begun | Skipped | RatchetError | AskKafka | None:
+    conn: Connection, spec: Pipeline, line: Line, run: Run, kafka: OffsetsResponse | None
+) -> Begun | Skipped | RatchetError | OffsetsRequest | None:
     """What this run has begun before: the same again when Airflow repeats it; after a clear, the rest or a revision."""
     mine = claims.binding_of(conn, run)
     if mine is not None:
@@ -272,16 +294,16 @@ def _resume(
         return _taken(conn, spec, line, original, run, kafka, "resumed", "resumed after a clear", afresh=True)
     if not is_mine:
         return _committed_by_another(where, original)
-    if replays.is_going_on(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
+    if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
         check(conn, spec, line, before.txid)
         check_sent(conn, spec, before.txid)
         check_cut(conn, newest)
-        if not replays.is_asked(conn, spec.name, before.txid):
-            replays.ask(conn, spec, [before.txid], str(run), f"run {run.run_id} was cleared")
+        if not replays.is_queued(conn, spec.name, before.txid):
+            replays.enqueue(conn, spec, [before.txid], str(run), f"run {run.run_id} was cleared")
         # A begin that is repeated asks no second time.
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
-    claim = revise(conn, spec, line, before.txid, run, asked_code=replays.taken(conn, spec.name, before.txid))
+    claim = revise(conn, spec, line, before.txid, run, asked_code=replays.dequeue(conn, spec.name, before.txid))
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )
@@ -329,7 +351,7 @@ def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Bind
         return Skipped(Skip.VOIDED, f"{what} is voided: {row.reason}")
     if (row.dag_id, row.run_id) != (run.dag_id, run.run_id):
         return _committed_by_another(what, row)
-    if replays.is_asked(conn, spec.name, row.txid):
+    if replays.is_queued(conn, spec.name, row.txid):
         return _waits(conn, line, row.txid)
     why = f"{what} was already committed by this run or a deleted run with the same id, so it is not reprocessed"
     advice = f"clear run {run.run_id} to replay it, or trigger a run with another id to load new records"
@@ -347,9 +369,9 @@ def _adopt(
     line: Line,
     run: Run,
     is_active: IsActive,
-    kafka: KafkaSaid | None,
+    kafka: OffsetsResponse | None,
     request: Request | None = None,
-) -> Begun | RatchetError | AskKafka | None:
+) -> Begun | RatchetError | OffsetsRequest | None:
     """The first of what is abandoned; a claim that nobody ended is ended here, and counts as a failure."""
     unclaimed, halt = claims.unclaimed(conn, spec), halts.halt(conn, spec.name)
     for row in claims.abandoned(unclaimed, is_active, line, halt):
@@ -377,12 +399,12 @@ def _taken(
     line: Line,
     row: Transaction,
     run: Run,
-    kafka: KafkaSaid | None,
+    kafka: OffsetsResponse | None,
     how: How,
     why: str,
     *,
     afresh: bool = False,
-) -> Begun | RatchetError | AskKafka:
+) -> Begun | RatchetError | OffsetsRequest:
     """Claim what is unfinished, unless other code has voted for records that Kafka does not have any more.
 
     Then the votes that stand are their last copy: whoever has that code can still commit them. A revision is given up:

@@ -25,7 +25,7 @@ from ratchet.protocol.halts import LIFTED, count_failure, why_stopped
 from ratchet.protocol.leases import holds, lease
 from ratchet.protocol.plan import copy_cut
 from ratchet.protocol.prepare import prepare_if_complete
-from ratchet.protocol.tombstones import Term
+from ratchet.protocol.tombstones import ReadWindow
 from ratchet.spec.pipeline import Pipeline
 
 IsActive = Callable[[str, str], bool]
@@ -139,7 +139,7 @@ def open_transaction(
     txn_time: datetime | None = None,
     asked_code: str | None = None,
     releases: str | None = None,
-    term: Term | None = None,
+    term: ReadWindow | None = None,
 ) -> Transaction:
     """A new row of the ledger, OPEN and claimed by `run`; its plan and its cut are the caller's to store.
 

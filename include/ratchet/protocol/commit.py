@@ -244,7 +244,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
         is_ready = is_ready and not decoders.is_outdated(spec, row) and direct.may_commit(spec, row, checked)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
-        if orphans.under(conn, row):
+        if orphans.of_transaction(conn, row):
             return Advanced(tuple(done), leftovers=row)
         lacking = None if done or row.state == State.VOIDED else steps.behind(conn, line)
         if lacking:

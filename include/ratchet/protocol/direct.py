@@ -21,7 +21,7 @@ from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
 from ratchet.protocol.delivery import rows as delivery_rows
-from ratchet.protocol.delivery.deliver import Open, current_mark, look, opened, printable
+from ratchet.protocol.delivery.deliver import Open, current_mark, opened, peek_marker, printable
 from ratchet.protocol.failures import record_commit_failure
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import voted_and_gone
@@ -233,7 +233,7 @@ def _finished(ledger: Ledger, spec: Pipeline, opens: Open, destination: Destinat
     Files of unknown epochs, or in a directory whose marker is unknown, may belong to a copy of this ledger.
     """
     try:
-        if look(ledger, spec, opens, destination) is None:
+        if peek_marker(ledger, spec, opens, destination) is None:
             return ()
     except Undecided:
         return ()

@@ -23,12 +23,12 @@ KafkaOffsets = Callable[[None, KnownLogs | None], TopicOffsets]
 """Returns the current offsets of the pipeline's topics, without a data interval."""
 
 
-def is_asked_for(spec: Pipeline) -> bool:
+def is_tracked(spec: Pipeline) -> bool:
     """Return whether the pipeline tracks due offsets. With plan="interval", each run's interval is its limit."""
     return spec.runs is None and spec.plan == "stable"
 
 
-def ask(conn: Connection, line: Line, offsets: TopicOffsets) -> None:
+def mark_due(conn: Connection, line: Line, offsets: TopicOffsets) -> None:
     """Mark all of Kafka's current records as due. The caller holds the pipeline's lock."""
     before = line.due or {}
     # Records held back by an open Kafka transaction have arrived too, and are loaded once it ends.
@@ -37,7 +37,7 @@ def ask(conn: Connection, line: Line, offsets: TopicOffsets) -> None:
         conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(due=after))
 
 
-def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> str | None:
+def fetch_and_mark_due(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> str | None:
     """Mark the current records as due for a run that plans none itself.
 
     If Kafka fails, this returns a message instead of raising, because adopted work can finish without Kafka.
@@ -50,14 +50,14 @@ def ask_besides(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> 
         return f"no new records were marked as due because the Kafka request failed: {error}"
     with ledger.begin() as conn:
         line = lock_pipeline(conn, spec.name)
-        if line is not None and not topics.made_again(line.topics, offsets):
-            ask(conn, line, offsets.of(range(len(line.topics))))
+        if line is not None and not topics.recreated_topics(line.topics, offsets):
+            mark_due(conn, line, offsets.of(range(len(line.topics))))
     return None
 
 
 def limit(spec: Pipeline, line: Line | None, offsets: TopicOffsets) -> dict[int, int] | None:
     """Return the offset up to which each partition's records are due, or None if all are."""
-    if not is_asked_for(spec):
+    if not is_tracked(spec):
         return None
     due = (line.due if line else None) or {}
     return {p: due.get(str(p), 0) for p in offsets.stable}

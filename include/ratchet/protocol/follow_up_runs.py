@@ -129,5 +129,5 @@ def arrived_records(
 def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:
     """Return the queued replay or release that could start now."""
     with ledger.begin() as conn:
-        replay = replays.is_due(conn, spec.name)
+        replay = replays.next_due(conn, spec.name)
     return AskedRevision(replay.txid, replay.who, replay.reason, str(replay.at.timestamp())) if replay else None

@@ -17,7 +17,7 @@ from ratchet.protocol.halt_report import Halt
 from ratchet.spec.pipeline import Pipeline
 
 TOLD = "told"
-MOST_TRIES = 5
+MAX_ATTEMPTS = 5
 """The number of calls after which a failing callback is no longer retried."""
 
 Call = Callable[[str, Halt], str | None]
@@ -40,7 +40,7 @@ class Notice:
         )
 
 
-def tell(ledger: Ledger, spec: Pipeline, who: str, call: Call) -> list[Notice]:
+def notify_callbacks(ledger: Ledger, spec: Pipeline, who: str, call: Call) -> list[Notice]:
     """Call the `on_halt` callbacks that have not been notified of the current halt. This is idempotent.
 
     Settle, begin and maintenance all call this. The history records a notification after the call, because a missed one
@@ -63,7 +63,7 @@ def _notify_refusal(ledger: Ledger, spec: Pipeline, address: str, name: str, cal
             return None
         refusal = destination.refusal
         results = refusal.notified.get(name, [])
-        if None in results or len(results) >= MOST_TRIES:
+        if None in results or len(results) >= MAX_ATTEMPTS:
             return None
         c = transactions.c
         runs = select(c.dag_id, c.run_id).where(c.pipeline == spec.name, c.txid == refusal.txid)
@@ -114,4 +114,4 @@ def _is_due(conn: Connection, row: Transaction, name: str) -> bool:
         *same_revision, c.move == TOLD, c.detail["to"].astext == name, c.seq > began
     )
     errors = conn.execute(since).scalars().all()
-    return None not in errors and len(errors) < MOST_TRIES
+    return None not in errors and len(errors) < MAX_ATTEMPTS

@@ -22,7 +22,7 @@ from ratchet.ledger.transactions import is_row
 from ratchet.ledger.work import Relation
 from ratchet.sinks import delta, stage
 
-Found = tuple[WriterRow, ...]
+OrphanedWriters = tuple[WriterRow, ...]
 """Writers whose rows are orphaned regardless of their transaction's outcome."""
 
 # A single query, because every commit runs it twice. Staging tables are invisible and are dropped whole.
@@ -39,7 +39,7 @@ _ORPHANED_WRITERS = text("""
 """)
 
 
-def under(conn: Connection, row: Transaction) -> Found:
+def of_transaction(conn: Connection, row: Transaction) -> OrphanedWriters:
     """Return the writers whose orphaned rows would appear if the head passed a PREPARED or VOIDED transaction.
 
     To rely on the result, lock the row in an earlier statement. A statement sees only commits from before it began, and
@@ -51,7 +51,7 @@ def under(conn: Connection, row: Transaction) -> Found:
     return tuple(orphans)
 
 
-def over(conn: Connection, pipeline: str) -> Found:
+def of_finished_epochs(conn: Connection, pipeline: str) -> OrphanedWriters:
     """Return the writers of epochs that were aborted, superseded, voided or committed without them."""
     result = conn.execute(
         select(table)
@@ -78,11 +78,11 @@ def clear(ledger: Ledger, row: Transaction) -> None:
     """
     with ledger.snapshot() as conn:
         now = Transaction.one(conn.execute(select(transactions).where(is_row(row))))
-        orphans = under(conn, now) if now.state in (State.PREPARED, State.VOIDED) else ()
+        orphans = of_transaction(conn, now) if now.state in (State.PREPARED, State.VOIDED) else ()
     remove(ledger, orphans)
 
 
-def remove(ledger: Ledger, orphans: Found) -> int:
+def remove(ledger: Ledger, orphans: OrphanedWriters) -> int:
     """Remove exactly these writers and their rows, one transaction at a time, and return the number of writers.
 
     Rows and registrations are deleted together, because unregistered rows could never be found. The transaction may
@@ -94,7 +94,7 @@ def remove(ledger: Ledger, orphans: Found) -> int:
     return len(orphans)
 
 
-def remove_within(conn: Connection, orphans: Found) -> None:
+def remove_within(conn: Connection, orphans: OrphanedWriters) -> None:
     """Remove these writers of one transaction and their rows, unless another process already has.
 
     The registrations are locked first, so that concurrent callers wait there instead of deadlocking on the rows.
@@ -138,7 +138,7 @@ def discard_finished(ledger: Ledger, pipeline: str) -> int:
             except (OperationalError, ProgrammingError):
                 # The table is locked or belongs to another role. Maintenance drops it later.
                 continue
-        orphans = over(conn, pipeline)
+        orphans = of_finished_epochs(conn, pipeline)
     return dropped + remove(ledger, orphans)
 
 

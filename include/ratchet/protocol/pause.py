@@ -9,7 +9,7 @@ DETACHED = "a destination that Spark writes directly is detached"
 """The reason of a pause that `detach` begins."""
 
 
-def behind_of(pause: Pause) -> str:
+def pause_position(pause: Pause) -> str:
     """Describe where the pipeline stops, as in "after transaction 5"."""
     return f"after {name_of(pause.txid)}" if pause.txid else "before its first transaction"
 
@@ -19,6 +19,6 @@ def why_paused(pipeline: str, pause: Pause) -> str:
     command = f"attach {pipeline} DESTINATION" if pause.reason == DETACHED else f"resume {pipeline}"
     retired = f", or `ratchet resume {pipeline} --reason …` if its sink was removed" if pause.reason == DETACHED else ""
     return (
-        f"{pipeline} is paused {behind_of(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; run `ratchet "
+        f"{pipeline} is paused {pause_position(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; run `ratchet "
         f"{command} --reason …` to continue{retired}"
     )

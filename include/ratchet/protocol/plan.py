@@ -16,7 +16,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import OffsetRange, divided
 from ratchet.protocol.offsets import topics as offsets_topics
-from ratchet.protocol.offsets.generations import cut_logs, ends, source_of
+from ratchet.protocol.offsets.generations import ends, source_of, truncated_logs
 from ratchet.source.interval import IntervalEnd
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
@@ -134,7 +134,7 @@ def check_readable(pipeline: str, course: Course, offsets: TopicOffsets) -> None
                 f"`ratchet accept-loss {pipeline} --reason …`"
             )
     fixed, planned = course.fixed, course.taken
-    for partition, at in sorted(cut_logs(fixed, offsets).items()):
+    for partition, at in sorted(truncated_logs(fixed, offsets).items()):
         end, until = offsets.end.get(partition, offsets.stable[partition]), planned.get(partition, 0)
         grown = f" and now has different records up to {end}" if end > at else ""
         though = f"it was planned up to {until}"

@@ -24,7 +24,7 @@ RELEASE = "release"
 """The history event for a requested release."""
 
 
-def ask(
+def enqueue(
     conn: Connection, spec: Pipeline, txids: Iterable[int], who: str, why: str, releases: str | None = None
 ) -> list[int]:
     """Queue a replay of each transaction, and return the txids whose entries are new or changed, in order.
@@ -55,7 +55,7 @@ def ask(
     return added
 
 
-def forget(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
+def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
     """Cancel the queued entries of transactions `first` to `last`, and return their txids in order."""
     conditions = (replays.c.pipeline == pipeline, replays.c.txid.between(first, last))
     cancelled = sorted(conn.execute(delete(replays).where(*conditions).returning(replays.c.txid)).scalars())
@@ -70,7 +70,7 @@ def first(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Re
     return Replay.one_or_none(conn.execute(select(replays).where(*conditions).order_by(replays.c.id).limit(1)))
 
 
-def is_asked(conn: Connection, pipeline: str, txid: int) -> bool:
+def is_queued(conn: Connection, pipeline: str, txid: int) -> bool:
     """Return whether a replay, rather than a release, of this transaction is queued."""
     query = select(replays.c.txid).where(*_is_waiting(pipeline), replays.c.txid == txid, replays.c.releases.is_(None))
     return conn.execute(select(exists(query))).scalar_one()
@@ -94,7 +94,7 @@ def given_up(conn: Connection, names: Collection[str]) -> list[Replay]:
     return Replay.all(conn.execute(query.order_by(replays.c.pipeline, replays.c.txid)))
 
 
-def done_otherwise(conn: Connection, names: Collection[str]) -> list[Transaction]:
+def committed_with_other_code(conn: Connection, names: Collection[str]) -> list[Transaction]:
     """Return the committed revisions that ran with other code than requested, unless a replay has replaced them."""
     c, newer = transactions.c, transactions.alias("newer")
     same = (newer.c.pipeline == c.pipeline, newer.c.txid == c.txid, newer.c.revision > c.revision)
@@ -111,7 +111,7 @@ def done_otherwise(conn: Connection, names: Collection[str]) -> list[Transaction
     )
 
 
-def is_going_on(conn: Connection, pipeline: str, *, besides: int | None = None) -> bool:
+def is_in_progress(conn: Connection, pipeline: str, *, besides: int | None = None) -> bool:
     """Return whether a revision is running or abandoned, ignoring those of transaction `besides`."""
     query = select(transactions.c.txid).where(*_is_running(pipeline), transactions.c.txid != (besides or 0))
     return conn.execute(select(exists(query))).scalar_one()
@@ -144,9 +144,9 @@ def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
     return c.pipeline == pipeline, is_unfinished(), c.revision > 0, c.halted_at.is_(None), is_newest()
 
 
-def is_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
+def next_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
     """Return the entry that a run could start now, or None if the queue is empty or a revision is in progress."""
-    return None if is_going_on(conn, pipeline) else first(conn, pipeline, only_releases=only_releases)
+    return None if is_in_progress(conn, pipeline) else first(conn, pipeline, only_releases=only_releases)
 
 
 def begin_next(
@@ -168,7 +168,7 @@ def begin_next(
     """
     messages: list[str] = []
     while (
-        entry := is_due(conn, spec.name, only_releases=only_releases)
+        entry := next_due(conn, spec.name, only_releases=only_releases)
         if txids is None
         else _first_of(conn, spec.name, txids)
     ):
@@ -181,7 +181,7 @@ def begin_next(
             kind = "replay" if entry.releases is None else "release"
             messages.append(f"the {kind} of transaction {entry.txid} requested by {entry.who} was given up: {error}")
             continue
-        taken(conn, spec.name, entry.txid)
+        dequeue(conn, spec.name, entry.txid)
         return (claim, entry), messages
     return None, messages
 
@@ -193,7 +193,7 @@ def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run
     return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code)
 
 
-def taken(conn: Connection, pipeline: str, txid: int) -> str | None:
+def dequeue(conn: Connection, pipeline: str, txid: int) -> str | None:
     """Remove a transaction's entry because a revision has started. A replay also covers a queued release.
 
     Returns the requester's code version if the entry was a replay.

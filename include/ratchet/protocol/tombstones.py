@@ -28,20 +28,20 @@ from ratchet.protocol.plan import Course, check_readable, course_of
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
-SURE = 0.99
+SAFE_FRACTION = 0.99
 """The usable fraction of the retention. The ledger's and a broker's clocks are each slewed by at most 0.05%."""
-FRESH = 0.1
+FRESH_FRACTION = 0.1
 """The fraction of the retention for which an observation is fresh."""
 _MAX_OBSERVATIONS = 32
 """The number of observations to keep. Dropping one can only make a deadline earlier, which is safe."""
 
 
-Asked = Callable[[None, KnownLogs], TopicOffsets]
+FetchOffsets = Callable[[None, KnownLogs], TopicOffsets]
 """Fetches the offsets of the pipeline's topics, given their known logs."""
 
 
 @dataclass(frozen=True)
-class Look:
+class Observation:
     """An observation of a topic: each partition's last stable offset, and the tombstone retention.
 
     `at` is read from the ledger's clock before the request to Kafka.
@@ -52,7 +52,7 @@ class Look:
     stable: Mapping[int, int]
 
     @classmethod
-    def read(cls, stored: Mapping[str, Any]) -> Look:
+    def read(cls, stored: Mapping[str, Any]) -> Observation:
         """Parse the form that the ledger stores."""
         stable = {int(partition): offset for partition, offset in stored["stable"].items()}
         return cls(datetime.fromisoformat(stored["at"]), timedelta(milliseconds=stored["kept"]), stable)
@@ -69,7 +69,7 @@ class Look:
 
 
 @dataclass(frozen=True)
-class Term:
+class ReadWindow:
     """The earliest time at which unread tombstones may have been cleaned, and their retention from then."""
 
     since: datetime
@@ -78,13 +78,13 @@ class Term:
     @property
     def until(self) -> datetime:
         """The time until which all of them are certain to exist."""
-        return self.since + self.kept * SURE
+        return self.since + self.kept * SAFE_FRACTION
 
 
-def look(at: datetime | None, offsets: TopicOffsets) -> Look:
+def observation_of(at: datetime | None, offsets: TopicOffsets) -> Observation:
     """Build the observation for offsets that were requested at this time."""
     assert at is not None and offsets.kept_tombstones is not None, "the topic must be compacted"
-    return Look(at, offsets.kept_tombstones, dict(offsets.stable))
+    return Observation(at, offsets.kept_tombstones, dict(offsets.stable))
 
 
 def now(ledger: Ledger, spec: Pipeline) -> datetime | None:
@@ -95,18 +95,20 @@ def now(ledger: Ledger, spec: Pipeline) -> datetime | None:
         return _now(conn)
 
 
-def noted(conn: Connection, line: Line) -> list[Look]:
+def read_observations(conn: Connection, line: Line) -> list[Observation]:
     """Read the stored observations, oldest first. There are none if the topic was not read as a compacted one."""
     stored = conn.execute(select(source_rows.c.looks).where(*_source(line))).scalar_one()
-    return [Look.read(each) for each in stored or ()]
+    return [Observation.read(each) for each in stored or ()]
 
 
-def note(conn: Connection, line: Line, observations: Sequence[Look]) -> None:
+def store_observations(conn: Connection, line: Line, observations: Sequence[Observation]) -> None:
     """Replace the stored observations."""
     conn.execute(update(source_rows).where(*_source(line)).values(looks=[each.stored for each in observations]))
 
 
-def with_look(observations: Sequence[Look], new: Look, previous: Mapping[int, int]) -> list[Look]:
+def with_observation(
+    observations: Sequence[Observation], new: Observation, previous: Mapping[int, int]
+) -> list[Observation]:
     """Add an observation, and drop those before the newest one that the planned offsets `previous` fully cover.
 
     If too many remain, pairs are merged into the later observation with the shorter retention.
@@ -121,23 +123,25 @@ def with_look(observations: Sequence[Look], new: Look, previous: Mapping[int, in
     return relevant
 
 
-def term(observations: Sequence[Look], starts: Mapping[int, int]) -> Term:
+def read_window(observations: Sequence[Observation], starts: Mapping[int, int]) -> ReadWindow:
     """Return the window for reading from these offsets, which is that of the partition with the earliest deadline."""
     firsts = {_last_caught_up(observations, partition, offset) for partition, offset in starts.items()}
-    windows = [Term(observations[first].at, min(each.kept for each in observations[first:])) for first in firsts]
+    windows = [ReadWindow(observations[first].at, min(each.kept for each in observations[first:])) for first in firsts]
     return min(windows, key=lambda each: each.until)
 
 
-def hear(conn: Connection, line: Line, new: Look, course: Course) -> list[Look] | TombstonesLost:
+def record_observation(
+    conn: Connection, line: Line, new: Observation, course: Course
+) -> list[Observation] | TombstonesLost:
     """Store an observation and return all that still matter. The caller holds the pipeline's lock.
 
     If unread tombstones may be gone, TombstonesLost is returned instead of raised. A shortened retention must stay on
     record even if it is raised again later.
     """
-    before, why = noted(conn, line), missing(conn, line, new, course)
-    observations = with_look(before, new, course.previous)
+    before, why = read_observations(conn, line), missing(conn, line, new, course)
+    observations = with_observation(before, new, course.previous)
     if before or why is None:
-        note(conn, line, observations)
+        store_observations(conn, line, observations)
     if any(new.kept < each.kept for each in before):
         # The shorter retention also applies to transactions that are being read.
         c = transactions.c
@@ -150,7 +154,7 @@ def hear(conn: Connection, line: Line, new: Look, course: Course) -> list[Look] 
     )
 
 
-def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
+def refresh_observation(ledger: Ledger, spec: Pipeline, kafka_offsets: FetchOffsets) -> None:
     """Observe an idle pipeline's compacted topic if the last observation is no longer fresh.
 
     Otherwise the first record after a quiet day would appear to be overdue. A recreated topic or lost records are left
@@ -158,8 +162,12 @@ def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
     """
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
-        observations = noted(conn, line) if line else []
-        if line is None or not observations or _now(conn) < observations[-1].at + observations[-1].kept * FRESH:
+        observations = read_observations(conn, line) if line else []
+        if (
+            line is None
+            or not observations
+            or _now(conn) < observations[-1].at + observations[-1].kept * FRESH_FRACTION
+        ):
             return
         known = generations.known(conn, line)
     asked_at = now(ledger, spec)
@@ -171,10 +179,10 @@ def attend(ledger: Ledger, spec: Pipeline, kafka_offsets: Asked) -> None:
         topics.check(spec, line.topics, offsets.topics)
         course = course_of(conn, line)
         check_readable(spec.name, course, offsets)
-        hear(conn, line, look(asked_at, offsets), course)
+        record_observation(conn, line, observation_of(asked_at, offsets), course)
 
 
-def missing(conn: Connection, line: Line, new: Look, course: Course) -> str | None:
+def missing(conn: Connection, line: Line, new: Observation, course: Course) -> str | None:
     """Explain why unread tombstones may be gone, or return None if all still exist.
 
     They may also be gone if the pipeline has read records but has no observation.
@@ -182,8 +190,8 @@ def missing(conn: Connection, line: Line, new: Look, course: Course) -> str | No
     starts = {p: offset for p, offset in course.left.items() if new.stable.get(p, 0) > offset}
     if not starts:
         return None
-    before = noted(conn, line)
-    window = term(with_look(before, new, course.previous), starts)
+    before = read_observations(conn, line)
+    window = read_window(with_observation(before, new, course.previous), starts)
     is_unknown = not before and line.last_txid > 0
     if not is_unknown and _now(conn) <= window.until:
         return None
@@ -194,11 +202,11 @@ def missing(conn: Connection, line: Line, new: Look, course: Course) -> str | No
     )
 
 
-def of(row: Transaction) -> Term | None:
+def of(row: Transaction) -> ReadWindow | None:
     """Return the window for reading a transaction, or None for an uncompacted topic or a replay of committed rows."""
     if row.tombstones_since is None or row.tombstones_kept is None:
         return None
-    return Term(row.tombstones_since, row.tombstones_kept)
+    return ReadWindow(row.tombstones_since, row.tombstones_kept)
 
 
 def overdue(conn: Connection, spec: Pipeline, row: Transaction, kept: timedelta | None = None) -> TombstonesLost | None:
@@ -239,7 +247,7 @@ def _remedy(pipeline: str) -> str:
     )
 
 
-def _last_caught_up(observations: Sequence[Look], partition: int, offset: int) -> int:
+def _last_caught_up(observations: Sequence[Observation], partition: int, offset: int) -> int:
     """Return the index of the newest observation that saw no records from this offset on, or 0."""
     indexes = (
         n for n, each in enumerate(observations) if partition in each.stable and each.stable[partition] <= offset

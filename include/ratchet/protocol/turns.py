@@ -13,7 +13,7 @@ from ratchet.protocol.halt_report import Stopped, why_halted
 from ratchet.protocol.pause import why_paused
 
 
-class First(Stopped, Protocol):
+class NextToCommit(Stopped, Protocol):
     """The fields needed to describe the transaction that is next to commit."""
 
     @property
@@ -29,10 +29,10 @@ def waits_for(conn: Connection, line: Line, txid: int) -> str | None:
     turn = line.turn
     if txid <= turn:
         return None
-    return behind(read_transaction(conn, line.pipeline, turn))
+    return describe_wait(read_transaction(conn, line.pipeline, turn))
 
 
-def behind(first: First) -> str:
+def describe_wait(first: NextToCommit) -> str:
     """Describe the wait for `first`, the transaction that is next to commit."""
     if first.halted_at is not None:
         return f"waiting for transaction {first.txid}: {why_halted(first)}"

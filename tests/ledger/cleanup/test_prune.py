@@ -239,10 +239,10 @@ def test_unfinished_work_blocks_a_prune(aged, log, monkeypatch):
     settle(aged, SPEC, Run("dag", "c", 2), succeeded=False)
     assert prune(aged, SPEC, "old", "me", dry_run=True).last == 2
     with aged.begin() as conn:
-        replays.ask(conn, SPEC, [2], "me", "as one that has waited since before it was merged")
+        replays.enqueue(conn, SPEC, [2], "me", "as one that has waited since before it was merged")
     assert prune(aged, SPEC, "old", "me", dry_run=True).last == 1
     with aged.begin() as conn:
-        replays.forget(conn, SPEC.name, 2, 2, "me", "not any more")
+        replays.cancel_queued(conn, SPEC.name, 2, 2, "me", "not any more")
     monkeypatch.setattr("ratchet.operate.prune.KEPT", 5)
     assert prune(aged, SPEC, "old", "me", dry_run=True).last == 1
     monkeypatch.setattr("ratchet.operate.prune.KEPT", 6)

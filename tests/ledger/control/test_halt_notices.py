@@ -28,7 +28,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.protocol import claims
 from ratchet.protocol.commit import commit, give_up_half
 from ratchet.protocol.failures import errors_recorded
-from ratchet.protocol.notices import MOST_TRIES, tell
+from ratchet.protocol.notices import MAX_ATTEMPTS, notify_callbacks
 from ratchet.protocol.votes import take_try, vote_no
 
 from ..destinations.elsewhere import SENT, sent
@@ -179,11 +179,11 @@ def test_concurrent_tasks_notify_once(ledger, log):
         assert go_on.wait(30)
 
     with ThreadPoolExecutor(1) as pool:
-        first = pool.submit(tell, ledger, spec, "first", call)
+        first = pool.submit(notify_callbacks, ledger, spec, "first", call)
         assert entered.wait(30)
         try:
             with Ledger(ledger.url) as other:
-                assert [tell(other, spec, who, call) for who in "bc"] == [[], []]
+                assert [notify_callbacks(other, spec, who, call) for who in "bc"] == [[], []]
                 # Nothing of the line is locked while somebody is called.
                 retry(other, SPEC, 1, who="me")
         finally:
@@ -202,7 +202,7 @@ def test_notice_is_repeated_after_a_kill(ledger, log):
         raise KeyboardInterrupt
 
     with pytest.raises(KeyboardInterrupt):
-        tell(ledger, spec, "a", killed)
+        notify_callbacks(ledger, spec, "a", killed)
     assert told(ledger) == []
     calling.tell(ledger, spec, "maintenance")
     assert names() == [f"{HERE}:paged", "paged", "mailed"]
@@ -212,11 +212,11 @@ def test_notice_is_repeated_after_a_kill(ledger, log):
 def test_failing_callback_is_retried(ledger, log):
     spec = spec_of("raises", "paged")
     halt(ledger, log)
-    for _ in range(MOST_TRIES + 2):
+    for _ in range(MAX_ATTEMPTS + 2):
         calling.tell(ledger, spec, "maintenance")
-    assert names() == ["raises", "paged", *["raises"] * (MOST_TRIES - 1)]
+    assert names() == ["raises", "paged", *["raises"] * (MAX_ATTEMPTS - 1)]
     errors = [error for _, to, error in told(ledger) if to == "raises"]
-    assert errors == ["ConnectionError: no mail today nor tomorrow"] * MOST_TRIES
+    assert errors == ["ConnectionError: no mail today nor tomorrow"] * MAX_ATTEMPTS
 
 
 @pytest.mark.slow
@@ -256,7 +256,7 @@ def test_ledger_outage_does_not_fail_the_task(ledger, monkeypatch):
     def away(*_):
         raise LedgerUnreachable("away")
 
-    monkeypatch.setattr("ratchet.protocol.notices.tell", away)
+    monkeypatch.setattr("ratchet.protocol.notices.notify_callbacks", away)
     calling.tell(ledger, spec_of("paged"), "a")
     assert CALLED == []
 

@@ -14,7 +14,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.replaced import replaced
 from ratchet.protocol.begin import begin
 from ratchet.protocol.commit import commit
-from ratchet.protocol.replays import done_otherwise
+from ratchet.protocol.replays import committed_with_other_code
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.proof.reference import ROWS, Made
 
@@ -122,4 +122,4 @@ def test_replay_preview_includes_releases(line):
     there = {ROWS: [row[-1] for row in there[ROWS]], DEAD_LETTERS: [row[3] for row in there[DEAD_LETTERS]]}
     assert {name: found.rows[name] for name in there} == {name: txids.count(2) for name, txids in there.items()}
     with line.ledger.begin() as conn:
-        assert [(row.txid, row.revision) for row in done_otherwise(conn, [SPEC.name])] == [(2, 1)]
+        assert [(row.txid, row.revision) for row in committed_with_other_code(conn, [SPEC.name])] == [(2, 1)]

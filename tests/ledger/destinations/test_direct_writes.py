@@ -113,7 +113,7 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
 
     with opened(pipeline.spec, pipeline.opens, of) as (sink, destination, publisher):
         with pipeline.ledger.snapshot() as conn:
-            to, staged = delivery_rows.next_of(conn, of, sink, destination, at)
+            to, staged = delivery_rows.next_change(conn, of, sink, destination, at)
         if rival_comes == "before":
             pipeline.commit(begun)
         else:

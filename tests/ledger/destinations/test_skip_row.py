@@ -101,7 +101,7 @@ def test_on_halt_fires_once_per_refusal_and_delivery_clears_it(pending, elsewher
     for partition in (0, 1):
         for _ in range(2):
             refused(pending, elsewhere)
-            notices.tell(pending, spec, "me", lambda _, halt: halts.append(halt))
+            notices.notify_callbacks(pending, spec, "me", lambda _, halt: halts.append(halt))
         if not partition:
             skip_refused(pending)
     assert [(halt.txid, halt.code, halt.row.partition) for halt in halts] == [(2, "RAT-602", 0), (2, "RAT-602", 1)]
@@ -114,11 +114,11 @@ def test_on_halt_fires_once_per_refusal_and_delivery_clears_it(pending, elsewher
 @pytest.mark.all
 def test_a_failing_callback_is_retried_and_a_changed_message_is_no_new_refusal(stuck, elsewhere):
     spec = SENT.model_copy(update={"on_halt": ("alerts:page",)})
-    calls = [notices.tell(stuck, spec, "me", lambda *_: "down") for _ in range(notices.MOST_TRIES + 2)]
-    assert sum(map(len, calls)) == notices.MOST_TRIES
+    calls = [notices.notify_callbacks(stuck, spec, "me", lambda *_: "down") for _ in range(notices.MAX_ATTEMPTS + 2)]
+    assert sum(map(len, calls)) == notices.MAX_ATTEMPTS
     elsewhere.ask("alter table copied rename constraint odd to other")
     assert '"other"' in refused(stuck, elsewhere).error
-    assert notices.tell(stuck, spec, "me", lambda *_: None) == []
+    assert notices.notify_callbacks(stuck, spec, "me", lambda *_: None) == []
 
 
 @pytest.mark.all

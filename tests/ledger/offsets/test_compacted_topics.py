@@ -21,7 +21,7 @@ from ratchet.protocol.begin_result import Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.revise import revise
-from ratchet.protocol.tombstones import attend
+from ratchet.protocol.tombstones import refresh_observation
 from ratchet.protocol.votes import cast_vote
 from ratchet.source.offsets import TopicOffsets
 
@@ -114,20 +114,20 @@ def test_maintenance_polls_an_idle_pipeline(ledger, kept):
         asked.append(of)
         return kept.offsets(*of)
 
-    attend(ledger, SPEC, offsets)
+    refresh_observation(ledger, SPEC, offsets)
     do(ledger, SPEC, kept, "first")
-    attend(ledger, SPEC, offsets)
+    refresh_observation(ledger, SPEC, offsets)
     assert not asked
     two_days_pass(ledger)
     for _ in range(2):
-        attend(ledger, SPEC, offsets)
+        refresh_observation(ledger, SPEC, offsets)
     assert len(asked) == 1
     grow(kept)
     do(ledger, SPEC, kept, "second")
     # What is unread is not passed over by a look.
     grow(kept)
     two_days_pass(ledger)
-    attend(ledger, SPEC, offsets)
+    refresh_observation(ledger, SPEC, offsets)
     with pytest.raises(TombstonesLost):
         begin(ledger, SPEC, Run("dag", "third"), kept.offsets, always_active)
 

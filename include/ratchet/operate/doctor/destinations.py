@@ -13,7 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
 from ratchet.operate.snapshot.status import Reached, status
 from ratchet.operate.snapshot.words import destination_of
-from ratchet.protocol.delivery.deliver import Open, look
+from ratchet.protocol.delivery.deliver import Open, peek_marker
 from ratchet.spec.pipeline import Pipeline
 
 CODE = "destination"
@@ -79,7 +79,7 @@ def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | N
         if known is None:
             return None
         try:
-            return look(ledger, spec, opened, known)
+            return peek_marker(ledger, spec, opened, known)
         except MarkMoved:
             if known == before:
                 raise

@@ -115,14 +115,14 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
     asked_at = tombstones.now(ledger, spec)
     with Kafka(dict(kafka)) as client:
         offsets = client.offsets(spec.source, known=KnownLogs(line.topics, known))
-    if topics.made_again(line.topics, offsets) or topics.gone(spec, line.topics, offsets):
+    if topics.recreated_topics(line.topics, offsets) or topics.gone(spec, line.topics, offsets):
         yield warning("records", "not checked, because a topic was recreated or is missing", "See the topic-id check.")
         return
     try:
         check_readable(spec.name, course, offsets)
         if spec.source.compacted:
             with ledger.snapshot() as conn:
-                why = tombstones.missing(conn, line, tombstones.look(asked_at, offsets), course)
+                why = tombstones.missing(conn, line, tombstones.observation_of(asked_at, offsets), course)
             if why:
                 raise TombstonesLost(f"{spec.name}: {why}")
     except (RecordsLost, TopicChanged) as error:

@@ -113,7 +113,7 @@ def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: s
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "the pipeline has transactions"
             needed = _needed(conn, spec, line, request.txids[start : start + STEP], request.since)
-            replays.ask(conn, spec, needed, str(run), reason)
+            replays.enqueue(conn, spec, needed, str(run), reason)
     with ledger.begin() as conn:
         requests.store(conn, request)
 
@@ -132,7 +132,7 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
         )
         if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
             reason = "it was processed before its period was requested"
-            replays.ask(conn, spec, _needed(conn, spec, line, added, request.since), str(run), reason)
+            replays.enqueue(conn, spec, _needed(conn, spec, line, added, request.since), str(run), reason)
             requests.change(conn, request, txids=sorted([*request.txids, *added]))
     return bool(added)
 

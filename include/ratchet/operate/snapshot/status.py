@@ -236,7 +236,7 @@ def statuses(
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     unfinished, rates, commits = _unfinished(conn, names), _rates(conn, names, now, over), _last_commits(conn, names)
     next_sources, waiting = _next_sources(conn, lines), replays.waiting_of(conn, names)
-    given_up, otherwise = replays.given_up(conn, names), replays.done_otherwise(conn, names)
+    given_up, otherwise = replays.given_up(conn, names), replays.committed_with_other_code(conn, names)
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
     made = _migrated(conn, names)
     found: dict[str, Status] = {}

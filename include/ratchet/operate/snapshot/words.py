@@ -13,8 +13,8 @@ from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
 from ratchet.operate.snapshot.versions import describe_summary
 from ratchet.protocol.halt_report import command_for, why_halted, why_refused
-from ratchet.protocol.pause import behind_of, why_paused
-from ratchet.protocol.turns import behind
+from ratchet.protocol.pause import pause_position, why_paused
+from ratchet.protocol.turns import describe_wait
 
 
 def lines_of(status: Status) -> list[str]:
@@ -174,11 +174,9 @@ def why_of(status: Status, row: Standing) -> str:
         case Waits.COMMIT:
             return f"prepared; ready to commit; {owner}" if row.revision else f"prepared; next to commit; {owner}"
         case Waits.PAUSE:
-            return (
-                f"prepared; the pipeline is paused {behind_of(status.pause) if status.pause else 'before it'}; {owner}"
-            )
+            return f"prepared; the pipeline is paused {pause_position(status.pause) if status.pause else 'before it'}; {owner}"
         case Waits.TURN:
             first = next((t for t in status.unfinished if t.txid == row.before and not t.revision), None)
             # A transaction after the head that is not unfinished must be voided, and the head passes it next.
-            waits = behind(first) if first else f"waiting for transaction {row.before}, which is {State.VOIDED}"
+            waits = describe_wait(first) if first else f"waiting for transaction {row.before}, which is {State.VOIDED}"
             return f"prepared; {waits}; {owner}"

@@ -90,7 +90,7 @@ def follow(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
     return summaries
 
 
-def look(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> Mark | None:
+def peek_marker(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRow) -> Mark | None:
     """Read a destination's commit marker and validate it against the ledger, without changing anything.
 
     Returns None if it has no marker yet. Raises MarkMoved, Undecided, and the destination's own errors.
@@ -137,7 +137,7 @@ def find_refused(
     at = Mark(target.step, target.token)
     with opened(spec, opens, target) as (sink, destination, client):
         with ledger.snapshot() as conn:
-            pending = delivery_rows.next_of(conn, target, sink, destination, at)
+            pending = delivery_rows.next_change(conn, target, sink, destination, at)
         if pending is None or isinstance(pending[1], Staged) or not client.SUPPORTS_TRIALS:
             return None
         known = target.refusal.row if target.refusal and original else None
@@ -287,7 +287,7 @@ def _deliver_next(
         current = steps.destination(conn, target.pipeline, target.destination)
         if current is None or not current.is_attached:
             return None
-        pending = delivery_rows.next_of(conn, current, sink, destination, at)
+        pending = delivery_rows.next_change(conn, current, sink, destination, at)
         if pending is None:
             return None
         to, change = pending

@@ -29,14 +29,14 @@ from ratchet.sinks.port import Sink
 from ratchet.spec.columns import Column
 
 
-def whole(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -> Content:
+def all_rows(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -> Content:
     """Return all visible rows of a sink, for rebuilding a destination."""
     relation = sink.table if sink.key_columns else sink.home
     ids = tuple(skip.row for skip in skips)
     return Content(driver_of(conn), relation, head, sink.declared, added=sink.sent, key=sink.key_columns, skipped=ids)
 
 
-def next_of(
+def next_change(
     conn: Connection, target: DestinationRow, sink: Sink, destination: Destination, at: Mark
 ) -> tuple[Mark, Change | Puts | Staged] | None:
     """Return the next marker and the change that leads to it, or None if nothing is pending. `conn` is a snapshot.

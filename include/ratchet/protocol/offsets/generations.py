@@ -98,7 +98,7 @@ def register(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> bool:
         first = {"source": FIRST, "cause": Cause.FIRST, "partitions": len(offsets.stable), "first_txid": 1}
         conn.execute(insert(sources).values(pipeline=pipeline, begun=start.stored, **first))
         topic_rows.keep(conn, pipeline, FIRST, offsets.topics)
-        start_offsets.keep(conn, pipeline, start)
+        start_offsets.store_start(conn, pipeline, start)
         _pause_if_detached(conn, spec)
     stored = conn.execute(select(pipelines.c.topics).where(pipelines.c.pipeline == pipeline)).scalar_one()
     offsets_topics.check(spec, Topics.read(stored), offsets.topics)
@@ -136,7 +136,7 @@ def known(conn: Connection, line: Line) -> Known:
     return Known(line.last_txid, opened_at, line.source, lineages(conn, line.pipeline, line.source), line.topics)
 
 
-def remember(conn: Connection, line: Line, before: Known, current: Mapping[int, Lineage]) -> None:
+def store_lineages(conn: Connection, line: Line, before: Known, current: Mapping[int, Lineage]) -> None:
     """Store the current leader epochs. The caller holds the pipeline's lock and has checked the logs."""
     c = leader_epochs.c
     key = {"pipeline": line.pipeline, "source": line.source}
@@ -148,7 +148,7 @@ def remember(conn: Connection, line: Line, before: Known, current: Mapping[int, 
             conn.execute(insert(leader_epochs), rows)
 
 
-def cut_logs(previous: Mapping[int, int], offsets: TopicOffsets) -> dict[int, int]:
+def truncated_logs(previous: Mapping[int, int], offsets: TopicOffsets) -> dict[int, int]:
     """Return the truncation offset of each partition whose log was truncated below its offset in `previous`.
 
     If a log has grown again since, only its leader epochs reveal the truncation.
@@ -267,7 +267,7 @@ def begin_next(conn: Connection, line: Line) -> Line:
     """
     number = waiting(conn, line)
     assert number is not None, "the current source generation must have an end"
-    remember(conn, replace(line, source=number), NOTHING_KNOWN, lineages(conn, line.pipeline, line.source))
+    store_lineages(conn, replace(line, source=number), NOTHING_KNOWN, lineages(conn, line.pipeline, line.source))
     conditions = (sources.c.pipeline == line.pipeline, sources.c.source == number)
     conn.execute(update(sources).where(*conditions).values(first_txid=line.last_txid + 1))
     conn.execute(update(pipelines).where(pipelines.c.pipeline == line.pipeline).values(source=number))
@@ -276,8 +276,8 @@ def begin_next(conn: Connection, line: Line) -> Line:
 
 def open_next(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mapping[int, int], cause: Cause) -> int:
     """Begin a new generation at `starts`, and skip any pending one. The caller holds the pipeline's lock."""
-    number = announce(conn, line, offsets, starts, cause)
-    remember(conn, replace(line, source=number), NOTHING_KNOWN, offsets.lineages)
+    number = create_pending(conn, line, offsets, starts, cause)
+    store_lineages(conn, replace(line, source=number), NOTHING_KNOWN, offsets.lineages)
     conditions = (sources.c.pipeline == line.pipeline, sources.c.source == number)
     conn.execute(update(sources).where(*conditions).values(first_txid=line.last_txid + 1))
     values = {"topics": offsets_topics.renewed(line.topics, offsets).stored}
@@ -287,7 +287,7 @@ def open_next(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mappi
     return number
 
 
-def announce(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mapping[int, int], cause: Cause) -> int:
+def create_pending(conn: Connection, line: Line, offsets: TopicOffsets, starts: Mapping[int, int], cause: Cause) -> int:
     """Create a pending generation whose partitions begin at `starts`."""
     c = sources.c
     conditions = (c.pipeline == line.pipeline, c.source == line.source)

@@ -26,7 +26,7 @@ _LONGEST_RULE = 100
 
 
 @dataclass(frozen=True)
-class Beginning:
+class StartingOffsets:
     """The starting offset of each partition, Kafka's earliest offsets at that time, and the rule that was applied."""
 
     topics: Topics
@@ -45,7 +45,7 @@ class Beginning:
         )
 
     @classmethod
-    def read(cls, topics: Topics, stored: Mapping[str, Any]) -> Beginning:
+    def read(cls, topics: Topics, stored: Mapping[str, Any]) -> StartingOffsets:
         """Parse the form that the ledger stores."""
         return cls(topics, stored["rule"], *(_from_json(stored[name]) for name in ("starts", "logs")))
 
@@ -55,7 +55,7 @@ class Beginning:
         return {"rule": self.rule, "starts": _to_json(self.starts), "logs": _to_json(self.logs)}
 
 
-def chosen(spec: Pipeline, offsets: TopicOffsets) -> Beginning:
+def resolve_start(spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
     """Return the offsets at which the pipeline would start now.
 
     Raises:
@@ -77,7 +77,7 @@ def chosen(spec: Pipeline, offsets: TopicOffsets) -> Beginning:
             starts = offsets.since
         case _:
             starts = _validate(spec.name, _by_partition(spec.name, topic.begin, offsets), offsets)
-    return Beginning(offsets.topics, topic.rule, dict(starts), dict(offsets.beginning))
+    return StartingOffsets(offsets.topics, topic.rule, dict(starts), dict(offsets.beginning))
 
 
 def times(spec: Pipeline) -> tuple[datetime, ...]:
@@ -85,7 +85,7 @@ def times(spec: Pipeline) -> tuple[datetime, ...]:
     return (spec.source.begin,) if isinstance(spec.source.begin, datetime) else ()
 
 
-def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> Beginning:
+def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> StartingOffsets:
     """Choose the offsets of a pipeline that starts in this database transaction, and reject a future timestamp."""
     begin = spec.source.begin
     if isinstance(begin, datetime) and conn.execute(select(func.clock_timestamp() < literal(begin))).scalar_one():
@@ -93,28 +93,28 @@ def decide(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> Beginning
             f"{spec.name}: Topic.begin: {utc(begin)} is in the future, so earlier records would be loaded until then; "
             "no transaction was started. Use a time in the past, or start the first run after that time."
         )
-    return chosen(spec, offsets)
+    return resolve_start(spec, offsets)
 
 
-def keep(conn: Connection, pipeline: str, beginning: Beginning) -> None:
+def store_start(conn: Connection, pipeline: str, beginning: StartingOffsets) -> None:
     """Store the starting offsets. Unread records that retention deletes after them count as lost."""
     row = {"pipeline": pipeline, "source": FIRST, "txid": 0, "from_offset": None}
     positions = sorted(beginning.starts.items())
     conn.execute(insert(ranges), [{**row, "partition": p, "until_offset": offset} for p, offset in positions])
 
 
-def kept(conn: Connection, line: Line) -> Beginning:
+def read_start(conn: Connection, line: Line) -> StartingOffsets:
     """Read the stored starting offsets."""
     stored = conn.execute(select(sources.c.begun).where(*_is_first_generation(line))).scalar_one()
-    return Beginning.read(line.topics, stored)
+    return StartingOffsets.read(line.topics, stored)
 
 
-def of_first(conn: Connection, line: Line) -> Beginning | None:
+def of_first(conn: Connection, line: Line) -> StartingOffsets | None:
     """Return the starting offsets if the pipeline has no transaction yet."""
-    return None if line.last_txid else kept(conn, line)
+    return None if line.last_txid else read_start(conn, line)
 
 
-def tell_change(conn: Connection, spec: Pipeline, line: Line) -> str | None:
+def report_rule_change(conn: Connection, spec: Pipeline, line: Line) -> str | None:
     """Return a notice, once, that a change of `Topic.begin` has no effect. The caller holds the pipeline's lock."""
     rule, begun = spec.source.rule, sources.c.begun
     original, reported = conn.execute(

@@ -18,7 +18,7 @@ from ratchet.ledger import topic_rows
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines, ranges, topics
 from ratchet.ledger.topics import Topics, number_of, titled
-from ratchet.protocol.offsets.start import Beginning
+from ratchet.protocol.offsets.start import StartingOffsets
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -88,7 +88,7 @@ def join(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets) ->
     new_starts = starts(spec, line.topics, offsets)
     for number in sorted(added(line.topics, offsets.topics)):
         topic_starts = {p: offset for p, offset in sorted(new_starts.items()) if number_of(p) == number}
-        start = Beginning(
+        start = StartingOffsets(
             offsets.topics, spec.source.join, topic_starts, {p: offsets.beginning[p] for p in topic_starts}
         )
         columns: dict[str, Any] = {"joined_txid": line.last_txid + 1, "begun": start.stored}
@@ -101,15 +101,15 @@ def join(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets) ->
     return updated
 
 
-def joined(conn: Connection, line: Line, txid: int) -> list[Beginning]:
+def joined(conn: Connection, line: Line, txid: int) -> list[StartingOffsets]:
     """Return the starting offsets of the topics that joined between the previous transaction and this one."""
     c = topics.c
     conditions = (c.pipeline == line.pipeline, c.source == line.source, c.joined_txid == txid)
     rows = conn.execute(select(c.begun).where(*conditions).order_by(c.number)).scalars()
-    return [Beginning.read(line.topics, stored) for stored in rows]
+    return [StartingOffsets.read(line.topics, stored) for stored in rows]
 
 
-def told(start: Beginning) -> str:
+def describe_join(start: StartingOffsets) -> str:
     """Describe a newly added topic and its starting offsets in one line."""
     names = titled([*start.topics.by_topic(start.starts)])
     positions = ", ".join(f"{start.topics.said(p)} at {offset}" for p, offset in start.starts.items())
@@ -139,7 +139,7 @@ def renewed(in_ledger: Topics, offsets: TopicOffsets) -> Topics:
     return Topics(tuple(replace(each, topic_id=ids.get(each.name, each.topic_id)) for each in in_ledger))
 
 
-def made_again(in_ledger: Topics, offsets: TopicOffsets) -> set[int]:
+def recreated_topics(in_ledger: Topics, offsets: TopicOffsets) -> set[int]:
     """Return the numbers of the topics whose id in Kafka differs from that in the ledger."""
     ids = offsets.topics.ids
     return {n for n, each in enumerate(in_ledger) if ids.get(each.name, each.topic_id) != each.topic_id}
