@@ -67,7 +67,7 @@ from ratchet.dev.stack.cli import stack_app
 from ratchet.errors import RatchetError, SpecError
 from ratchet.ledger.work import name_of, utc
 from ratchet.logs import choose_form
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 from ratchet.values.plain import plain
 from ratchet.values.withheld import named
 
@@ -204,7 +204,7 @@ def abort(
     from ratchet.spec.loading import load_pipeline
 
     with ledger_of_environment() as ledger:
-        say(actions.abort(ledger, load_pipeline(name), txid, reason_given(reason), who()), as_json)
+        say(actions.abort(ledger, load_pipeline(name), txid, parse_reason(reason), who()), as_json)
 
 
 @app.command(help="Skip a transaction, so that the pipeline continues without its records.")
@@ -220,7 +220,7 @@ def void(
     from ratchet.spec.loading import load_pipeline
 
     with ledger_of_environment() as ledger:
-        say(actions.void(ledger, load_pipeline(name), txid, reason_given(reason), who(), dry_run=dry_run), as_json)
+        say(actions.void(ledger, load_pipeline(name), txid, parse_reason(reason), who(), dry_run=dry_run), as_json)
 
 
 @app.command(
@@ -244,7 +244,7 @@ def accept_loss(
             ledger,
             spec,
             partial(brokers.offsets, spec.source),
-            reason_given(reason),
+            parse_reason(reason),
             who(),
             dry_run=dry_run,
         )
@@ -271,7 +271,7 @@ def repartitioned(
     with ledger_of_environment() as ledger, Kafka(kafka_properties()) as brokers:
         offsets = partial(brokers.offsets, spec.source)
         say(
-            repartition.repartitioned(ledger, spec, offsets, reason_given(reason), who(), since, dry_run=dry_run),
+            repartition.repartitioned(ledger, spec, offsets, parse_reason(reason), who(), since, dry_run=dry_run),
             as_json,
         )
 

@@ -22,14 +22,14 @@ from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.operate.attention import been_here
+from ratchet.operate.attention import record_maintenance
 from ratchet.operate.doctor import database, topics
 from ratchet.operate.doctor import environment as surroundings
 from ratchet.operate.doctor import pipelines as lines
-from ratchet.operate.doctor.database import judged_clock, judged_settings, judged_version
+from ratchet.operate.doctor.database import clock_finding, settings_findings, version_finding
 from ratchet.operate.doctor.environment import Api, health_findings
 from ratchet.operate.doctor.finding import CODES, Check, Finding, Severity, examine, ok
-from ratchet.operate.doctor.topics import judged_versions
+from ratchet.operate.doctor.topics import broker_version_findings
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at
 from ratchet.protocol.begin import begin
@@ -101,7 +101,7 @@ def of_kafka(kafka, ledger, spec, *codes: str) -> dict[str, Finding]:
 
 def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     with ledger.begin() as conn:
-        been_here(conn, ["seen"])
+        record_maintenance(conn, ["seen"])
     checks = [*database.checks(ledger), *lines.checks(ledger, [begun])]
     checks += [*topics.checks(kafka_properties, ledger, [begun]), *surroundings.checks([])]
     found = seen(checks)
@@ -210,7 +210,7 @@ def test_settings_of_a_role_that_lose_commits_or_hide_words(ledger, begun, role)
     (found,) = seen(database.checks(limited))["setting"]
     assert found.severity is Severity.FAULT and found.what.startswith("synchronous_commit is off: ")
     # The embedded server has no other language.
-    (found,) = judged_settings({"lc_messages": "de_DE.UTF-8"})
+    (found,) = settings_findings({"lc_messages": "de_DE.UTF-8"})
     assert found.severity is Severity.WARNING and found.what.startswith("lc_messages is de_DE.UTF-8: ")
 
 
@@ -245,14 +245,14 @@ def test_a_pooler_is_told_from_postgresql_itself(begun, ledger, scratch):
     [(180004, "ok"), (180003, "warning"), (170010, "ok"), (160013, "warning"), (190000, "warning"), (140099, "fault")],
 )
 def test_versions_of_postgresql(number, severity):
-    assert judged_version(number).severity == severity
+    assert version_finding(number).severity == severity
 
 
 @pytest.mark.parametrize(
     ("there", "severity"), [(100.0, "ok"), (100.4, "ok"), (97.5, "warning"), (103.5, "warning"), (102.4, "ok")]
 )
 def test_a_clock_is_wrong_only_by_more_than_the_answer_took(there, severity):
-    assert judged_clock(there, 100.0, 100.5).severity == severity
+    assert clock_finding(there, 100.0, 100.5).severity == severity
 
 
 def test_packages_of_another_version_or_none_are_named():
@@ -354,7 +354,7 @@ def test_brokers_that_are_too_old_are_named(kafka_properties):
     found = seen(topics.checks(kafka_properties, None, []), "kafka-version")["kafka-version"][0]
     assert found.severity is Severity.OK and found.what.startswith("1 broker uses the protocol of Kafka 4.")
     held = {1: (4, 1), 2: (2, 7), 3: (2, 8), 4: (0, 11)}
-    old = [*judged_versions(held)]
+    old = [*broker_version_findings(held)]
     assert {each.severity for each in old} == {Severity.FAULT}
     assert [each.what.partition(",")[0] for each in old] == [
         "broker 2 uses the protocol of Kafka 2.7",

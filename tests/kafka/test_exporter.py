@@ -27,7 +27,7 @@ from sqlalchemy.engine import make_url
 from ratchet.errors import SettingsError
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.operate.attention import been_here
+from ratchet.operate.attention import record_maintenance
 from ratchet.operate.destinations import detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
@@ -223,7 +223,7 @@ def test_prometheus_is_given_every_measure_under_the_name_that_is_documented(lin
     line.do("a")
     line.begin("b")
     with line.ledger.begin() as conn:
-        been_here(conn, [line.spec.name])
+        record_maintenance(conn, [line.spec.name])
     found = until(
         "the line is seen", lambda: (s := scraped(exporter)).get("ratchet_since_maintenance_seconds") and s, 60
     )

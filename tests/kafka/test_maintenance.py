@@ -249,14 +249,14 @@ def test_no_line_is_locked_while_it_is_asked_what_all_need(rig, monkeypatch):
     spec = rig.pipeline("asked", 1)
     migrate(rig.ledger.url, [spec])
     rig.begin(spec, "away")
-    asks, locked = attention.in_need, []
+    asks, locked = attention.needing_maintenance, []
 
     def in_need(*given):
         with Ledger(rig.ledger.url, lock_seconds=0.1) as other, other.begin() as conn:
             locked.append(lock_pipeline(conn, "asked"))
         return asks(*given)
 
-    monkeypatch.setattr(attention, "in_need", in_need)
+    monkeypatch.setattr(attention, "needing_maintenance", in_need)
     assert rig.maintain(spec)[0] == {} and len(locked) == 1
 
 

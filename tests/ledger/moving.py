@@ -11,7 +11,7 @@ from ratchet import Append, Json, Pipeline, Topic, Upsert
 from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
-from ratchet.operate.attention import may_have_records, may_want_records, standings
+from ratchet.operate.attention import may_have_records, may_want_records, read_positions
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
@@ -111,7 +111,7 @@ def look(ledger: Ledger, topic: Produced, spec: Pipeline) -> None:
         # Whoever begins is told.
         return
     with ledger.begin() as conn:
-        standing = standings(conn, [spec.name]).get(spec.name)
+        standing = read_positions(conn, [spec.name]).get(spec.name)
     if waiting:
         assert may_want_records(spec, standing) and may_have_records(standing, topic.stable)
 

@@ -13,10 +13,10 @@ from ratchet.errors import SettingsError
 from ratchet.ledger import history
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate.attention import been_here
+from ratchet.operate.attention import record_maintenance
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import unattended_of, why_of
+from ratchet.operate.snapshot.words import describe_wait, maintenance_warning
 from ratchet.operate.verify import verify
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
@@ -102,9 +102,10 @@ def test_status_says_why_each_transaction_waits(ledger, log):
         (1, State.OPEN, 0, 2),
         (2, State.PREPARED, 2, 2),
     ]
-    assert why_of(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
+    assert describe_wait(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
     assert (
-        why_of(said, said.unfinished[1]) == "prepared; waits for 1, which run a is processing; run b is working on it"
+        describe_wait(said, said.unfinished[1])
+        == "prepared; waits for 1, which run a is processing; run b is working on it"
     )
     prepare(ledger, SPEC, first)
     commit(ledger, SPEC, first.claim)
@@ -120,15 +121,15 @@ def test_status_says_when_nobody_keeps_the_line_going(ledger, log):
     back = "update ratchet.pipelines set created_at = created_at - interval '6 min'"
     with ledger.begin() as conn:
         conn.execute(text(back))
-    assert unattended_of(status(ledger, "line")).startswith(
+    assert maintenance_warning(status(ledger, "line")).startswith(
         "maintenance has never run, so abandoned transactions wait for the next run. Check whether"
     )
     with ledger.begin() as conn:
-        been_here(conn, [SPEC.name])
+        record_maintenance(conn, [SPEC.name])
     assert status(ledger, "line").unattended is None
     with ledger.begin() as conn:
         conn.execute(text("update ratchet.pipelines set maintained_at = maintained_at - interval '6 min'"))
-    assert unattended_of(status(ledger, "line")).startswith("maintenance last ran at 20")
+    assert maintenance_warning(status(ledger, "line")).startswith("maintenance last ran at 20")
 
 
 def test_the_demos_table_shows_what_was_committed(whole):

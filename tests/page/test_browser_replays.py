@@ -157,7 +157,7 @@ def test_run_tab_lists_a_request(open_, sales: Sales):
     assert worker.work(sales.process, lambda *_: pytest.fail("the pipeline has no destination")) is None
     assert finish(sales.ledger, sales.spec, worker.run, worker.request()).succeeded
     failing.submit(failing.plan_period(parse_period("2025-03-28", "2025-03-29", ZONE), None, load=False), "rates")
-    replay.take_back(sales.ledger, sales.spec, 2, 2, "not needed", "ada")
+    replay.cancel_range(sales.ledger, sales.spec, 2, 2, "not needed", "ada")
     sales.give_up()
     # A later deployment and replay do not change what earlier runs show.
     sales.deploy("orders", "audit")

@@ -15,7 +15,7 @@ from ratchet.errors import CommitFailed, NotRevisable, SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import lines_of
+from ratchet.operate.snapshot.words import format_status
 from ratchet.operate.user_code import check_user_code
 from ratchet.protocol.batch import first_word
 from ratchet.protocol.commit import commit
@@ -164,7 +164,7 @@ def test_a_group_commit_calls_in_txid_order_and_keeps_what_precedes_a_failure(le
         with ledger.begin() as conn:
             audit = conn.exec_driver_sql("select * from audit order by 1, 2").all()
         assert audit == [(1, "first"), (1, "second saw 1"), (2, "first"), (2, "second saw 3")]
-        assert f"committer {__name__}:second took" in lines_of(status(ledger, spec.name))[2]
+        assert f"committer {__name__}:second took" in format_status(status(ledger, spec.name))[2]
 
 
 def raises(batch):

@@ -7,7 +7,7 @@ from ratchet import Append, Json, Pipeline, Topic, TwoPhase
 from ratchet.errors import DestinationUnreachable, MarkMoved, Refused, StagedFilesUnusable
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import lines_of
+from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol.delivery import deliver as delivery
 from ratchet.testing import check_two_phase
 from tests.ledger.destinations.conformance import Case
@@ -84,7 +84,7 @@ class TestTwoPhase(DeliveryRules):
     def test_status_shows_a_failing_abort(self, box, tmp_path, monkeypatch):
         def report():
             box.maintain()
-            return [line for line in lines_of(status(box._ledger, "line")) if "CLEANUP FAILED" in line]
+            return [line for line in format_status(status(box._ledger, "line")) if "CLEANUP FAILED" in line]
 
         with monkeypatch.context() as patch:
             patch.setattr(RenamedFiles, "pre_commit", raising(Refused("no")))

@@ -14,7 +14,7 @@ from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationRefused, MarkMoved, NotRevisable, OtherCode
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.actions import void
-from ratchet.operate.attention import in_need
+from ratchet.operate.attention import needing_maintenance
 from ratchet.operate.destinations import detach
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.staging import Attempt
@@ -93,7 +93,7 @@ def test_one_failure_aborts_every_participant(sandbox, tmp_path, monkeypatch):
     box.maintain()
     assert_ids(box, tmp_path, [1])
     with Ledger(box.url) as ledger, ledger.begin() as conn:
-        assert in_need(conn, [box.spec]) == {"phases"}
+        assert needing_maintenance(conn, [box.spec]) == {"phases"}
     for fault, error, message, options in [
         ("none", DestinationRefused, f"returned NoneType instead of dict .*{line_of(__file__, 'pre_commit')}", {}),
         ("tuple", DestinationRefused, "does not survive conversion to JSON", {}),

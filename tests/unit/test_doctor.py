@@ -7,7 +7,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from ratchet.operate.doctor import environment as surroundings
-from ratchet.operate.doctor.database import SECURITY_RELEASES, judged_version
+from ratchet.operate.doctor.database import SECURITY_RELEASES, version_finding
 from ratchet.operate.doctor.finding import examine
 from ratchet.operate.doctor.versions import SUPPORTED, check_version
 from tests.unit.test_extras import DELTA, pipeline
@@ -31,7 +31,7 @@ def test_versions(product, version, severity):
 def test_every_supported_postgresql_is_ok():
     supported = SUPPORTED["PostgreSQL"]
     for major in range(int(supported.oldest), int(supported.newest) + 1):
-        assert judged_version(major * 10_000 + SECURITY_RELEASES[major]).severity == "ok"
+        assert version_finding(major * 10_000 + SECURITY_RELEASES[major]).severity == "ok"
 
 
 def test_a_package_of_an_extra_may_be_missing_but_not_out_of_range():

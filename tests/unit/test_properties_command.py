@@ -8,7 +8,7 @@ from typer.testing import CliRunner
 from ratchet import cli
 from ratchet.commands import context as command
 from ratchet.errors import RatchetError, SettingsError, StackError
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 EVERY = settings(max_examples=120, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 words = st.text(max_size=6) | st.sampled_from(
@@ -41,7 +41,7 @@ def test_any_arguments_are_wrong_usage_or_an_error_of_ours(monkeypatch, command,
 @example("a\x00b")
 def test_any_reason_can_be_kept_in_the_history_or_is_refused(said):
     try:
-        reason = reason_given(said)
+        reason = parse_reason(said)
     except SettingsError as error:
         assert "the reason" in str(error)
         return
@@ -52,12 +52,12 @@ def test_any_reason_can_be_kept_in_the_history_or_is_refused(said):
 @pytest.mark.parametrize("said", ["…", " … ", "-", "?!", "'…'"])
 def test_a_reason_without_words_is_refused_and_asked_for(said):
     with pytest.raises(SettingsError, match="the reason .* has no words. Give a reason"):
-        reason_given(said)
+        parse_reason(said)
 
 
 @pytest.mark.parametrize("said", ["no. 7", "7", "理由", "é"])
 def test_a_reason_in_any_language_is_one(said):
-    assert reason_given(said) == said
+    assert parse_reason(said) == said
 
 
 @EVERY

@@ -26,7 +26,7 @@ from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.attention import Standing
+    from ratchet.operate.attention import PipelinePosition
     from ratchet.protocol.follow_up_runs import Wanted
     from ratchet.source.kafka import Kafka
 
@@ -135,9 +135,9 @@ class Pass:
         with self._for_all(specs), Ledger(connections.ledger_url(connection), lock_seconds=LOCK_SECONDS) as ledger:
             with ledger.begin() as conn:
                 # By itself: it locks the lines, as a commit does.
-                attention.been_here(conn, [spec.name for spec in specs])
+                attention.record_maintenance(conn, [spec.name for spec in specs])
             with ledger.begin() as conn:
-                needy = attention.in_need(conn, specs)
+                needy = attention.needing_maintenance(conn, specs)
             self.needy += len(needy)
             # Where the time is over before all are done, they are not always the same.
             some = random.sample([spec for spec in specs if spec.name in needy], k=len(needy))
@@ -145,7 +145,7 @@ class Pass:
                 with self._for(spec):
                     self._upkeep(ledger, spec)
             with ledger.begin() as conn:
-                standings = attention.standings(conn, [spec.name for spec in specs])
+                standings = attention.read_positions(conn, [spec.name for spec in specs])
             # What lies abandoned does not wait for Kafka.
             self._start_wanted(specs, standings)
             for kafka, of in groupby(sorted(specs, key=lambda spec: spec.kafka), key=lambda spec: spec.kafka):
@@ -160,7 +160,7 @@ class Pass:
                 with self._for(spec):
                     self._clean(ledger, spec)
 
-    def _start_wanted(self, specs: list[Pipeline], standings: dict[str, Standing]) -> None:
+    def _start_wanted(self, specs: list[Pipeline], standings: dict[str, PipelinePosition]) -> None:
         for spec in specs:
             why = self._wanted.pop(spec.name, None)
             if why is not None:
@@ -187,7 +187,9 @@ class Pass:
         if wanted:
             self._wanted[spec.name] = wanted
 
-    def _kafka(self, ledger: Ledger, connection: str, specs: list[Pipeline], standings: dict[str, Standing]) -> None:
+    def _kafka(
+        self, ledger: Ledger, connection: str, specs: list[Pipeline], standings: dict[str, PipelinePosition]
+    ) -> None:
         """Mirror the offsets, and look where records wait that no run takes: Kafka is asked for all, then for some."""
         from ratchet.operate.attention import may_have_records, may_want_records
         from ratchet.source.kafka import Kafka

@@ -24,7 +24,7 @@ from ratchet.spec.subscription import Subscription
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.attention import Standing
+    from ratchet.operate.attention import PipelinePosition
     from ratchet.source.kafka import Kafka
 
 LOOK_SECONDS, MAX_POLL_SECONDS = 0.5, 2.0
@@ -177,7 +177,7 @@ class _Look:
         if not grown:
             return [], None
         with ledger.begin() as conn:
-            standings = attention.standings(conn, [watch.settings.pipeline for watch in grown])
+            standings = attention.read_positions(conn, [watch.settings.pipeline for watch in grown])
         reasons: list[tuple[_Watch, str]] = []
         for watch in grown:
             try:
@@ -189,7 +189,7 @@ class _Look:
                 reasons.append((watch, reason))
         return reasons, None
 
-    def _reason_to_run(self, watch: _Watch, standing: Standing | None, now: float) -> str | None:
+    def _reason_to_run(self, watch: _Watch, standing: PipelinePosition | None, now: float) -> str | None:
         """Return the reason to start a run now, or None."""
         arrived, settings = watch.arrived, watch.settings
         if standing is None and settings.begins_late:

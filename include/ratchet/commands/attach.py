@@ -9,7 +9,7 @@ import typer
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import DESTINATION
 from ratchet.commands.progress import progress
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def attach(
@@ -38,7 +38,7 @@ def attach(
     if with_skipped and not anew:
         raise typer.BadParameter("--with-skipped needs --anew")
     mode = destinations.How.ANEW if anew else destinations.How.FROM_HERE if from_here else destinations.How.ON
-    spec, why = load_pipeline(name), reason_given(reason)
+    spec, why = load_pipeline(name), parse_reason(reason)
     with ledger_of_environment() as ledger, progress(f"{name}: {destination}") as reporter:
         result = destinations.attach(
             ledger,

@@ -33,13 +33,13 @@ def columns(
     Lists new fields that no column reads, removed fields that a column still reads, and changed fields that do not fit
     their column's type. Changes nothing, and exits with status 3 if there is a difference.
     """
-    from ratchet.operate.project.columns import compared, lines_of
+    from ratchet.operate.project.columns import compare_with_registry, lines_of
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)
     subjects: dict[Part, str | None] = {"value": subject, "key": key_subject}
     versions: dict[Part, int | None] = {"value": since, "key": key_since}
-    comparisons = compared(
+    comparisons = compare_with_registry(
         spec,
         endpoints(spec),
         {part: text for part, text in subjects.items() if text is not None},

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
 from ratchet.commands.options import DESTINATION
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def detach(
@@ -19,7 +19,7 @@ def detach(
     """Stop delivering to a destination, so that the pipeline can continue without it."""
     from ratchet.operate import destinations
 
-    why = reason_given(reason)
+    why = parse_reason(reason)
     with ledger_of_environment() as ledger:
         result = destinations.detach(ledger, name, destination, why, who(), dry_run=dry_run)
     print_done(result, destinations.lines_of(result), as_json)

@@ -8,7 +8,7 @@ import typer
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
 from ratchet.commands.options import YES
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def drop(
@@ -25,7 +25,7 @@ def drop(
     from ratchet.operate.drop import drop as run
     from ratchet.operate.drop import lines_of
 
-    why = reason_given(reason)
+    why = parse_reason(reason)
     if not (yes or dry_run):
         typer.confirm(f"Drop all tables and the history of {name}?", abort=True, err=True)
     with ledger_of_environment() as ledger:

@@ -9,7 +9,7 @@ import typer
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import YES
 from ratchet.commands.progress import progress
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def erase(
@@ -26,11 +26,11 @@ def erase(
 ) -> None:
     """Permanently delete matching committed rows from an Append sink, for example for an erasure request."""
     from ratchet.operate.erase import erase as run
-    from ratchet.operate.erase import key_given, lines_of
+    from ratchet.operate.erase import lines_of, parse_conditions
     from ratchet.operate.erase_direct import record_deletion
     from ratchet.spec.loading import load_pipeline
 
-    spec, why, values = load_pipeline(name), reason_given(reason), key_given(key)
+    spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)
     if not (yes or dry_run):
         question = f"Delete the rows of {sink} with these values in {', '.join(values)}?"
         typer.confirm(

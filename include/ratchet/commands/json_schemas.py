@@ -60,7 +60,7 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.snapshot.letters import Letter
     from ratchet.operate.snapshot.places import Origins, Where
     from ratchet.operate.snapshot.status import Status
-    from ratchet.operate.snapshot.transaction import Whole
+    from ratchet.operate.snapshot.transaction import TransactionDetails
     from ratchet.operate.verify import Check
     from ratchet.spark.preview import Preview
 
@@ -77,7 +77,7 @@ def answers() -> dict[str, Any]:
         "skip-row": SkippedRows,
         "status": list[Status],
         "history": list[Event],
-        "show": Whole,
+        "show": TransactionDetails,
         "lag": list[Lag],
         "where": Where,
         "origin": Origins,

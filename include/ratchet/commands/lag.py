@@ -25,7 +25,7 @@ def lag(
 
     Needs a Kafka connection, such as RATCHET_KAFKA.
     """
-    from ratchet.operate.snapshot.lag import lags, topics_asked
+    from ratchet.operate.snapshot.lag import lags, topics_to_query
     from ratchet.source.topics import Topics
     from ratchet.spec.loading import load_pipeline, load_pipelines
 
@@ -33,7 +33,7 @@ def lag(
     # Read Kafka's end offsets first, so that records committed in between do not count as lag.
     with ledger_of_environment() as ledger, Topics(kafka_properties()) as brokers:
         with ledger.snapshot() as conn:
-            names = topics_asked(conn, specs)
+            names = topics_to_query(conn, specs)
         ends = brokers.ends(names)
         with ledger.snapshot() as conn:
             by_pipeline = lags(conn, [spec.name for spec in specs], ends, brokers.times)

@@ -24,12 +24,12 @@ def origin(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Trace matching sink rows back to their transactions and Kafka records."""
-    from ratchet.operate.erase import key_given
+    from ratchet.operate.erase import parse_conditions
     from ratchet.operate.snapshot.places import origins
     from ratchet.spec.loading import load_pipeline
 
     with ledger_of_environment() as ledger:
-        result = origins(ledger, load_pipeline(name), sink, key_given(key))
+        result = origins(ledger, load_pipeline(name), sink, parse_conditions(key))
     if as_json:
         print_json(asdict(result))
     else:

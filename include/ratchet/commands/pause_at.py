@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Annotated
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, TXID, ledger_of_environment, say, who
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def pause_at(
@@ -22,6 +22,6 @@ def pause_at(
     from ratchet.operate import pauses
     from ratchet.spec.loading import load_pipeline
 
-    spec, why = load_pipeline(name), reason_given(reason)
+    spec, why = load_pipeline(name), parse_reason(reason)
     with ledger_of_environment() as ledger:
         say(pauses.pause_at(ledger, spec, txid, why, who(), dry_run=dry_run), as_json)

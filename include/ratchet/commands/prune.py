@@ -6,7 +6,7 @@ from typing import Annotated
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, print_done, who
 from ratchet.commands.progress import progress
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def prune(
@@ -22,5 +22,5 @@ def prune(
 
     spec = load_pipeline(name)
     with ledger_of_environment() as ledger, progress(f"{spec.name}: pruning") as reporter:
-        result = run(ledger, spec, reason_given(reason), who(), reporter.at, dry_run=dry_run)
+        result = run(ledger, spec, parse_reason(reason), who(), reporter.at, dry_run=dry_run)
     print_done(result, lines_of(result), as_json)

@@ -22,7 +22,7 @@ from ratchet.commands.context import (
     who,
 )
 from ratchet.commands.progress import progress
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -59,7 +59,7 @@ def release(
     if reason is None:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     with ledger_of_environment() as ledger:
-        result = releases.ask(ledger, spec, first, last, errors, reason_given(reason), who())
+        result = releases.ask(ledger, spec, first, last, errors, parse_reason(reason), who())
     print_done(result, releases.lines_of(result), as_json)
 
 

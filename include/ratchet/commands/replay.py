@@ -23,7 +23,7 @@ from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
 from ratchet.errors import NotRevisable, RatchetError
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
@@ -113,7 +113,7 @@ def replay(
     selection = Selection(period, stale, voided, range(first, (last or first) + 1) if first else None, zone)
     if reason is None and not dry_run:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
-    reason = "dry run" if dry_run else reason_given(reason or "")
+    reason = "dry run" if dry_run else parse_reason(reason or "")
     with ledger_of_environment() as ledger:
         if period:
             _scan(ledger, spec, period)

@@ -16,7 +16,7 @@ from ratchet.ledger.work import counted, name_of, utc
 from ratchet.protocol.pause import why_paused
 
 if TYPE_CHECKING:
-    from ratchet.operate.snapshot.transaction import Whole
+    from ratchet.operate.snapshot.transaction import TransactionDetails
 
 
 def show(
@@ -42,9 +42,9 @@ def show(
         print_parts(_format_transaction(details, spec.timezone))
 
 
-def _format_transaction(details: Whole, timezone: str) -> Iterator[str | Table]:
+def _format_transaction(details: TransactionDetails, timezone: str) -> Iterator[str | Table]:
     from ratchet.operate.snapshot.versions import describe_times
-    from ratchet.operate.snapshot.words import what_of
+    from ratchet.operate.snapshot.words import describe_revision
 
     if details.result and details.result.releases:
         rows = ", ".join(f"{count:,} in {sink}" for sink, count in details.result.rows.items())
@@ -56,7 +56,7 @@ def _format_transaction(details: Whole, timezone: str) -> Iterator[str | Table]:
     visible = (details.result.revision, *details.result.releases) if details.result else ()
     for row in details.revisions:
         visibility = ", visible in the sinks" if row.revision in visible else ""
-        kind = f", {what_of(row)}," if row.revision else ""
+        kind = f", {describe_revision(row)}," if row.revision else ""
         state = "was given up" if row.revision and row.halted_at else f"is {row.state}"
         yield (
             f"{details.pipeline}: {name_of(details.txid, row.revision)}{kind} {state}{visibility}; "

@@ -8,7 +8,7 @@ import typer
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import DESTINATION
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 
 
 def skip_row(
@@ -25,7 +25,7 @@ def skip_row(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Skip a committed row for one destination; by default, the row that the destination refuses."""
-    from ratchet.operate.erase import key_given
+    from ratchet.operate.erase import parse_conditions
     from ratchet.operate.skip_row import lines_of
     from ratchet.operate.skip_row import skip_row as run
     from ratchet.spec.loading import load_pipeline
@@ -34,7 +34,7 @@ def skip_row(
         raise typer.BadParameter("give either COLUMN=VALUE or --row")
     if all_matching and not values:
         raise typer.BadParameter("--all-matching needs COLUMN=VALUE")
-    spec, why, selector = load_pipeline(name), reason_given(reason), key_given(values) if values else row
+    spec, why, selector = load_pipeline(name), parse_reason(reason), parse_conditions(values) if values else row
     with ledger_of_environment() as ledger:
         result = run(
             ledger, spec, destination, selector, why, who(), opener(spec), all_matching=all_matching, dry_run=dry_run

@@ -36,7 +36,7 @@ def status(
 ) -> None:
     """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
     from ratchet.operate.snapshot.status import statuses
-    from ratchet.operate.snapshot.words import lines_of
+    from ratchet.operate.snapshot.words import format_status
     from ratchet.spec.loading import load_pipeline, load_pipelines
 
     specs = [load_pipeline(name)] if name else list(load_pipelines().values())
@@ -48,9 +48,9 @@ def status(
             for spec in specs
         ]
     if as_json:
-        print_json([{**asdict(each), "said": lines_of(each)} for each in results])
+        print_json([{**asdict(each), "said": format_status(each)} for each in results])
     else:
-        print_lines(line for each in results for line in lines_of(each))
+        print_lines(line for each in results for line in format_status(each))
 
 
 def _with_versions(

@@ -23,7 +23,16 @@ from ratchet.ledger.transactions import (
     read_transaction,
 )
 from ratchet.ledger.work import OffsetRange, Run
-from ratchet.operate.decisions import Decided, advanced, changed, discard, finish, lock, record_losses, take_out
+from ratchet.operate.decisions import (
+    Decided,
+    advance_head,
+    changed,
+    discard,
+    finish,
+    lock,
+    record_losses,
+    remove_ranges,
+)
 from ratchet.operate.outcome import Change, Left, Move, Opened, Outcome, Start, left_lines, losses_of, opened_lines
 from ratchet.protocol import claims, due, halts, plan, tombstones
 from ratchet.protocol.begin import KafkaOffsets
@@ -82,7 +91,7 @@ def void(ledger: Ledger, spec: Pipeline, txid: int, reason: str, who: str, *, dr
             return Outcome(Move.VOID, spec.name, done, line.head, pause=line.pause), False
         row = move(conn, before, State.VOIDED, who=who, why=reason, reason=reason, halted_at=None, claim_ended=True)
         change = changed(row, before.state, reason, plan.ranges_of(conn, spec.name, txid))
-        return advanced(conn, spec, Move.VOID, [change], line, dry_run=dry_run)
+        return advance_head(conn, spec, Move.VOID, [change], line, dry_run=dry_run)
 
     return finish(ledger, spec, decide, dry_run)
 
@@ -135,7 +144,7 @@ def accept_loss(
             raise IllegalMove(f"{spec.name}: Kafka has every offset that is needed; there is no loss to accept")
         # The run that met the loss could not ask; and offsets of the source before mean nothing any more.
         due.mark_due(conn, lock(conn, spec), stays)
-        outcome, met = advanced(conn, spec, Move.ACCEPT_LOSS, changes, lock(conn, spec), dry_run=dry_run)
+        outcome, met = advance_head(conn, spec, Move.ACCEPT_LOSS, changes, lock(conn, spec), dry_run=dry_run)
         return replace(outcome, opened=opened, left=left, accepted=accepted), met
 
     return finish(ledger, spec, decide, dry_run)
@@ -325,7 +334,7 @@ def _lose_of(
             gone += plan.outside(r, first, last)
         if not gone:
             continue
-        changes.append(take_out(conn, row, source, part, gone, who, reason))
+        changes.append(remove_ranges(conn, row, source, part, gone, who, reason))
     if changes:
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
         lost = [line for change in changes for line in losses_of(spec.name, change)]

@@ -111,7 +111,7 @@ _ENDS = text("""
 
 
 @dataclass(frozen=True)
-class Standing:
+class PipelinePosition:
     """A pipeline's state, with the planned and committed end offsets of its newest source generation by partition."""
 
     line: Line
@@ -121,7 +121,7 @@ class Standing:
     """Whether a source generation is pending or the head is in an earlier one, so that these offsets are incomplete."""
 
 
-def may_want_records(spec: Pipeline, position: Standing | None) -> bool:
+def may_want_records(spec: Pipeline, position: PipelinePosition | None) -> bool:
     """Return whether to ask Kafka for records that a run could take. `position` is None before the first run.
 
     If arriving records start the runs, the triggerer watches the topic instead.
@@ -132,7 +132,7 @@ def may_want_records(spec: Pipeline, position: Standing | None) -> bool:
     return position.is_between or any(at > position.planned.get(int(p), 0) for p, at in due_offsets.items())
 
 
-def may_have_records(position: Standing, stable: Mapping[int, int]) -> bool:
+def may_have_records(position: PipelinePosition, stable: Mapping[int, int]) -> bool:
     """Return whether due records may be waiting below these last stable offsets."""
     due = position.line.due or {}
     return position.is_between or any(
@@ -140,12 +140,12 @@ def may_have_records(position: Standing, stable: Mapping[int, int]) -> bool:
     )
 
 
-def been_here(conn: Connection, names: Collection[str]) -> None:
+def record_maintenance(conn: Connection, names: Collection[str]) -> None:
     """Record that maintenance has run for these pipelines."""
     conn.execute(_RECORD_MAINTENANCE, {"names": sorted(names)})
 
 
-def in_need(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
+def needing_maintenance(conn: Connection, specs: Sequence[Pipeline]) -> set[str]:
     """Return the pipelines that are halted or have work for `upkeep` or `clean`. False positives are possible."""
     parameters: dict[str, Any] = {
         "names": [spec.name for spec in specs],
@@ -177,11 +177,11 @@ def is_compacted(spec: Pipeline) -> bool:
     return any(sink.is_compacted for sink in sinks_of(spec))
 
 
-def standings(conn: Connection, names: Collection[str]) -> dict[str, Standing]:
+def read_positions(conn: Connection, names: Collection[str]) -> dict[str, PipelinePosition]:
     """Return the state and offsets of each named pipeline that has run."""
     query = select(pipelines, heads.c.txid.label("head")).join(heads, heads.c.pipeline == pipelines.c.pipeline)
     lines = Line.all(conn.execute(query.where(pipelines.c.pipeline.in_(list(names)))))
-    positions = {line.pipeline: Standing(line, {}, {}) for line in lines}
+    positions = {line.pipeline: PipelinePosition(line, {}, {}) for line in lines}
     for pipeline, partition, planned, reached, is_between in conn.execute(_ENDS, {"names": list(names)}):
         if pipeline not in positions:
             # Its first run started between the two queries.

@@ -53,7 +53,7 @@ def discard(ledger: Ledger, spec: Pipeline) -> None:
         discard_finished(ledger, spec.name)
 
 
-def advanced(
+def advance_head(
     conn: Connection, spec: Pipeline, move: Move, changes: list[Change], line: Line, *, dry_run: bool
 ) -> Decided:
     """Advance the head as far as possible."""
@@ -78,7 +78,7 @@ def changed(
     return Change(row.txid, row.revision, None, from_state, row.state, tuple(r.told for r in ranges), reason)
 
 
-def take_out(
+def remove_ranges(
     conn: Connection, row: Transaction, source: int, part: SliceRow, lost: list[OffsetRange], who: str, reason: str
 ) -> Change:
     """Remove ranges from an unread slice, and fence any attempt that is reading the old ranges."""

@@ -21,7 +21,7 @@ from ratchet.ledger.schema import (
 )
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import counted, utc
-from ratchet.operate.locks import patiently
+from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
 from ratchet.protocol.halt_report import command_for
@@ -83,7 +83,7 @@ def drop(
         SettingsError: The caller does not own the ledger.
         Locked: Another session keeps a table locked.
     """
-    return patiently(ledger, lambda conn: _drop(conn, pipeline, reason, who, dry_run=dry_run), say, dry_run=dry_run)
+    return retry_on_lock(ledger, lambda conn: _drop(conn, pipeline, reason, who, dry_run=dry_run), say, dry_run=dry_run)
 
 
 def _drop(conn: Connection, pipeline: str, reason: str, who: str, *, dry_run: bool) -> Dropped:

@@ -17,7 +17,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.naming import TOPIC, key_in_line
+from ratchet.operate.naming import TOPIC, resolve_partition
 from ratchet.operate.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.removed_sinks import removed_sinks
 from ratchet.operate.replay import spans
@@ -92,7 +92,7 @@ def lines_of(result: Erased) -> list[str]:
     return [*lines, "this was a dry run: nothing was changed"] if result.dry_run else lines
 
 
-def key_given(arguments: Sequence[str]) -> dict[str, str]:
+def parse_conditions(arguments: Sequence[str]) -> dict[str, str]:
     """Parse `column=value` arguments. Raises SettingsError if one is invalid or repeated."""
     key: dict[str, str] = {}
     for part in arguments:
@@ -147,7 +147,7 @@ def erase(
         # Interpret timestamps without a time zone the same way in every session.
         conn.execute(text("set local timezone to 'UTC'"))
         deleted = _deleted_elsewhere(conn, target)
-        erased = _delete_rows(conn, spec, target, key_in_line(spec.name, line.topics, key), line, say)
+        erased = _delete_rows(conn, spec, target, resolve_partition(spec.name, line.topics, key), line, say)
         cascaded = dict(_deleted_elsewhere(conn, target) - deleted)
         return replace(record(conn, spec, line, target, key, erased, reason, who), dry_run=dry_run, cascaded=cascaded)
 

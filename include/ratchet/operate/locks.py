@@ -21,7 +21,7 @@ TRIES = 300
 T = TypeVar("T")
 
 
-def patiently(
+def retry_on_lock(
     ledger: Ledger,
     change: Callable[[Connection], T],
     say: Callable[[str], None],

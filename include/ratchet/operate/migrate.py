@@ -26,7 +26,7 @@ from ratchet.ledger.work import Relation, clause
 from ratchet.operate import direct_schemas, missing_history, table_widths
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
-from ratchet.operate.locks import patiently
+from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
@@ -143,7 +143,7 @@ def migrate(
             who=who,
             say=say,
         )
-        done = replace(patiently(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
+        done = replace(retry_on_lock(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
         if done.indexes and not dry_run:
             refused = {each.pipeline for each in done.refused}
             _build_indexes(ledger, [spec for spec in specs if spec.name not in refused], say)

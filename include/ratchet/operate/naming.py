@@ -11,7 +11,7 @@ TOPIC, PARTITION = "_topic", "_partition"
 """The columns that identify a row's partition. `_topic` exists only in views."""
 
 
-def key_in_line(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[str, str]:
+def resolve_partition(pipeline: str, topics: Topics, key: Mapping[str, str]) -> dict[str, str]:
     """Replace `_topic` and `_partition` in row conditions with the internal partition number.
 
     Raises SettingsError if a topic has no partition, or the partition is ambiguous.

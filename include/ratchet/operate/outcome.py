@@ -124,7 +124,7 @@ def losses_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[s
     return [f"{where}: {r}, {len(r):,} offsets, {are} accepted as lost" for r in change.ranges]
 
 
-def left_of(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:
+def deferral_lines(pipeline: str, change: Change, *, dry_run: bool = False) -> list[str]:
     """Describe each range that a slice defers to the next source generation."""
     defers = "would defer" if dry_run else "defers"
     return [
@@ -225,7 +225,7 @@ def _describe_change(outcome: Outcome, change: Change) -> list[str]:
         case Move.ACCEPT_LOSS:
             return losses_of(outcome.pipeline, change, dry_run=outcome.dry_run)
         case Move.REPARTITIONED:
-            return left_of(outcome.pipeline, change, dry_run=outcome.dry_run)
+            return deferral_lines(outcome.pipeline, change, dry_run=outcome.dry_run)
         case Move.PAUSE_AT | Move.RESUME:
             return []
 

@@ -16,7 +16,7 @@ from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import name_of
 from ratchet.operate.abandoned_commits import abandon
-from ratchet.operate.decisions import Decided, advanced, finish, lock
+from ratchet.operate.decisions import Decided, advance_head, finish, lock
 from ratchet.operate.direct_sinks import check_all_attached
 from ratchet.operate.outcome import Move, Outcome
 from ratchet.protocol.commit import is_voided
@@ -89,5 +89,5 @@ def _set_pause(
     notify(conn, spec.name)
     outcome, has_orphans = Outcome(move, spec.name, (), current.head, pause=current.pause), False
     if is_voided(conn, current):
-        outcome, has_orphans = advanced(conn, spec, move, [], current, dry_run=dry_run)
+        outcome, has_orphans = advance_head(conn, spec, move, [], current, dry_run=dry_run)
     return replace(outcome, lifted=before.pause, accepted=" ".join(losses) or None), has_orphans

@@ -123,7 +123,7 @@ def prune(
     # Step 2
     while progress.finished_at is None:
         with ledger.begin() as conn:
-            progress = _take_away(conn, progress.id)
+            progress = _delete_batch(conn, progress.id)
         say(f"{spec.name}: pruned up to transaction {progress.reached:,} of {progress.last_txid:,}")
     return Pruned(spec.name, progress.first_txid, progress.last_txid, dict(progress.rows), stranded=stranded)
 
@@ -203,7 +203,7 @@ def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool
     return min([until, *(txid - 1 for txid in blocked_txids if txid is not None), *expired])
 
 
-def _take_away(conn: Connection, number: int) -> Prune:
+def _delete_batch(conn: Connection, number: int) -> Prune:
     """Delete the next batch of transactions. The last batch also deletes the commit events before the border."""
     progress = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
     if progress is None:

@@ -7,7 +7,7 @@ import re
 from ratchet.errors import SettingsError
 
 
-def reason_given(text: str) -> str:
+def parse_reason(text: str) -> str:
     """Return the trimmed reason. Raises SettingsError if it has no words or the history cannot store it."""
     if not text.strip():
         raise SettingsError("the reason is empty. Give a reason to record in the history.")

@@ -16,8 +16,8 @@ from ratchet.ledger.states import State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.ledger.work import OffsetRange, counted, utc
-from ratchet.operate.decisions import Decided, finish, lock, take_out
-from ratchet.operate.outcome import Change, Move, Opened, Outcome, Start, left_of, opened_lines
+from ratchet.operate.decisions import Decided, finish, lock, remove_ranges
+from ratchet.operate.outcome import Change, Move, Opened, Outcome, Start, deferral_lines, opened_lines
 from ratchet.protocol import due, halts, plan
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.offsets import topics as offsets_topics
@@ -193,9 +193,9 @@ def _defer_ranges(
     if row.state != State.ABORTED:
         row = move(conn, row, State.ABORTED, who=who, why=reason, reason=reason)
     source = source_of(conn, row.pipeline, row.txid)
-    changes = [take_out(conn, row, source, part, deferred, who, reason) for part, deferred in beyond if deferred]
+    changes = [remove_ranges(conn, row, source, part, deferred, who, reason) for part, deferred in beyond if deferred]
     conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
-    messages = [line for change in changes for line in left_of(spec.name, change)]
+    messages = [line for change in changes for line in deferral_lines(spec.name, change)]
     history.record(conn, row, who=who, move=str(Move.REPARTITIONED), detail={"why": reason, "left": messages})
     return changes
 

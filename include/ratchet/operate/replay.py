@@ -135,14 +135,14 @@ def ask(
     Voided transactions were skipped deliberately, so they are included only with `voided`. Raises NotRevisable, and
     queues nothing, if the range passes the head, is partly compacted or expired, or has nothing to replay.
     """
-    result = ask_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
+    result = queue_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
     if not result.txids and not result.before:
         why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in result.left_out[:3])
         raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
     return result
 
 
-def ask_each(
+def queue_each(
     ledger: Ledger,
     spec: Pipeline,
     selected: Sequence[int],
@@ -188,7 +188,7 @@ def ask_each(
     )
 
 
-def take_back(
+def cancel_range(
     ledger: Ledger, spec: Pipeline, first: int, last: int, reason: str, who: str, *, dry_run: bool = False
 ) -> Asked:
     """Cancel the queued revisions of transactions `first` to `last`, and dismiss those that were given up."""

@@ -26,9 +26,9 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
 
-Take = Callable[[Sink, Iterator[bytes]], None]
+RowConsumer = Callable[[Sink, Iterator[bytes]], None]
 """Receives a sink's rows as chunks of binary COPY data."""
-Again = Callable[[Sequence[SliceWork], Take], None]
+Reprocessor = Callable[[Sequence[SliceWork], RowConsumer], None]
 """Reprocesses slices, and calls the consumer for each sink that receives rows."""
 
 
@@ -65,7 +65,7 @@ def lines_of(difference: Difference) -> list[str]:
 
 
 def differences(
-    ledger: Ledger, spec: Pipeline, reprocess: Again, first: int, last: int, *, voided: bool = False
+    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, first: int, last: int, *, voided: bool = False
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
@@ -91,7 +91,7 @@ def differences(
             yield Difference(txid, (), first_line(error, spec))
 
 
-def _compare_transaction(ledger: Ledger, spec: Pipeline, reprocess: Again, txid: int) -> Difference:
+def _compare_transaction(ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
         applied = newest_applied(conn, spec.name, txid)

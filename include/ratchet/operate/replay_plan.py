@@ -116,7 +116,7 @@ def queue(
     ledger: Ledger, spec: Pipeline, preview: ReplayPlan, reason: str, who: str, *, dry_run: bool = False
 ) -> Asked:
     """Queue a plan's transactions. The replay is incomplete if the result has `problems`."""
-    result = replay.ask_each(
+    result = replay.queue_each(
         ledger, spec, preview.txids, reason, who, voided=True, stale=preview.stale, dry_run=dry_run
     )
     skipped = [f"{spans(txid for txid, _ in result.left_out)} could not be queued"] if result.left_out else []

@@ -15,7 +15,7 @@ from ratchet.operate.replay import spans
 from ratchet.operate.requests.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.operate.snapshot.words import destination_of, unattended_of
+from ratchet.operate.snapshot.words import describe_destination, maintenance_warning
 from ratchet.protocol import replays
 from ratchet.protocol.halt_report import why_refused
 from ratchet.spec.pipeline import Pipeline
@@ -63,7 +63,7 @@ def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: date
         is_behind = each.step < last
         if each.detached_at:
             if is_behind and each.destination in declared:
-                problems.append(f"not delivered to {destination_of(spec.name, each)}")
+                problems.append(f"not delivered to {describe_destination(spec.name, each)}")
         elif each.refusal and (is_behind or pending):
             blockers.append(why_refused(spec.name, each.destination, each.refusal))
         elif is_behind:
@@ -71,7 +71,9 @@ def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: date
     if blockers and pending:
         blockers.append(f"the replay of {spans(pending)} continues once that is resolved")
     counts = len(txids), len(done), len(pending)
-    return ReplayProgress(*counts, tuple(undelivered), (*problems, *blockers), bool(blockers), unattended_of(status))
+    return ReplayProgress(
+        *counts, tuple(undelivered), (*problems, *blockers), bool(blockers), maintenance_warning(status)
+    )
 
 
 def _failures(status: Status, failed: set[int], code: str) -> list[str]:

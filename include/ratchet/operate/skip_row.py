@@ -25,7 +25,7 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
-from ratchet.operate.naming import key_in_line
+from ratchet.operate.naming import resolve_partition
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, declared, find_refused
 from ratchet.protocol.delivery.refused_row import references
@@ -185,7 +185,7 @@ def _condition(line: Line, content: Content, selector: str | Mapping[str, str]) 
         if not re.fullmatch(r"[0-9]{1,18}-[0-9a-f]+-[0-9a-f]+", selector):
             raise SettingsError(f"Invalid row id {selector!r}. Copy it from `ratchet status {line.pipeline}`.")
         return row_ids.among([selector], content.key, content.fields)
-    values = key_in_line(line.pipeline, line.topics, selector)
+    values = resolve_partition(line.pipeline, line.topics, selector)
     names = [column.name for column in content.columns]
     for name in values:
         if name not in names:

@@ -18,7 +18,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.operate import actions, destinations, pauses, release, replaced, replay, replay_plan
 from ratchet.operate.dates import parse_period
 from ratchet.operate.outcome import Outcome, lines_of
-from ratchet.operate.reason import reason_given
+from ratchet.operate.reason import parse_reason
 from ratchet.page import replays
 from ratchet.page.access import MAY_MOVE, OWN_SITE, User
 from ratchet.page.queries import pipeline_cache
@@ -203,7 +203,7 @@ def cancel_replay(request: Request, dag_id: str, user: User, body: OfRange) -> J
     """Cancel queued revisions that have not started, and dismiss those that were given up."""
 
     def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> replay.Asked:
-        return replay.take_back(ledger, spec, body.first, body.last, reason, who, dry_run=dry_run)
+        return replay.cancel_range(ledger, spec, body.first, body.last, reason, who, dry_run=dry_run)
 
     return _perform(request, dag_id, user.get_name(), body, act)
 
@@ -274,7 +274,7 @@ def _prepare(request: Request, dag_id: str, body: Move) -> tuple[Pipeline, Ledge
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     ledger = pipelines.ledger(spec, waits=True)
-    return spec, ledger, reason_given(body.reason or "") if not body.dry_run else body.reason or "dry run"
+    return spec, ledger, parse_reason(body.reason or "") if not body.dry_run else body.reason or "dry run"
 
 
 def _check_confirmed(spec: Pipeline, body: Move, confirm: str) -> None:

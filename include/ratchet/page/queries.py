@@ -17,11 +17,11 @@ from pydantic import AwareDatetime
 from ratchet.airflow.connections import kafka_properties, spark_page
 from ratchet.errors import Fenced, RatchetError, SpecError
 from ratchet.ledger.transactions import read_line
-from ratchet.operate.erase import key_given
+from ratchet.operate.erase import parse_conditions
 from ratchet.operate.replay_progress import progress
 from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words
-from ratchet.operate.snapshot.lag import Lag, lags, topics_asked
+from ratchet.operate.snapshot.lag import Lag, lags, topics_to_query
 from ratchet.operate.snapshot.places import origins, where
 from ratchet.operate.snapshot.staleness import staleness
 from ratchet.operate.snapshot.status import Status, statuses
@@ -113,7 +113,7 @@ def one_pipeline(
         times = time_ranges_of(conn, dag_id, [bar.txid for bar in page.bars]) if page.bars else {}
     result = document(page)
     for bar, fields in zip(page.bars, result["bars"], strict=True):  # pyright: ignore[reportArgumentType]: a list
-        fields["what"] = words.what_of(bar)
+        fields["what"] = words.describe_revision(bar)
         fields["time_range"] = document(times[bar.txid]) if bar.txid in times else None
     return json_response({**result, "status": status})
 
@@ -161,10 +161,10 @@ def one_transaction(request: Request, dag_id: str, txid: int, user: User) -> JSO
     ids = {part.application_id for part in result.slices if part.application_id}
     more = {
         "timezone": spec.timezone,
-        "revisions": [{**document(row), "what": words.what_of(row)} for row in result.revisions],
+        "revisions": [{**document(row), "what": words.describe_revision(row)} for row in result.revisions],
         "spark_pages": {application: page_of(application) for application in sorted(ids)} if page_of else {},
         "may_move": dag_id in editable(user, {dag_id}),
-        "halted_why": words.halt_at(result.standing) if result.standing else None,
+        "halted_why": words.describe_halt_at(result.standing) if result.standing else None,
     }
     return json_response({**document(result), **more})
 
@@ -268,15 +268,15 @@ def comes_from(
     spec = pipelines.spec(dag_id)
     if _is_withheld(spec, user):
         raise HTTPException(403, f"values of {spec.name} are private")
-    return json_response(document(origins(pipelines.ledger(spec), spec, sink, key_given(key), SECONDS)))
+    return json_response(document(origins(pipelines.ledger(spec), spec, sink, parse_conditions(key), SECONDS)))
 
 
 def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str, object]:
-    unfinished = [{**document(row), "why": words.why_of(status, row)} for row in status.unfinished]
+    unfinished = [{**document(row), "why": words.describe_wait(status, row)} for row in status.unfinished]
     destinations = [
         {
             **document(each),
-            "said": words.destination_of(status.pipeline, each),
+            "said": words.describe_destination(status.pipeline, each),
             "attach_command": command_for("attach", status.pipeline, each.destination),
         }
         for each in status.destinations
@@ -291,11 +291,11 @@ def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str
         "timezone": spec.timezone,
         "is_private": spec.private,
         "may_move": may_move,
-        "halted_why": words.halt_of(status),
-        "refused_why": words.refusals_of(status),
-        "asked": words.asked_of(status),
-        "paused_why": words.pause_of(status),
-        "said": words.lines_of(status),
+        "halted_why": words.describe_halt(status),
+        "refused_why": words.describe_refusals(status),
+        "asked": words.describe_queue(status),
+        "paused_why": words.describe_pause(status),
+        "said": words.format_status(status),
     }
 
 
@@ -303,7 +303,7 @@ def _lags(pipelines: Pipelines, specs: list[Pipeline]) -> list[Lag]:
     with Topics(kafka_properties(specs[0].kafka)) as brokers:
         # Read Kafka first, so that records committed in the meantime do not count as lag.
         with pipelines.ledger(specs[0]).snapshot() as conn:
-            names = topics_asked(conn, specs)
+            names = topics_to_query(conn, specs)
         ends = brokers.ends(names)
         with pipelines.ledger(specs[0]).snapshot() as conn:
             return list(lags(conn, [spec.name for spec in specs], ends, brokers.times).values())

@@ -11,7 +11,7 @@ from ratchet.errors import Fenced
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.history import IS_COMMIT
 from ratchet.ledger.schema import events, heads
-from ratchet.operate.snapshot.transaction import Whole, transaction
+from ratchet.operate.snapshot.transaction import TransactionDetails, transaction
 
 _BATCH_SIZE = 100
 """The maximum number of commits per pipeline and poll."""
@@ -22,7 +22,7 @@ class Commit:
     """The commit of a transaction or replay, with its event id and the transaction's details."""
 
     event: int
-    whole: Whole
+    whole: TransactionDetails
     revision: int
 
 

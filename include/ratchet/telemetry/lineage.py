@@ -34,7 +34,7 @@ from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.schema import SCHEMA
 from ratchet.ledger.steps import destinations_of
 from ratchet.logs import get_logger
-from ratchet.operate.snapshot.transaction import Revision, Whole
+from ratchet.operate.snapshot.transaction import Revision, TransactionDetails
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.telemetry.commits import Commit
 
@@ -98,7 +98,7 @@ class Lineage:
             return False
         return True
 
-    def events(self, ledger: Ledger, transaction: Whole, row: Revision) -> tuple[RunEvent, RunEvent]:
+    def events(self, ledger: Ledger, transaction: TransactionDetails, row: Revision) -> tuple[RunEvent, RunEvent]:
         """Build the START and COMPLETE events. The run id is deterministic, so they can be resent."""
         run_id = str(
             generate_static_uuid(row.opened_at, repr((transaction.pipeline, transaction.txid, row.revision)).encode())
@@ -145,7 +145,7 @@ class Lineage:
             ),
         )
 
-    def _inputs(self, transaction: Whole, row: Revision) -> list[InputDataset]:
+    def _inputs(self, transaction: TransactionDetails, row: Revision) -> list[InputDataset]:
         """Return the transaction's topics. The record count is known only if there is a single topic."""
         topics = sorted({r.topic for r in transaction.ranges})
         read = input_statistics_input_dataset.InputStatisticsInputDatasetFacet(rowCount=row.records or 0)
@@ -153,7 +153,7 @@ class Lineage:
         datasets = (Dataset.of_topic(self._servers, topic) for topic in topics)
         return [InputDataset(each.namespace, each.name, facets) for each in datasets]
 
-    def _outputs(self, ledger: Ledger, transaction: Whole, row: Revision) -> list[OutputDataset]:
+    def _outputs(self, ledger: Ledger, transaction: TransactionDetails, row: Revision) -> list[OutputDataset]:
         """Return the sinks' tables and their destinations."""
         with ledger.begin() as conn:
             destinations = destinations_of(conn, transaction.pipeline)

@@ -15,7 +15,7 @@ from opentelemetry.sdk.trace import Event, ReadableSpan
 from opentelemetry.sdk.util.instrumentation import InstrumentationScope
 from opentelemetry.trace import SpanContext, Status, StatusCode, TraceFlags
 
-from ratchet.operate.snapshot.transaction import Revision, Slice, Whole
+from ratchet.operate.snapshot.transaction import Revision, Slice, TransactionDetails
 
 _SCOPE = InstrumentationScope("ratchet")
 Value = str | bool | int | float
@@ -26,7 +26,7 @@ def trace_id(pipeline: str, txid: int, revision: int) -> int:
     return _hash_id(16, pipeline, txid, revision)
 
 
-def spans(transaction: Whole, revision: int, resource: Resource) -> Iterator[ReadableSpan]:
+def spans(transaction: TransactionDetails, revision: int, resource: Resource) -> Iterator[ReadableSpan]:
     """Yield the root span, a span for each slice's successful attempt, and the commit span.
 
     A slice's span has its Spark application id and the duration of each step.
@@ -46,7 +46,7 @@ def spans(transaction: Whole, revision: int, resource: Resource) -> Iterator[Rea
 
 
 class _Trace:
-    def __init__(self, transaction: Whole, row: Revision, resource: Resource):
+    def __init__(self, transaction: TransactionDetails, row: Revision, resource: Resource):
         self._transaction, self._row, self._resource = transaction, row, resource
         self._key = (transaction.pipeline, transaction.txid, row.revision)
         self._root = self._context("transaction")

@@ -13,7 +13,7 @@ from ratchet.ledger import history
 from ratchet.ledger.schema import erasures
 from ratchet.ledger.work import Run
 from ratchet.operate.drop import drop
-from ratchet.operate.erase import erase, key_given, lines_of
+from ratchet.operate.erase import erase, lines_of, parse_conditions
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replay import ask
 from ratchet.operate.verify import recompute, verify
@@ -212,8 +212,8 @@ def test_invalid_erasure_changes_nothing(line):
 @pytest.mark.parametrize("said", [["a"], ["=1"], ["a=1", "a=2"]])
 def test_key_needs_a_value_for_each_column(said):
     with pytest.raises(SettingsError, match="Give each column once as COLUMN=VALUE"):
-        key_given(said)
-    assert key_given(["a=1", "b=x=y", "c="]) == {"a": "1", "b": "x=y", "c": ""}
+        parse_conditions(said)
+    assert parse_conditions(["a=1", "b=x=y", "c="]) == {"a": "1", "b": "x=y", "c": ""}
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from ratchet.errors import Fenced, IllegalMove, NotRevisable
 from ratchet.ledger.schema import metadata, pipelines, transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
-from ratchet.operate.prune import _take_away, lines_of, prune
+from ratchet.operate.prune import _delete_batch, lines_of, prune
 from ratchet.operate.verify import verify
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
@@ -106,7 +106,7 @@ def test_verify_finds_altered_state_after_a_prune(aged):
 
 def test_drop_during_a_prune_is_reported(aged):
     with aged.begin() as conn, pytest.raises(IllegalMove, match="the pipeline was dropped while it was being pruned"):
-        _take_away(conn, 17)
+        _delete_batch(conn, 17)
 
 
 @pytest.mark.slow

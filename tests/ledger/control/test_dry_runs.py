@@ -34,7 +34,7 @@ def ask(ledger, dry_run):
 
 
 def take_back(ledger, dry_run):
-    return replay.take_back(ledger, SPEC, 1, 1, "no", "me", dry_run=dry_run)
+    return replay.cancel_range(ledger, SPEC, 1, 1, "no", "me", dry_run=dry_run)
 
 
 @pytest.mark.slow(except_first=True)

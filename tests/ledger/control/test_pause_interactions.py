@@ -20,8 +20,8 @@ from ratchet.operate.outcome import lines_of
 from ratchet.operate.prune import prune
 from ratchet.operate.replay import ask
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import halt_of, pause_of
-from ratchet.operate.snapshot.words import lines_of as said_of
+from ratchet.operate.snapshot.words import describe_halt, describe_pause
+from ratchet.operate.snapshot.words import format_status as said_of
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
@@ -131,7 +131,7 @@ def test_halt_is_reported_with_the_pause(ledger, log):
         with pytest.raises(Halted, match="halted at transaction 2"):
             begin(ledger, SPEC, Run("dag", f"e{behind}"), log.offsets, always_active)
         found = status(ledger, "line")
-        assert halt_of(found) and pause_of(found)
+        assert describe_halt(found) and describe_pause(found)
     pause(ledger, 1)
     assert "can be retried; after `ratchet resume line` the next run" in lines_of(retry(ledger, SPEC, 2, "me"))[0]
     assert wanted(ledger, log) is None and skipped(ledger, log, "f").reason is Skip.PAUSED

@@ -10,14 +10,14 @@ from sqlalchemy import text
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history
 from ratchet.ledger.work import Run
-from ratchet.operate.attention import may_want_records, standings
+from ratchet.operate.attention import may_want_records, read_positions
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.pauses import pause_at
 from ratchet.operate.snapshot.status import Waits, status
 from ratchet.operate.snapshot.transaction import transaction
-from ratchet.operate.snapshot.words import lines_of as said_of
-from ratchet.operate.snapshot.words import pause_of
+from ratchet.operate.snapshot.words import describe_pause
+from ratchet.operate.snapshot.words import format_status as said_of
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Skip, Skipped
@@ -51,7 +51,7 @@ def test_pause_finishes_open_work_and_begins_none(ledger, log, spec):
     # A person's run, and one that follows others; neither takes anything, and none is started to no purpose.
     for drains in (False, True):
         found = skipped(ledger, log, "c", spec, drains=drains)
-        assert found.reason is Skip.PAUSED and found.message == pause_of(status(ledger, "line"))
+        assert found.reason is Skip.PAUSED and found.message == describe_pause(status(ledger, "line"))
         assert ": the warehouse moves; run `ratchet resume line --reason …` to continue" in found.message
     assert wanted(ledger, log, spec) is None
     for each, run in zip(begun, "ab", strict=True):
@@ -60,7 +60,7 @@ def test_pause_finishes_open_work_and_begins_none(ledger, log, spec):
         settle(ledger, spec, Run("dag", run), succeeded=True)
     assert (head(ledger), wanted(ledger, log, spec)) == (2, None)
     with ledger.begin() as conn:
-        assert not may_want_records(spec, standings(conn, ["line"])["line"])
+        assert not may_want_records(spec, read_positions(conn, ["line"])["line"])
     assert upcoming(ledger, spec, log.offsets).code == "paused"
     assert lines_of(go_on(ledger, spec))[0] == "line is resumed"
     assert "210 records are waiting" in wanted(ledger, log, spec).message

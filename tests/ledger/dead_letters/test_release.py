@@ -220,8 +220,8 @@ def test_wider_request_replaces_a_queued_one(line):
     assert line.ask(1, 1, "date").before == (1,) and waiting() == ""
     assert replay.ask(line.ledger, SPEC, 1, 1, "all of it", "amy").txids == (1,) and waiting() is None
     assert line.ask(1, 1).before == (1,) and waiting() is None
-    replay.take_back(line.ledger, SPEC, 1, 1, "not now", "amy")
-    assert line.ask(1, 1).letters and replay.take_back(line.ledger, SPEC, 1, 1, "not now", "amy").txids == (1,)
+    replay.cancel_range(line.ledger, SPEC, 1, 1, "not now", "amy")
+    assert line.ask(1, 1).letters and replay.cancel_range(line.ledger, SPEC, 1, 1, "not now", "amy").txids == (1,)
 
 
 @pytest.mark.slow

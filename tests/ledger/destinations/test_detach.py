@@ -19,7 +19,7 @@ from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
 from ratchet.operate.prune import prune
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import lines_of as status_lines
+from ratchet.operate.snapshot.words import format_status as status_lines
 from ratchet.operate.verify import verify
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit

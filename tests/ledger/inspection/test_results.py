@@ -10,7 +10,7 @@ from ratchet.operate.snapshot.letters import counts
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import transaction
-from ratchet.operate.snapshot.words import lines_of, what_of
+from ratchet.operate.snapshot.words import describe_revision, format_status
 from ratchet.spec.pipeline import DEAD_LETTERS
 
 from ..releasing import Line, letters, second, three
@@ -41,10 +41,10 @@ def test_result_includes_released_rows(rich_ledger, log):
     left = sum(DEAD_LETTERS in second(*place) for place in letters(line, 2))
     assert after.result.rows[DEAD_LETTERS] == left < had
     assert after.result.rows["own"] == before.result.rows["own"] + had - left
-    assert what_of(after.revisions[1]) == f"release of {had} of {had} dead letters"
+    assert describe_revision(after.revisions[1]) == f"release of {had} of {had} dead letters"
     bars = {(bar.txid, bar.revision): bar for bar in timeline(rich_ledger, line.spec.name).bars}
     assert bars[2, 0].result == after.result and not bars[2, 0].is_replaced
-    assert bars[2, 1].result is None and what_of(bars[2, 1]) == what_of(after.revisions[1])
+    assert bars[2, 1].result is None and describe_revision(bars[2, 1]) == describe_revision(after.revisions[1])
     said = said_of(line, 2)
     assert f"transaction 2, with 1 release: {len(line.places[2])} records; rows: " in said
     assert (
@@ -60,14 +60,14 @@ def test_replay_replaces_result_and_releases(rich_ledger, log):
     line.release(second, 2, 2, "no number")
     some = transaction(rich_ledger, line.spec.name, 2).revisions[1]
     assert (
-        what_of(some)
+        describe_revision(some)
         == f"release of {some.records} of {dead_of(line, 2)} dead letters whose errors contain 'no number'"
     )
     ask(rich_ledger, line.spec, 2, 2, "all of it", "me")
     line.one(second)
     whole = transaction(rich_ledger, line.spec.name, 2)
     assert whole.result and (whole.result.revision, whole.result.releases) == (2, ())
-    assert what_of(whole.revisions[2]) == "replay"
+    assert describe_revision(whole.revisions[2]) == "replay"
     replaced = {bar.revision: bar.is_replaced for bar in timeline(rich_ledger, line.spec.name).bars if bar.txid == 2}
     assert replaced == {2: False, 1: True, 0: True}
 
@@ -77,7 +77,9 @@ def test_queued_releases_and_replays_are_distinct(rich_ledger, log):
     line = three(rich_ledger, log)
     line.ask(2, 3)
     ask(rich_ledger, line.spec, 1, 1, "its code was wrong", "me")
-    assert "  1 replay and 2 releases are queued for the next runs" in lines_of(status(rich_ledger, line.spec.name))
+    assert "  1 replay and 2 releases are queued for the next runs" in format_status(
+        status(rich_ledger, line.spec.name)
+    )
     (asked,) = counts(rich_ledger, line.spec.name).asked
     assert (asked.who, asked.transactions, asked.first_txid, asked.last_txid, asked.error) == ("amy", 2, 2, 3, "")
     begun = line.begin()

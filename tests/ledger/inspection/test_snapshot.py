@@ -20,7 +20,7 @@ from ratchet.operate.snapshot.lag import lags
 from ratchet.operate.snapshot.status import Waits, known, status, statuses
 from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import transaction
-from ratchet.operate.snapshot.words import lines_of
+from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.source.topics import Ends
@@ -61,7 +61,7 @@ def test_open_transactions_show_what_blocks_them(ledger, log):
         (3, Waits.TURN, 2, 2, 2),
         (4, Waits.RETRY, None, 2, 2),
     ]
-    assert "waits for 2, which run b is processing; run c is working on it" in "\n".join(lines_of(of))
+    assert "waits for 2, which run b is processing; run c is working on it" in "\n".join(format_status(of))
     do_slice(ledger, SPEC, open_, 1)
     assert status(ledger, "line").unfinished[0].waits == Waits.COMMIT
 
@@ -73,7 +73,7 @@ def test_halt_shows_its_cause_and_waiting_work(ledger, log):
     # Work behind a halt waits; what was prepared before stays so.
     of = status(ledger, "line")
     assert (of.halt, of.unfinished[0].waits, of.unfinished[0].failures) == (1, Waits.PERSON, 3)
-    assert any("HALTED: line is halted at transaction 1 since" in line for line in lines_of(of))
+    assert any("HALTED: line is halted at transaction 1 since" in line for line in format_status(of))
     void(ledger, SPEC, 1, "given up", "me")
     assert status(ledger, "line").halt is None
 
@@ -84,7 +84,7 @@ def test_pending_void_is_named_as_the_blocker(ledger, log):
     prepare(ledger, SPEC, begun[1])
     with ledger.begin() as conn:
         conn.execute(update(transactions).where(transactions.c.txid == 1).values(state="VOIDED"))
-    assert "prepared; waits for 1, which is VOIDED; run b is working on it" in lines_of(status(ledger, "line"))[-1]
+    assert "prepared; waits for 1, which is VOIDED; run b is working on it" in format_status(status(ledger, "line"))[-1]
 
 
 def test_rate_covers_recent_commits(ledger, log):

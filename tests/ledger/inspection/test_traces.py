@@ -156,7 +156,7 @@ def test_row_is_traced_to_records_or_transactions(ledger, log):
 
 @pytest.mark.slow
 def test_number_of_positions_is_limited(ledger, log, monkeypatch):
-    monkeypatch.setattr("ratchet.operate.snapshot.places.MOST", 3)
+    monkeypatch.setattr("ratchet.operate.snapshot.places.MAX_RESULTS", 3)
     committed(ledger, log, "a")
     found = origins(ledger, SPEC, "rows", {"_partition": "0"})
     assert len(found.made) == 3 and found.more

@@ -19,7 +19,7 @@ from ratchet.operate.effects import effects_of
 from ratchet.operate.erase import erase
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.outcome import lines_of
-from ratchet.operate.snapshot.lag import lags, topics_asked
+from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.operate.snapshot.places import origins, where
 from ratchet.operate.snapshot.transaction import transaction
 from ratchet.operate.verify import verify
@@ -414,7 +414,7 @@ def test_lag_is_summed_over_all_topics(ledger):
         "us": Ends("us", "b", {0: 0}, {0: 9}, None, None, {}),
     }
     with ledger.begin() as conn:
-        assert topics_asked(conn, [PATTERN]) == {"eu", "us"}
+        assert topics_to_query(conn, [PATTERN]) == {"eu", "us"}
         found = lags(conn, ["line"], held)["line"]
         missing = lags(conn, ["line"], {"eu": held["eu"]})["line"]
         again = lags(conn, ["line"], held | {"us": replace(held["us"], topic_id="z")})["line"]

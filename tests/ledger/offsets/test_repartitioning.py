@@ -20,7 +20,7 @@ from ratchet.operate.outcome import lines_of
 from ratchet.operate.prune import prune
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import halt_of, next_source_of
+from ratchet.operate.snapshot.words import describe_halt, describe_next_generation
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
@@ -72,7 +72,7 @@ def test_old_partitions_are_drained_first(moving, topic):
     waits = (
         "source generation 2 starts when generation 1 is fully planned; remaining: t-0 from 4 to 13, t-1 from 3 to 12"
     )
-    assert next_source_of(status(moving, SPEC.name)) == waits
+    assert describe_next_generation(status(moving, SPEC.name)) == waits
     # What is prepared stays so, and what comes meanwhile waits for the next source.
     topic.produce("k0", "k3", "k2")
     assert waiting_records(moving, SPEC, topic.offsets).records == 18
@@ -127,7 +127,7 @@ def test_later_records_go_to_the_next_generation(moving, topic, state):
             if adopting:
                 begun = start(moving, SPEC, topic, adopting)
                 do(moving, SPEC, begun, topic.make)
-        assert "ratchet repartitioned moving" in halt_of(status(moving, SPEC.name))
+        assert "ratchet repartitioned moving" in describe_halt(status(moving, SPEC.name))
     with pytest.raises(IllegalMove, match="still has 2 partitions. .* specify the time with --at"):
         say(moving, topic)
     if "later" in state:

@@ -16,7 +16,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import pipelines, ranges
 from ratchet.ledger.work import OffsetRange, Run
 from ratchet.operate.actions import accept_loss
-from ratchet.operate.attention import may_want_records, standings
+from ratchet.operate.attention import may_want_records, read_positions
 from ratchet.operate.drop import drop
 from ratchet.operate.effects import effects_of
 from ratchet.operate.migrate import migrate
@@ -295,7 +295,7 @@ def test_empty_topic_needs_no_further_run(ledger, log):
     begin(ledger, spec, Run("dag", "a"), log.offsets, always_active)
     assert arrived_records(ledger, spec.name, 4, log.offsets) is None
     with ledger.begin() as conn:
-        standing = standings(conn, [spec.name])[spec.name]
+        standing = read_positions(conn, [spec.name])[spec.name]
     assert (standing.planned, standing.reached) == ({0: 50, 1: 50}, {0: 50, 1: 50})
     assert not may_want_records(spec, standing)
     log.stable[1] += 2

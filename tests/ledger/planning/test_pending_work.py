@@ -13,7 +13,13 @@ from ratchet import Append, Arrivals, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort
-from ratchet.operate.attention import been_here, in_need, may_have_records, may_want_records, standings
+from ratchet.operate.attention import (
+    may_have_records,
+    may_want_records,
+    needing_maintenance,
+    read_positions,
+    record_maintenance,
+)
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replay import ask
 from ratchet.operate.upkeep import clean, upkeep
@@ -29,7 +35,7 @@ STRICT = SPEC.model_copy(update={"timeout_seconds": 1})
 
 def is_needy(ledger: Ledger, spec: Pipeline = SPEC) -> bool:
     with ledger.begin() as conn:
-        return in_need(conn, [spec]) == {spec.name}
+        return needing_maintenance(conn, [spec]) == {spec.name}
 
 
 def overdue(ledger: Ledger, log) -> Pipeline:
@@ -137,7 +143,7 @@ def test_bulk_and_single_positions_agree(ledger, log):
     prepare(ledger, SPEC, begun[0])
     commit(ledger, SPEC, begun[0].claim)
     with ledger.begin() as conn:
-        (standing,) = standings(conn, [SPEC.name, "not yet"]).values()
+        (standing,) = read_positions(conn, [SPEC.name, "not yet"]).values()
         line = standing.line
         assert (line.head, line.last_txid) == (1, 3)
         assert standing.planned == plan.previous_until(conn, SPEC.name, line.source)
@@ -149,7 +155,7 @@ def test_concurrent_first_run_defers_the_check(ledger, log, monkeypatch):
     start(ledger, SPEC, log, "a")
     monkeypatch.setattr("ratchet.operate.attention.Line.all", lambda _: [])
     with ledger.begin() as conn:
-        assert standings(conn, [SPEC.name]) == {}
+        assert read_positions(conn, [SPEC.name]) == {}
 
 
 @pytest.mark.slow
@@ -159,7 +165,7 @@ def test_kafka_is_queried_only_if_a_run_can_start(ledger, log):
     log.stable = {0: 30, 1: 10}
     first = start(ledger, SPEC, log, "a")
     with ledger.begin() as conn:
-        standing = standings(conn, [SPEC.name])[SPEC.name]
+        standing = read_positions(conn, [SPEC.name])[SPEC.name]
     # 40 offsets are due, the first transaction has 20 of them.
     assert may_want_records(SPEC, standing) and may_have_records(standing, log.stable)
     assert not may_want_records(by_records, standing), "the triggerer looks for them"
@@ -169,7 +175,7 @@ def test_kafka_is_queried_only_if_a_run_can_start(ledger, log):
     prepare(ledger, SPEC, start(ledger, SPEC, log, "b", drains=True))
     commit(ledger, SPEC, first.claim)
     with ledger.begin() as conn:
-        standing = standings(conn, [SPEC.name])[SPEC.name]
+        standing = read_positions(conn, [SPEC.name])[SPEC.name]
     assert not may_want_records(SPEC, standing)
     # What came since is not due; nor is a partition that nobody has planned.
     for more in (log.stable, {0: 31, 1: 10}, {0: 30, 1: 10, 2: 1}):
@@ -194,9 +200,9 @@ def test_query_count_ignores_pipeline_count(ledger, log):
     event.listen(ledger.engine, "before_cursor_execute", lambda *given: said.append(given[2]))
     with ledger.begin() as conn:
         names = [spec.name for spec in (SPEC, *several)]
-        been_here(conn, names)
-        assert in_need(conn, [SPEC, *several]) == set()
-        assert standings(conn, names).keys() == set(names)
+        record_maintenance(conn, names)
+        assert needing_maintenance(conn, [SPEC, *several]) == set()
+        assert read_positions(conn, names).keys() == set(names)
     assert len([statement for statement in said if not statement.startswith("set local")]) == 4
 
 
@@ -206,8 +212,8 @@ def test_check_does_not_wait_for_a_commit(ledger, log):
     with psycopg.connect(ledger.url) as committing:
         committing.execute("select from ratchet.pipelines for update")
         with ledger.begin() as conn:
-            been_here(conn, [SPEC.name])
+            record_maintenance(conn, [SPEC.name])
             assert conn.execute(text("select maintained_at from ratchet.pipelines")).scalar_one() is None
     with ledger.begin() as conn:
-        been_here(conn, [SPEC.name])
+        record_maintenance(conn, [SPEC.name])
         assert conn.execute(text("select maintained_at from ratchet.pipelines")).scalar_one() is not None

@@ -122,7 +122,7 @@ def test_incomplete_backfill_fails(loaded, tmp_path, cause):
     runner = box.backfill(1)
     match cause:
         case "was cancelled":
-            replay.take_back(box._ledger, box.spec, 1, 1, *AUDIT)
+            replay.cancel_range(box._ledger, box.spec, 1, 1, *AUDIT)
         case "erased":
             erase.erase(box._ledger, box.spec, "sales", {"v": "-1"}, *AUDIT)
         case "is detached":

@@ -177,7 +177,7 @@ def test_replay_undoes_a_void(ledger, log):
         ask(ledger, SPEC, 2, 2)
     asked = ask(ledger, SPEC, 1, 3)
     assert (asked.txids, [txid for txid, _ in asked.left_out]) == ((1, 3), [2])
-    replay.take_back(ledger, SPEC, 1, 3, "not these", "amy")
+    replay.cancel_range(ledger, SPEC, 1, 3, "not these", "amy")
     assert ask(ledger, SPEC, 2, 2, voided=True).txids == (2,)
     begun = start(ledger, SPEC, log, "d")
     assert (begun.how, begun.slices) == ("replayed", gone.slices)
@@ -202,7 +202,7 @@ def test_invalid_replay_queues_nothing(ledger, log):
     with pytest.raises(NotRevisable, match="transaction 2 is older than the spec's keep_deltas"):
         ask(ledger, ONE, 2, 6)
     with pytest.raises(IllegalMove, match="no revision of transactions 1 to 6 is queued"):
-        replay.take_back(ledger, ONE, 1, 6, "none", "amy")
+        replay.cancel_range(ledger, ONE, 1, 6, "none", "amy")
     assert waiting(ledger) == []
 
 
@@ -315,7 +315,7 @@ def test_duplicate_request_is_queued_once(ledger, log):
         f"line: transactions 1, 4 to 5: queued a revision, with code version {ONE.code_hash}",
         "line: 5 revisions are queued; runs process them beside live data; the previous results remain until then",
     ]
-    gone = replay.take_back(ledger, ONE, 1, 4, "enough", "amy")
+    gone = replay.cancel_range(ledger, ONE, 1, 4, "enough", "amy")
     assert (gone.txids, gone.waiting) == ((1, 2, 3, 4), 1)
     assert replay.lines_of(gone) == ["line: transactions 1 to 4: replay cancelled; 1 still queued"]
 
@@ -325,7 +325,7 @@ def test_long_range_is_queued_in_batches(ledger, log, monkeypatch):
     many(ledger, log, 7)
     monkeypatch.setattr(replay, "STEP", 3)
     assert ask(ledger, ONE, 1, 7).txids == tuple(range(1, 8))
-    assert replay.take_back(ledger, ONE, 2, 7, "enough", "amy").waiting == 1
+    assert replay.cancel_range(ledger, ONE, 2, 7, "enough", "amy").waiting == 1
 
 
 @pytest.mark.slow

@@ -38,7 +38,7 @@ def test_compaction_gives_up_a_queued_replay(ledger, log):
         given_up.format(txid, txid) for txid in (1, 2)
     ]
     assert wants_another_run(ledger, ONE, log.offsets, always_active) is None
-    replay.take_back(ledger, ONE, 1, 1, "seen", "amy")
+    replay.cancel_range(ledger, ONE, 1, 1, "seen", "amy")
     (left,) = notices_of(status(ledger, "line"))
     assert left.endswith("; run `ratchet replay line --from 2 --cancel --reason …` to remove the request")
     with ledger.begin() as conn:

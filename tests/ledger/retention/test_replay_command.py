@@ -9,7 +9,7 @@ import pytest
 from ratchet import Accumulate, Append, Files, MaxDeadLetters
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.operate.replay import take_back
+from ratchet.operate.replay import cancel_range
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
@@ -170,7 +170,9 @@ def test_wait_needs_the_commit_and_the_delivery(open_shop, tmp_path):
         shop.box.commit()
 
     assert "committed and delivered" in shop.wait(last, commit_only, shop.box.maintain)
-    assert "was cancelled" in shop.wait(last, lambda: take_back(shop.box.ledger, shop.box.spec, 3, 3, *AUDIT), exits=1)
+    assert "was cancelled" in shop.wait(
+        last, lambda: cancel_range(shop.box.ledger, shop.box.spec, 3, 3, *AUDIT), exits=1
+    )
     assert "finish the deployment" in shop.wait(last, commit_other_code, exits=1)
     shop.box.detach(copy)
     assert "ratchet attach" in shop.wait(last, shop.box.commit, exits=1)

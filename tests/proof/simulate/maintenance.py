@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.attention import been_here, in_need
+from ratchet.operate.attention import needing_maintenance, record_maintenance
 from ratchet.operate.upkeep import clean, upkeep
 from ratchet.protocol.claims import IsActive
 from ratchet.spec.pipeline import Pipeline
@@ -13,8 +13,8 @@ from tests.proof.simulate.sending import opener
 def maintain(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> list[str]:
     """What was done, in lines."""
     with ledger.begin() as conn:
-        been_here(conn, [spec.name])
-        is_due = spec.name in in_need(conn, [spec])
+        record_maintenance(conn, [spec.name])
+        is_due = spec.name in needing_maintenance(conn, [spec])
     if not is_due:
         return []
     return [*upkeep(ledger, spec, is_active, opener(ledger.url)), *clean(ledger, spec)]

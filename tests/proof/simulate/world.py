@@ -20,7 +20,7 @@ from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.operate.release import Released
 from ratchet.operate.release import ask as release
-from ratchet.operate.replay import Asked, ask, take_back
+from ratchet.operate.replay import Asked, ask, cancel_range
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import Settled, claim_of, settle
@@ -342,7 +342,7 @@ class World:
             "release": lambda ledger: release(ledger, spec, txid, txid, "", "a person said so", "a person"),
             "pause-at": lambda ledger: pause_at(ledger, spec, txid, "a person said so", "a person"),
             "resume": lambda ledger: resume(ledger, spec, "a person said so", "a person"),
-            "take back": lambda ledger: take_back(ledger, spec, txid, txid, "a person said so", "a person"),
+            "take back": lambda ledger: cancel_range(ledger, spec, txid, txid, "a person said so", "a person"),
         }
 
         def unkept(outcome: Outcome | Asked | Released, seen: Seen) -> str | None:

@@ -40,10 +40,10 @@ def _server(ledger: Ledger) -> Iterator[Finding]:
 def _version(ledger: Ledger) -> Iterator[Finding]:
     with ledger.begin() as conn:
         number = driver_of(conn).info.server_version
-    yield judged_version(number)
+    yield version_finding(number)
 
 
-def judged_version(number: int) -> Finding:
+def version_finding(number: int) -> Finding:
     """Evaluate a version number in libpq's format, such as 180004 for 18.4."""
     code, (major, minor) = "ledger-version", divmod(number, 10_000)
     finding = check_version(code, "PostgreSQL", f"{major}.{minor}")
@@ -57,10 +57,10 @@ def _settings(ledger: Ledger) -> Iterator[Finding]:
     names = [*MUST_BE_ON, "autovacuum", "lc_messages"]
     with ledger.begin() as conn:
         settings = {name: value for name, value in conn.execute(text(query), {"names": names})}
-    yield from judged_settings(settings)
+    yield from settings_findings(settings)
 
 
-def judged_settings(settings: Mapping[str, str]) -> Iterator[Finding]:
+def settings_findings(settings: Mapping[str, str]) -> Iterator[Finding]:
     """Evaluate the settings in effect for the current role."""
     has_findings = False
     for name in MUST_BE_ON:
@@ -125,10 +125,10 @@ def _clock(ledger: Ledger) -> Iterator[Finding]:
         before = time.time()
         ledger_time = conn.execute(text("select extract(epoch from clock_timestamp())")).scalar_one()
         after = time.time()
-    yield judged_clock(float(ledger_time), before, after)
+    yield clock_finding(float(ledger_time), before, after)
 
 
-def judged_clock(ledger_time: float, before: float, after: float) -> Finding:
+def clock_finding(ledger_time: float, before: float, after: float) -> Finding:
     """Evaluate a reading of the ledger's clock, taken between two readings of the local one."""
     ahead = ledger_time - after if ledger_time > after else min(0.0, ledger_time - before)
     message = f"the ledger's clock is {abs(ahead):.1f} s {'ahead of' if ahead > 0 else 'behind'} this machine's"

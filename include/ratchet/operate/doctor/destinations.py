@@ -12,7 +12,7 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
 from ratchet.operate.snapshot.status import Reached, status
-from ratchet.operate.snapshot.words import destination_of
+from ratchet.operate.snapshot.words import describe_destination
 from ratchet.protocol.delivery.deliver import Open, peek_marker
 from ratchet.spec.pipeline import Pipeline
 
@@ -43,7 +43,7 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
         return
     if state.detached_at is not None:
         # The pipeline does not depend on a detached destination's server.
-        yield warning(CODE, destination_of(spec.name, state), "Attach it when it is ready to receive rows again.")
+        yield warning(CODE, describe_destination(spec.name, state), "Attach it when it is ready to receive rows again.")
         return
     late = _late(spec, state, snapshot.at)
     try:
@@ -93,7 +93,7 @@ def _late(spec: Pipeline, state: Reached, now: datetime) -> list[Finding]:
         "Read the log of the last maintenance run, and check that its DAG is not paused and has the connection. To "
         f"continue without the destination, run `ratchet detach {spec.name} {state.destination} --reason …`."
     )
-    return [Finding(CODE, Severity.FAULT, destination_of(spec.name, state), remedy)]
+    return [Finding(CODE, Severity.FAULT, describe_destination(spec.name, state), remedy)]
 
 
 def _undeclared(ledger: Ledger, spec: Pipeline, declared: list[str]) -> Iterator[Finding]:

@@ -13,7 +13,7 @@ from ratchet.ledger.topics import titled
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
-from ratchet.operate.snapshot.lag import lags, topics_asked
+from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol import tombstones
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.offsets.generations import lineages
@@ -52,10 +52,10 @@ def _brokers(kafka: Mapping[str, str]) -> Iterator[Finding]:
 def _versions(kafka: Mapping[str, str]) -> Iterator[Finding]:
     with Kafka(dict(kafka)) as client:
         versions = client.versions()
-    yield from judged_versions(versions)
+    yield from broker_version_findings(versions)
 
 
-def judged_versions(versions: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
+def broker_version_findings(versions: Mapping[int, tuple[int, ...]]) -> Iterator[Finding]:
     """Evaluate each broker's protocol version, which does not distinguish patch releases."""
     old = {node: version for node, version in sorted(versions.items()) if version < MIN_VERSION}
     for node, version in old.items():
@@ -135,7 +135,7 @@ def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterat
 def _retention(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     """Check the retention of all uncommitted records, because a retry may have to read them again."""
     with ledger.snapshot() as conn:
-        names = topics_asked(conn, [spec])
+        names = topics_to_query(conn, [spec])
     with Topics(dict(kafka)) as brokers, ledger.snapshot() as conn:
         ends = brokers.ends(names)
         lag = lags(conn, [spec.name], ends, brokers.times).get(spec.name)

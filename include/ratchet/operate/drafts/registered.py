@@ -18,7 +18,7 @@ from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.framing import Framed, Framing
 from ratchet.operate.drafts.correction import correct
 from ratchet.operate.drafts.omissions import outline
-from ratchet.operate.project.columns import format_of, messages_of, offer_of
+from ratchet.operate.project.columns import format_of, infer_schema, messages_of
 from ratchet.operate.project.sampling import Suggestion, decoding, json_objects
 from ratchet.spec.types import Struct
 
@@ -40,7 +40,7 @@ def suggest_from_registry(
     rows = list(_payloads(registry, newest, chosen, values, headers))
     if columns:
         return Suggestion(columns, kind, arguments, sampled_rows=rows)
-    offer = offer_of(newest, message)
+    offer = infer_schema(newest, message)
     inferred, remarks = offer.columns, [*map(str, offer.remarks)]
     if not inferred:
         raise SpecError(f"cannot infer columns from {newest}: {'; '.join(remarks) or 'it has no fields'}")
@@ -65,7 +65,7 @@ def _payloads(
         return
     for schema_id in dict.fromkeys(frame.schema for frame, _ in framed):
         with suppress(NoRow, RatchetError):
-            offer = offer_of(replace(newest, schema=registry.schema(schema_id)), message)
+            offer = infer_schema(replace(newest, schema=registry.schema(schema_id)), message)
             if not offer.is_whole:
                 yield outline(Struct(offer.members))
             for path in (remark.path for remark in offer.remarks if remark.left_out):

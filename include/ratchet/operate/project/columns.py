@@ -71,7 +71,7 @@ def lines_of(result: Compared) -> list[str]:
     return [f"{subject} {verb} {version}", *(f"  {each}" for each in (*result.drifts, *result.remarks))]
 
 
-def offer_of(version: Version, message: str | None = None) -> InferredSchema:
+def infer_schema(version: Version, message: str | None = None) -> InferredSchema:
     """Infer columns from a schema version. For Protobuf, `message` defaults to the first message type.
 
     Raises SpecError if the schema is invalid or no column can hold its values.
@@ -119,7 +119,7 @@ def messages_of(version: Version) -> tuple[str, ...]:
         raise SpecError(f"cannot infer columns from {version}: {why}") from why
 
 
-def compared(
+def compare_with_registry(
     spec: Pipeline, endpoints: Mapping[str, Endpoint], subjects: Mapping[Part, str], since: Mapping[Part, int]
 ) -> list[Compared]:
     """Compare the value and key columns with their latest registered schemas.
@@ -149,7 +149,7 @@ def compared(
         subject = subjects.get(part, f"{source.name}-{part}")
         newest = registry.version(subject)
         _check_kind(spec, part, declared, newest)
-        known = offer_of(registry.version(subject, since[part]), _message(declared)) if part in since else None
+        known = infer_schema(registry.version(subject, since[part]), _message(declared)) if part in since else None
         results.append(_compare_part(spec, part, declared, newest, known))
     return results
 
@@ -169,7 +169,7 @@ def _message(declared: Registered) -> str | None:
 def _compare_part(
     spec: Pipeline, part: Part, declared: Registered, newest: Version, known: InferredSchema | None
 ) -> Compared:
-    inferred = offer_of(newest, _message(declared))
+    inferred = infer_schema(newest, _message(declared))
     columns = {column.source.names: column for column in declared.written if isinstance(column.source, FieldPath)}
     drifts = [drift for path, column in columns.items() if (drift := _drift(inferred, path, column, declared))]
 

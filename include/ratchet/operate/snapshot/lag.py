@@ -11,8 +11,8 @@ from sqlalchemy import Connection, func, select, true
 from ratchet.ledger import topic_rows
 from ratchet.ledger.schema import heads, pipelines, ranges, topics
 from ratchet.ledger.topics import of_line
-from ratchet.operate.attention import Standing as Position
-from ratchet.operate.attention import standings
+from ratchet.operate.attention import PipelinePosition as Position
+from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.status import names_of
 from ratchet.source.topics import Ends, Place
 from ratchet.spec.pipeline import Pipeline
@@ -72,7 +72,7 @@ def lags(
     conn: Connection, names: Collection[str], ends: Mapping[str, Ends], times: Times = lambda _: {}
 ) -> dict[str, Lag]:
     """Return the lag of each named pipeline, omitting those that have never run."""
-    positions = standings(conn, names)
+    positions = read_positions(conn, names)
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     in_flight = _in_flight(conn, positions)
     wanted: dict[Place, set[int]] = {}
@@ -91,10 +91,10 @@ def lags(
     }
 
 
-def topics_asked(conn: Connection, specs: Iterable[Pipeline]) -> set[str]:
+def topics_to_query(conn: Connection, specs: Iterable[Pipeline]) -> set[str]:
     """Return the topics to look up in Kafka: those in the ledger or, before a first run, those in the spec."""
     specs = list(specs)
-    positions = standings(conn, [spec.name for spec in specs])
+    positions = read_positions(conn, [spec.name for spec in specs])
     names: set[str] = set()
     for spec in specs:
         names |= {*positions[spec.name].line.topics.names} if spec.name in positions else {*spec.source.names}

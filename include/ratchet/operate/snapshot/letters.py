@@ -53,7 +53,7 @@ class ByTransaction:
 
 
 @dataclass(frozen=True)
-class Asked:
+class QueuedRelease:
     """Queued releases that no run has started, with the number and range of their transactions.
 
     `error` is the text that selects dead letters by reason, or empty for all.
@@ -80,7 +80,7 @@ class Counts:
     is_all: bool
     reasons: tuple[ByReason, ...]
     transactions: tuple[ByTransaction, ...]
-    asked: tuple[Asked, ...]
+    asked: tuple[QueuedRelease, ...]
     going_on: tuple[int, ...]
 
 
@@ -147,12 +147,12 @@ def counts(ledger: Ledger, pipeline: str) -> Counts:
         )
 
 
-def _queued_releases(conn: Connection, pipeline: str) -> tuple[Asked, ...]:
+def _queued_releases(conn: Connection, pipeline: str) -> tuple[QueuedRelease, ...]:
     c = replays.c
     group = (c.who, c.reason, c.releases)
     query = select(*group, func.count(), func.min(c.txid), func.max(c.txid), func.max(c.at)).group_by(*group)
     queued = query.where(c.pipeline == pipeline, c.given_up.is_(None), c.releases.is_not(None))
-    return tuple(Asked(*row) for row in conn.execute(queued.order_by(func.min(c.id)).limit(GROUPS)))
+    return tuple(QueuedRelease(*row) for row in conn.execute(queued.order_by(func.min(c.id)).limit(GROUPS)))
 
 
 def _running_releases(conn: Connection, pipeline: str) -> tuple[int, ...]:

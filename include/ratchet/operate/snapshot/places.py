@@ -16,7 +16,7 @@ from ratchet.ledger.schema import losses, ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.topics import of_kafka
 from ratchet.ledger.transactions import newest_revision, read_line
-from ratchet.operate.naming import TOPIC, key_in_line, partition_of
+from ratchet.operate.naming import TOPIC, partition_of, resolve_partition
 from ratchet.sinks import delta, retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
@@ -25,7 +25,7 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.values.plain import plain
 
 _CANCELED = "57014"
-MOST = 100
+MAX_RESULTS = 100
 """The maximum number of rows, or of origins, to report."""
 
 
@@ -152,8 +152,8 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
         conn.execute(text("set local timezone to 'UTC'"))
         conn.execute(text(f"set local statement_timeout to {int(seconds * 1000)}"))
         try:
-            filters = key if target.key_names else key_in_line(spec.name, line.topics, key)
-            rows = conn.execute(target.made_by(spec.name, filters, line.head).limit(MOST + 1)).all()
+            filters = key if target.key_names else resolve_partition(spec.name, line.topics, key)
+            rows = conn.execute(target.made_by(spec.name, filters, line.head).limit(MAX_RESULTS + 1)).all()
         except OperationalError as error:
             if getattr(error.orig, "sqlstate", None) != _CANCELED:
                 raise
@@ -170,7 +170,7 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
         names = ", ".join(line.topics.names)
         revisions = {txid: _visible_revision_number(conn, spec.name, txid) for txid in {row[0] for row in rows}}
         positions = sorted(
-            {(row[0], row[1], row[2]) for row in rows[:MOST]}, key=lambda at: (at[0], at[1] or 0, at[2] or 0)
+            {(row[0], row[1], row[2]) for row in rows[:MAX_RESULTS]}, key=lambda at: (at[0], at[1] or 0, at[2] or 0)
         )
         return Origins(
             spec.name,
@@ -180,7 +180,7 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
                 Made(txid, revisions[txid], *(line.topics.place(p) if p is not None else (names, None)), o)
                 for txid, p, o in positions
             ),
-            len(rows) > MOST,
+            len(rows) > MAX_RESULTS,
             line.compacted if target.is_compacted else 0,
         )
 
@@ -225,7 +225,7 @@ def _sink_rows(
         return Found(sink.name, (), Unknown.COMBINED)
     # After revisions have scattered the rows, PostgreSQL would otherwise scan the whole table.
     with delta.by_index(conn):
-        cells = conn.execute(query.limit(MOST)).mappings().all()
+        cells = conn.execute(query.limit(MAX_RESULTS)).mappings().all()
     # Readers see Kafka's partition number, with the topic in a separate column.
     shown = (
         {name: of_kafka(value) if name == POSITION[0].name else value for name, value in each.items()} for each in cells

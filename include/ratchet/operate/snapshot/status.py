@@ -17,8 +17,8 @@ from ratchet.ledger.rows import DestinationRow, Line, Pause, Replay, Transaction
 from ratchet.ledger.schema import events, heads, pipelines, ranges, slices, targets, topics, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
-from ratchet.operate.attention import Standing as Position
-from ratchet.operate.attention import standings
+from ratchet.operate.attention import PipelinePosition as Position
+from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
@@ -232,7 +232,7 @@ def statuses(
 ) -> dict[str, Status]:
     """The lines of pipelines, in their order; `lines` is what `standings` has said of them in this snapshot."""
     names = list(names)
-    lines = standings(conn, names) if lines is None else lines
+    lines = read_positions(conn, names) if lines is None else lines
     now: datetime = conn.execute(select(func.clock_timestamp())).scalar_one()
     unfinished, rates, commits = _unfinished(conn, names), _rates(conn, names, now, over), _last_commits(conn, names)
     next_sources, waiting = _next_sources(conn, lines), replays.waiting_of(conn, names)

@@ -13,7 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import events, expired, ranges, targets, transactions
 from ratchet.ledger.states import State
-from ratchet.operate.attention import standings
+from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.phases import Phase, commit_turns, phases_of, read_events, seconds_of
 from ratchet.operate.snapshot.result import Result, letters_before, result_of, rows_of
 from ratchet.operate.snapshot.status import Status, Waits, statuses
@@ -106,7 +106,7 @@ def timeline(ledger: Ledger, pipeline: str, before: int | None = None, most: int
 
 def read(conn: Connection, pipeline: str, before: int | None = None, most: int = PAGE) -> Timeline:
     """Like `timeline`, within an existing snapshot."""
-    lines = standings(conn, [pipeline])
+    lines = read_positions(conn, [pipeline])
     status = statuses(conn, [pipeline], lines=lines)[pipeline]
     if pipeline not in lines:
         return Timeline(status, (), None, (), (), 0, 0, 0)

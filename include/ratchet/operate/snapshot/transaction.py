@@ -138,7 +138,7 @@ class Revision:
 
 
 @dataclass(frozen=True)
-class Whole:
+class TransactionDetails:
     """The ledger's full record of one transaction.
 
     `applied` is the last committed revision, and `result` is the visible result including releases. Both are None if
@@ -169,7 +169,7 @@ class Whole:
     missing_sinks: tuple[str, ...] = ()
 
 
-def transaction(ledger: Ledger, pipeline: str, txid: int) -> Whole:
+def transaction(ledger: Ledger, pipeline: str, txid: int) -> TransactionDetails:
     """Read one transaction. Raises Fenced if it does not exist or was pruned."""
     with ledger.snapshot() as conn:
         return read(conn, pipeline, txid)
@@ -184,7 +184,7 @@ def of_run(ledger: Ledger, pipeline: str, dag_id: str, run_id: str) -> tuple[Bin
         return tuple(Binding.all(rows))
 
 
-def read(conn: Connection, pipeline: str, txid: int) -> Whole:
+def read(conn: Connection, pipeline: str, txid: int) -> TransactionDetails:
     """Like `transaction`, within an existing snapshot."""
     read_transaction(conn, pipeline, txid)
     status = statuses(conn, [pipeline])[pipeline]
@@ -197,7 +197,7 @@ def read(conn: Connection, pipeline: str, txid: int) -> Whole:
     history = _newest_events(conn, pipeline, txid)
     request = select(replays).where(replays.c.pipeline == pipeline, replays.c.txid == txid)
     result = result_of(rows)
-    return Whole(
+    return TransactionDetails(
         pipeline,
         txid,
         status.head,

@@ -17,39 +17,41 @@ from ratchet.protocol.pause import pause_position, why_paused
 from ratchet.protocol.turns import describe_wait
 
 
-def lines_of(status: Status) -> list[str]:
+def format_status(status: Status) -> list[str]:
     """Describe a pipeline's head, alerts, destinations and unfinished transactions."""
     last_commit = f"the last commit was {utc(status.committed_at)}" if status.committed_at else "no commit is recorded"
     lines = [f"{status.pipeline}: the head is {status.head} of {status.last_txid}, {last_commit}"]
     if not status.has_tables:
         lines.append(f"  its tables are missing; run `ratchet migrate {status.pipeline}` to create them")
-    halt = halt_of(status)
+    halt = describe_halt(status)
     lines += [f"  HALTED: {halt}"] if halt else []
-    lines += [f"  GIVEN UP: {line}" for line in given_up_of(status)]
-    lines += [f"  REFUSED: {refusal}" for refusal in refusals_of(status)]
+    lines += [f"  GIVEN UP: {line}" for line in describe_given_up(status)]
+    lines += [f"  REFUSED: {refusal}" for refusal in describe_refusals(status)]
     lines += [
         f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains until a retry succeeds."
         for each in status.destinations
         if each.cleanup_error and each.detached_at is None
     ]
-    pause = pause_of(status)
+    pause = describe_pause(status)
     lines += [f"  PAUSED: {pause}"] if pause else []
-    lines += [f"  {line}" for line in (unattended_of(status),) if line]
-    queued = asked_of(status)
+    lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
+    queued = describe_queue(status)
     lines += [f"  {queued}"] if queued else []
-    lines += [f"  {line}" for line in (*_describe_code_mismatches(status), next_source_of(status)) if line]
-    lines += [f"  {destination_of(status.pipeline, each)}" for each in status.destinations]
+    lines += [f"  {line}" for line in (*_describe_code_mismatches(status), describe_next_generation(status)) if line]
+    lines += [f"  {describe_destination(status.pipeline, each)}" for each in status.destinations]
     lines += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in status.committers]
     for t in status.in_progress:
         name = name_of(t.txid, t.revision)
-        lines.append(f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {why_of(status, t)}")
+        lines.append(
+            f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {describe_wait(status, t)}"
+        )
     if status.staleness:
         lines += [f"  {line}" for line in staleness.describe(status.pipeline, status.staleness)]
         lines += [f"  {describe_summary(each, status.staleness.timezone)}" for each in status.transactions]
     return lines
 
 
-def given_up_of(status: Status) -> Iterator[str]:
+def describe_given_up(status: Status) -> Iterator[str]:
     """Describe each replay or release that was given up, with its remedies."""
     for each in status.given_up_replays:
         retry = f"`ratchet retry {status.pipeline} {each.txid}` to retry it, or " if each.revision else ""
@@ -60,29 +62,29 @@ def given_up_of(status: Status) -> Iterator[str]:
         )
 
 
-def halt_of(status: Status) -> str | None:
+def describe_halt(status: Status) -> str | None:
     """Describe the cause and remedies of the pipeline's halt, if any."""
-    return next((halt_at(t) for t in status.unfinished if t.txid == status.halt and not t.revision), None)
+    return next((describe_halt_at(t) for t in status.unfinished if t.txid == status.halt and not t.revision), None)
 
 
-def halt_at(row: Standing) -> str | None:
+def describe_halt_at(row: Standing) -> str | None:
     """Describe the cause and remedies of a halt at this transaction, if any."""
     return why_halted(row) if row.waits == Waits.PERSON else None
 
 
-def refusals_of(status: Status) -> list[str]:
+def describe_refusals(status: Status) -> list[str]:
     """Describe each delivery that a destination refuses."""
     return [
         why_refused(status.pipeline, each.destination, each.refusal) for each in status.destinations if each.refusal
     ]
 
 
-def pause_of(status: Status) -> str | None:
+def describe_pause(status: Status) -> str | None:
     """Describe the pipeline's pause, if any, and how to resume."""
     return why_paused(status.pipeline, status.pause) if status.pause else None
 
 
-def asked_of(status: Status) -> str | None:
+def describe_queue(status: Status) -> str | None:
     """Describe the number of queued replays and releases, if any."""
     kinds = ((status.replays - status.releases, "replay"), (status.releases, "release"))
     queued = " and ".join(counted(number, kind) for number, kind in kinds if number)
@@ -91,7 +93,7 @@ def asked_of(status: Status) -> str | None:
     return f"{queued} {'is' if status.replays == 1 else 'are'} queued for the next runs"
 
 
-def what_of(row: Revision | Bar) -> str:
+def describe_revision(row: Revision | Bar) -> str:
     """Describe a revision as the original result, a replay or a release."""
     if not row.revision:
         return "the original result"
@@ -102,7 +104,7 @@ def what_of(row: Revision | Bar) -> str:
     return f"release of {selected}{counted(row.letters or 0, 'dead letter')}{selection}"
 
 
-def unattended_of(status: Status) -> str | None:
+def maintenance_warning(status: Status) -> str | None:
     """Return a warning if maintenance has not run recently."""
     if status.unattended is None:
         return None
@@ -112,7 +114,7 @@ def unattended_of(status: Status) -> str | None:
     return f"{last}, so abandoned transactions wait for the next run. Check whether the maintenance DAG is paused."
 
 
-def next_source_of(status: Status) -> str | None:
+def describe_next_generation(status: Status) -> str | None:
     """Describe the offsets that must be planned before the next source generation starts."""
     pending = status.next_source
     if pending is None:
@@ -124,7 +126,7 @@ def next_source_of(status: Status) -> str | None:
     return f"{begins}; remaining: {', '.join(remaining) or 'nothing'}"
 
 
-def destination_of(pipeline: str, state: Reached) -> str:
+def describe_destination(pipeline: str, state: Reached) -> str:
     """Describe a destination's delivery progress, and how to resume it if it is detached."""
     if state.detached_at is not None:
         backlog = f", with {counted(state.last - state.step, 'undelivered commit')}" if state.last > state.step else ""
@@ -151,7 +153,7 @@ def _describe_code_mismatches(status: Status) -> Iterator[str]:
         yield f"{message}; if that is the older version, request it again"
 
 
-def why_of(status: Status, row: Standing) -> str:
+def describe_wait(status: Status, row: Standing) -> str:
     """Describe what an unfinished transaction is waiting for, and which run will continue it."""
     if row.claim_ended:
         when = f"after `ratchet resume {status.pipeline}` " if status.is_paused_before(row) else ""
