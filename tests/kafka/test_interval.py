@@ -121,15 +121,19 @@ def test_a_record_of_2099_does_not_stop_its_partition(kafka_properties, client, 
     found = ends(client, topic, at(5), reader=reader)
     assert found.wanted == {0: 6, 1: 3}
     assert {p: (a.offset, a.records) for p, a in found.ahead.items()} == {0: (1, 3), 1: (1, 1)}
-    assert "3 records of" in found.stamped_ahead() and "starting at offset 1 " in found.stamped_ahead()
-    assert f"the record at offset 1 of {topic}-1 is timestamped 2099-01-01 00:00:00 UTC" in found.stamped_ahead()
-    assert "more than max_future ahead of now" in found.stamped_ahead()
+    assert (
+        "3 records of" in found.describe_future_records() and "starting at offset 1 " in found.describe_future_records()
+    )
+    assert (
+        f"the record at offset 1 of {topic}-1 is timestamped 2099-01-01 00:00:00 UTC" in found.describe_future_records()
+    )
+    assert "more than max_future ahead of now" in found.describe_future_records()
     # The next intervals, from where this one has planned; what is told is what they take.
     found = ends(client, topic, at(15), [6, 3], reader=reader)
     assert found.wanted == {0: 9, 1: 5}
     assert {p: (a.offset, a.records) for p, a in found.ahead.items()} == {0: (8, 1), 1: (4, 1)}
     found = ends(client, topic, at(25), [9, 5], reader=reader)
-    assert found.wanted == {0: 10, 1: 5} and not found.ahead and found.stamped_ahead() is None
+    assert found.wanted == {0: 10, 1: 5} and not found.ahead and found.describe_future_records() is None
     # Whose clock says that 2099 is near, to that it is no mistake.
     near = IntervalEnd(at(5), at(ABSURD + 1), {}, 100, reader)
     assert client.offsets(topic, near).wanted == {0: 1, 1: 1}

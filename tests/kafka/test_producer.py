@@ -19,7 +19,7 @@ from ratchet.destinations.kafka.connection import ProducerConnection
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
 from ratchet.errors import DestinationRefused
 from ratchet.source.kafka import Kafka
-from ratchet.source.wire import Lost
+from ratchet.source.wire import ConnectionLost
 from tests.source.topics import make_topic, producer, stable_ranges, witnessed
 from tests.until import until
 
@@ -123,7 +123,7 @@ def test_requests_whose_responses_are_lost_take_effect_once(
         kind = type(response).__name__
         responses[kind] = responses.get(kind, 0) + 1
         if kind.startswith(("Produce", "InitProducerId", "AddPartitions", "EndTxn")) and responses[kind] % 2:
-            raise Lost("for the test")
+            raise ConnectionLost("for the test")
         return response
 
     monkeypatch.setattr(ProducerConnection, "_receive", lose_every_other)

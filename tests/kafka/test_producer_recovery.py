@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from ratchet.destinations.kafka.connection import ProducerConnection
-from ratchet.source.wire import Lost
+from ratchet.source.wire import ConnectionLost
 from tests.source.topics import make_topic
 from tests.until import until
 
@@ -22,7 +22,7 @@ def leave_in_doubt(sender, *, arrives):
         if arrives:
             produce(self, *arguments)
             self.produced()
-        raise Lost("the connection broke")
+        raise ConnectionLost("the connection broke")
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(ProducerConnection, "produce", break_connection)

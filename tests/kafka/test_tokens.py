@@ -60,7 +60,7 @@ def secure(scratch, identity):
 def properties(secure, identity, monkeypatch, caplog) -> dict[str, str]:
     """As Kafka 4.1 names them. Below INFO kafka-python shows what it sends; `quiet_clients` keeps it out of logs."""
     caplog.set_level(logging.INFO)
-    monkeypatch.setattr(token_provider, "_kept", {})
+    monkeypatch.setattr(token_provider, "_cache", {})
     monkeypatch.setattr(token_provider, "RETRY_SECONDS", 0.2)
     left = {name: value for name, value in secure.kafka.items() if name != "sasl.jaas.config"}
     return {
@@ -194,7 +194,7 @@ def test_an_endpoint_that_is_away_between_two_connections_is_said(properties, id
     with Kafka(properties) as client:
         assert client.versions()
         client.close()
-        monkeypatch.setattr(token_provider, "_kept", {})
+        monkeypatch.setattr(token_provider, "_cache", {})
         identity.broken = 503
         try:
             assert "cannot get a Kafka token" in refused(lambda _: client.versions(), properties, caplog)

@@ -25,7 +25,7 @@ from ratchet.protocol.votes import cast_vote, take_try
 from ratchet.sinks import delta
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.lookup import sink_of, sinks_of
-from ratchet.source.interval import Ahead, IntervalEnd
+from ratchet.source.interval import FutureRecords, IntervalEnd
 from ratchet.source.letters import letters_of
 from ratchet.source.lineage import Lineage
 from ratchet.source.offsets import KnownLogs, TopicOffsets
@@ -64,7 +64,7 @@ class Log:
 
     wanted: dict[datetime, dict[int, int]] = field(default_factory=dict)
     asked: list[IntervalEnd] = field(default_factory=list)
-    ahead: dict[int, Ahead] = field(default_factory=dict)
+    ahead: dict[int, FutureRecords] = field(default_factory=dict)
 
     end: dict[int, int] = field(default_factory=dict)
     lineages: dict[int, Lineage] = field(default_factory=dict)

@@ -18,8 +18,8 @@ from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.follow_up_runs import wants_another_run
 from ratchet.protocol.offsets import generations
-from ratchet.source.interval import Ahead
-from ratchet.source.offsets import KnownLogs, TopicOffsets, Undecided
+from ratchet.source.interval import FutureRecords
+from ratchet.source.offsets import KnownLogs, OpenTransaction, TopicOffsets
 
 from .staging import (
     PLAIN,
@@ -95,7 +95,7 @@ def test_records_behind_an_undecided_kafka_transaction_are_said_and_of_one_that_
     start(ledger, SPEC, log, "a")
 
     def behind(wrote_at: datetime):
-        held = {1: Undecided(5, 7, 0, wrote_at)}
+        held = {1: OpenTransaction(5, 7, 0, wrote_at)}
         return lambda *asked: replace(log.offsets(*asked), end={0: 60, 1: 17}, undecided=held)
 
     skipped = begin(ledger, SPEC, Run("dag", "b"), behind(datetime.now(UTC)), always_active)
@@ -279,7 +279,7 @@ def test_what_an_interval_wants_is_never_beyond_the_last_stable_offset(ledger, d
 
 def test_how_late_a_record_may_be_is_by_the_ledgers_clock_and_looked_for_from_where_plans_end(ledger, dated):
     spec = DATED.model_copy(update={"max_future": timedelta(hours=3)})
-    dated.ahead = {0: Ahead(3, 4_070_908_800_000, 1)}
+    dated.ahead = {0: FutureRecords(3, 4_070_908_800_000, 1)}
     begun = start(ledger, spec, dated, "noon", interval_end=NOON)
     assert "allocated; the record at offset 3 of t-0 is timestamped 2099-01-01 00:00:00 UTC: more" in begun.message
     with ledger.begin() as conn:

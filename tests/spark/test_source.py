@@ -147,7 +147,7 @@ def test_a_quota_slows_it_down_and_no_more(kafka_properties, monkeypatch):
     throttled: list[float] = []
     fetched = wire.Connection.fetched
 
-    def spy(connection: wire.Connection) -> wire.Answer:
+    def spy(connection: wire.Connection) -> wire.FetchResult:
         answer = fetched(connection)
         throttled.append(answer.throttled)
         return answer

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 from ratchet.source import interval
-from ratchet.source.interval import Ahead, IntervalEnd, Stamps, interval_ends
+from ratchet.source.interval import FutureRecords, IntervalEnd, Stamps, interval_ends
 
 AT, LATEST = 100, 200
 EARLY, LATER, ABSURD = 50, 150, 4_070_908_800_000
@@ -35,7 +35,9 @@ class Partition:
         return next((at for at, (m, counts) in of if at >= since and counts and AT <= m <= LATEST), len(self.entries))
 
 
-def ends_of(logs: dict[int, Partition], most: int) -> tuple[dict[int, int], dict[int, Ahead], list[OffsetRange]]:
+def ends_of(
+    logs: dict[int, Partition], most: int
+) -> tuple[dict[int, int], dict[int, FutureRecords], list[OffsetRange]]:
     """What is found, and every range that was looked at."""
     looked: list[OffsetRange] = []
 
@@ -58,7 +60,7 @@ logs = st.dictionaries(st.integers(0, 3), st.builds(Partition, entries, st.integ
 
 @pytest.fixture(autouse=True)
 def small_looks(monkeypatch):
-    monkeypatch.setattr(interval, "FIRST_LOOK", 2)
+    monkeypatch.setattr(interval, "FIRST_SCAN", 2)
 
 
 @settings(max_examples=400, deadline=None)
@@ -99,8 +101,8 @@ def test_no_more_is_looked_at_than_a_plan_takes_and_a_first_look_at_each(of, mos
     looked = ends_of(of, most)[2]
     beyond = sum(max(0, r.until_offset - max(r.from_offset, of[r.partition].start)) for r in looked)
     # Of each partition the last look may find its end at once.
-    last = sum(max(interval.FIRST_LOOK, most / k) for k in range(1, len(of) + 1))
-    assert beyond <= most + last + len(of) * interval.FIRST_LOOK
+    last = sum(max(interval.FIRST_SCAN, most / k) for k in range(1, len(of) + 1))
+    assert beyond <= most + last + len(of) * interval.FIRST_SCAN
     assert len(looked) <= len(of) * (2 + most)
 
 
@@ -114,8 +116,11 @@ def test_a_time_of_the_interval_has_a_zone_and_one_long_ago_is_the_beginning():
 @pytest.mark.parametrize(
     ("ahead", "said"),
     [
-        (Ahead(7, ABSURD, 1), "timestamped 2099-01-01 00:00:00 UTC"),
-        (Ahead(7, 1_714_521_600_000_000, 3), "timestamped in the future (the first at 56301-01-11 00:00:00 UTC)"),
+        (FutureRecords(7, ABSURD, 1), "timestamped 2099-01-01 00:00:00 UTC"),
+        (
+            FutureRecords(7, 1_714_521_600_000_000, 3),
+            "timestamped in the future (the first at 56301-01-11 00:00:00 UTC)",
+        ),
     ],
 )
 def test_a_time_is_said_though_its_year_has_five_digits(ahead, said):

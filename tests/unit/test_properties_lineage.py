@@ -8,7 +8,7 @@ from itertools import pairwise, takewhile
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from ratchet.source.lineage import Compared, EpochEnd, Lineage, compare, compared, trimmed
+from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare, compare_partitions, trimmed
 
 
 @dataclass
@@ -74,7 +74,7 @@ def common(a: list[int], b: list[int]) -> list[int]:
     return [x for x, _ in takewhile(lambda pair: pair[0] == pair[1], zip(a, b, strict=False))]
 
 
-def held_against(leader: Replica, known: Lineage, epoch: int) -> Compared:
+def held_against(leader: Replica, known: Lineage, epoch: int) -> LogComparison:
     asking = compare(known, epoch, leader.start)
     try:
         asked = next(asking)
@@ -148,17 +148,17 @@ def test_the_offset_where_a_log_parts_from_the_one_that_was_read_is_found(given_
 
 
 def test_a_leader_with_a_lower_epoch_than_was_known_is_of_a_restored_cluster():
-    assert held_against(Replica(records=[0] * 80, led={0: 0}), ((0, 0), (3, 50)), 0) == Compared(((0, 0),), 50)
+    assert held_against(Replica(records=[0] * 80, led={0: 0}), ((0, 0), (3, 50)), 0) == LogComparison(((0, 0),), 50)
     assert held_against(Replica(records=[0] * 80, led={0: 0, 2: 60}), ((0, 0), (3, 50)), 2).kept == 50
 
 
 def test_an_epoch_without_records_of_which_a_replica_knows_nothing_is_no_cut():
     """As where a replica was moved to another disk, and no record has come since."""
     moved = Replica(records=[8] * 600, led={8: 0})
-    assert held_against(moved, ((8, 0), (9, 600)), 10) == Compared(((8, 0),), 600)
-    assert held_against(moved, (), 10) == Compared((), None)
+    assert held_against(moved, ((8, 0), (9, 600)), 10) == LogComparison(((8, 0),), 600)
+    assert held_against(moved, (), 10) == LogComparison((), None)
     # Of such a partition nothing is said.
-    assert compared(lambda asked: {p: moved.ends(e) for p, e in asked.items()}, {}, {0: 10}, {0: 0}) == {}
+    assert compare_partitions(lambda asked: {p: moved.ends(e) for p, e in asked.items()}, {}, {0: 10}, {0: 0}) == {}
 
 
 def test_partitions_are_compared_together_and_what_is_deleted_is_not_remembered():
@@ -169,10 +169,10 @@ def test_partitions_are_compared_together_and_what_is_deleted_is_not_remembered(
         rounds.append(dict(asked))
         return {p: logs[p].ends(epoch) for p, epoch in asked.items()}
 
-    found = compared(ask, {0: ((0, 0), (1, 2))}, {0: 4, 1: 5}, {0: 0, 1: 3})
-    assert found == {0: Compared(((0, 0), (2, 1), (4, 3)), 1), 1: Compared(((5, 3),), None)}
+    found = compare_partitions(ask, {0: ((0, 0), (1, 2))}, {0: 4, 1: 5}, {0: 0, 1: 3})
+    assert found == {0: LogComparison(((0, 0), (2, 1), (4, 3)), 1), 1: LogComparison(((5, 3),), None)}
     assert rounds[0] == {0: 1, 1: 4} and all(set(asked) == {0} for asked in rounds[1:])
 
 
 def test_an_epoch_that_the_leaders_log_has_not_is_not_in_common():
-    assert held_against(Replica(records=[5] * 3, led={5: 0}), ((0, 0), (3, 2)), 5) == Compared(((5, 0),), 0)
+    assert held_against(Replica(records=[5] * 3, led={5: 0}), ((0, 0), (3, 2)), 5) == LogComparison(((5, 0),), 0)

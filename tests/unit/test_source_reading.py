@@ -23,12 +23,12 @@ from ratchet.source.wire import (
     OK,
     OUT_OF_RANGE,
     UNKNOWN_TOPIC,
-    Answer,
+    ClusterMetadata,
+    ConnectionLost,
     Fetched,
-    Layout,
-    Lost,
-    TopicLayout,
-    Wanted,
+    FetchResult,
+    FetchTarget,
+    TopicMetadata,
 )
 from tests.source.batches import CONTROL, LZ4, NONE, TRANSACTIONAL, ZSTD, Batch, Record, marker
 from tests.source.topics import ends, rows
@@ -69,15 +69,15 @@ class Brokers:
 
     servers = "brokers"
 
-    def layout(self, topics: Sequence[str]) -> Layout:
+    def layout(self, topics: Sequence[str]) -> ClusterMetadata:
         if self.misbehave():
-            raise Lost("nobody answers")
+            raise ConnectionLost("nobody answers")
         leaders = {p: n for p, n in self.leaders.items() if not self.misbehave()}
-        return Layout({}, {t: TopicLayout(self.error, self.topic_id, leaders) for t in topics})
+        return ClusterMetadata({}, {t: TopicMetadata(self.error, self.topic_id, leaders) for t in topics})
 
     def connect(self, node: int) -> Connection:
         if node in self.dead or self.misbehave():
-            raise Lost("refused")
+            raise ConnectionLost("refused")
         return Connection(self, node)
 
     def close(self) -> None:
@@ -87,7 +87,7 @@ class Brokers:
 class Connection:
     def __init__(self, brokers: Brokers, node: int):
         self.brokers, self.node, self.address = brokers, node, f"broker-{node}"
-        self.wanted: list[Wanted] | None = None
+        self.wanted: list[FetchTarget] | None = None
         self.open = True
         # Always readable, as if an answer had come.
         self._readable, self._other = socket.socketpair()
@@ -101,29 +101,29 @@ class Connection:
         self._readable.close()
         self._other.close()
 
-    def fetch(self, wanted: Sequence[Wanted], size: int) -> None:
+    def fetch(self, wanted: Sequence[FetchTarget], size: int) -> None:
         assert self.wanted is None
         if not self.open or self.brokers.misbehave():
-            raise Lost("it is gone")
+            raise ConnectionLost("it is gone")
         self.wanted = list(wanted)
 
     def log_start(self, topic: str, partition: int) -> int | None:
         if self.brokers.misbehave():
-            raise Lost("it is gone now")
+            raise ConnectionLost("it is gone now")
         return None if self.brokers.misbehave() else self.brokers.start
 
-    def fetched(self) -> Answer:
+    def fetched(self) -> FetchResult:
         brokers = self.brokers
         brokers.fetches += 1
         brokers.now += 0.01
         assert self.wanted is not None
         wanted, self.wanted = self.wanted, None
         if brokers.misbehave():
-            raise Lost("it ended")
+            raise ConnectionLost("it ended")
         if brokers.misbehave():
-            return Answer(brokers.chance.choice([0.0, 0.5]), [])
+            return FetchResult(brokers.chance.choice([0.0, 0.5]), [])
         if self.node in brokers.dead:
-            raise Lost("it died")
+            raise ConnectionLost("it died")
         parts = [self._part(piece) for piece in wanted]
         if brokers.small:
             brokers.now += 1
@@ -131,9 +131,9 @@ class Connection:
             parts = [part if n == served else replace(part, records=b"") for n, part in enumerate(parts)]
         if not any(part.records for part in parts):
             brokers.now += 0.5
-        return Answer(0.0, brokers.chance.sample(parts, len(parts)))
+        return FetchResult(0.0, brokers.chance.sample(parts, len(parts)))
 
-    def _part(self, piece: Wanted) -> Fetched:
+    def _part(self, piece: FetchTarget) -> Fetched:
         brokers = self.brokers
         p = piece.partition
         if brokers.misbehave():
@@ -330,7 +330,7 @@ def test_a_broker_that_does_not_know_the_topic_yet_is_asked_again(reading_of):
     next(reading)
     layout = brokers.layout
 
-    def behind(topics: Sequence[str]) -> Layout:
+    def behind(topics: Sequence[str]) -> ClusterMetadata:
         brokers.error = UNKNOWN_TOPIC if brokers.now < 10 else OK
         if brokers.now >= 10:
             brokers.refuse = {}

@@ -209,7 +209,7 @@ def _allocate(
     detail |= {"joins": [each.stored for each in joined]} if joined else {}
     detail |= {"to be read before": window.until.isoformat()} if window else {}
     history.record(conn, row, who=str(run), move=str(State.OPEN), detail=detail)
-    warnings = filter(None, (offsets.held_back(only_hanging=True), offsets.stamped_ahead()))
+    warnings = filter(None, (offsets.held_back(only_hanging=True), offsets.describe_future_records()))
     return given(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
 
 

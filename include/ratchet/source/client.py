@@ -54,7 +54,7 @@ class Client:
     @property
     def admin(self) -> KafkaAdminClient:
         """The underlying admin client, for requests that this class does not wrap."""
-        return self._admin or self._reaching(self._open)
+        return self._admin or self._with_retries(self._open)
 
     def _open(self) -> KafkaAdminClient:
         if self._admin is None:
@@ -119,9 +119,9 @@ class Client:
             nodes = [broker["broker_id"] for broker in brokers if not broker.get("is_fenced")]
             return {node: tuple(admin.get_broker_version_data(node).broker_version) for node in nodes}  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
 
-        return self._reaching(request)
+        return self._with_retries(request)
 
-    def _lacking(self, privilege: str, reason: str) -> NotGranted:
+    def _not_granted(self, privilege: str, reason: str) -> NotGranted:
         """Return the error for a missing privilege, such as `READ on topic 'orders'`."""
         user = user_of(self._settings)
         principal = f"user {user}" if user else "this connection's user"
@@ -130,7 +130,7 @@ class Client:
             "correct the connection."
         )
 
-    def _reaching(self, request: Callable[[], T], privilege: str = "DESCRIBE on the cluster") -> T:
+    def _with_retries(self, request: Callable[[], T], privilege: str = "DESCRIBE on the cluster") -> T:
         """Return the result of `request`, retrying on a new connection during a failover.
 
         `privilege` is named in the error if authorization fails.
@@ -145,7 +145,7 @@ class Client:
         try:
             return retrying(request)
         except client_errors.AuthorizationError as error:
-            raise self._lacking(privilege, type(error).__name__) from error
+            raise self._not_granted(privilege, type(error).__name__) from error
         except (client_errors.KafkaError, OSError) as error:
             raise BrokerUnreachable(
                 f"Kafka at {self.servers} is unreachable ({type(error).__name__}: {error}). Check that it is running "

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from time import monotonic
 from typing import Any
 
-from ratchet.source.wire import Address, Connection, Layout, Lost
+from ratchet.source.wire import Address, ClusterMetadata, Connection, ConnectionLost
 
 
 class Cluster:
@@ -28,12 +28,12 @@ class Cluster:
         """The bootstrap servers, separated by commas."""
         return ",".join(self._settings["bootstrap_servers"])
 
-    def layout(self, topics: Sequence[str]) -> Layout:
+    def layout(self, topics: Sequence[str]) -> ClusterMetadata:
         """Fetch leaders and topic ids from the first broker that responds. Raises ConnectionLost if none does."""
         if (connection := self._connection) is not None:
             try:
                 return self._remember(connection.layout(topics))
-            except Lost:
+            except ConnectionLost:
                 self.report_failure(connection.address)
         # The bootstrap servers may be down, so also try the brokers from earlier metadata.
         failures: list[str] = []
@@ -41,10 +41,10 @@ class Cluster:
             try:
                 self._connection = Connection(address, self._settings)
                 return self._remember(self._connection.layout(topics))
-            except Lost as error:
+            except ConnectionLost as error:
                 self.report_failure(address)
                 failures.append(str(error))
-        raise Lost("; ".join(failures))
+        raise ConnectionLost("; ".join(failures))
 
     def report_failure(self, address: Address) -> None:
         """Ask this broker last from now on, because a frozen one costs a whole timeout each time."""
@@ -60,7 +60,7 @@ class Cluster:
     def connect(self, node: int) -> Connection:
         """Connect to a broker from the latest metadata. Raises ConnectionLost."""
         if node not in self._brokers:
-            raise Lost(f"unknown broker {node}")
+            raise ConnectionLost(f"unknown broker {node}")
         return Connection(self._brokers[node], self._settings)
 
     def close(self) -> None:
@@ -69,7 +69,7 @@ class Cluster:
             self._connection.close()
             self._connection = None
 
-    def _remember(self, layout: Layout) -> Layout:
+    def _remember(self, layout: ClusterMetadata) -> ClusterMetadata:
         self._brokers = layout.brokers
         return layout
 

@@ -19,7 +19,7 @@ import numpy.typing as npt
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 
-FIRST_LOOK = 1_000
+FIRST_SCAN = 1_000
 """The number of offsets per partition in the first scan. Usually the first record ends the interval."""
 _GROWTH = 8
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -71,7 +71,7 @@ class Stamps(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Ahead:
+class FutureRecords:
     """A partition's records with implausibly late timestamps: the first offset, its timestamp, and their count."""
 
     offset: int
@@ -92,7 +92,7 @@ Read = Callable[[list[OffsetRange]], Iterator[Stamps]]
 
 def interval_ends(
     topics: Topics, end: IntervalEnd, candidates: Mapping[int, int], stable: Mapping[int, int], read: Read
-) -> tuple[dict[int, int], dict[int, Ahead]]:
+) -> tuple[dict[int, int], dict[int, FutureRecords]]:
     """Return the interval's end offset and the future-dated records before it, both by partition.
 
     `candidates` has Kafka's offsets for `end.since`, or -1 if no entry is that late. After the first scan, planned
@@ -101,8 +101,8 @@ def interval_ends(
     """
     position = {p: at for p, at in candidates.items() if 0 <= at < stable[p]}
     ends = {p: at for p, at in stable.items() if p not in position}
-    ahead: dict[int, Ahead] = {}
-    size, scanned = FIRST_LOOK, 0
+    ahead: dict[int, FutureRecords] = {}
+    size, scanned = FIRST_SCAN, 0
     while position and scanned < end.most:
         ranges = [OffsetRange(topics.name(p), p, at, min(at + size, stable[p])) for p, at in sorted(position.items())]
         ends |= _ends_within(ranges, end, ahead, read)
@@ -113,11 +113,13 @@ def interval_ends(
             position[r.partition] = max(r.until_offset, start)
         ends |= {p: stable[p] for p, at in position.items() if p not in ends and at >= stable[p]}
         position = {p: at for p, at in position.items() if p not in ends}
-        size = max(FIRST_LOOK, min(size * _GROWTH, (end.most - scanned) // max(1, len(position))))
+        size = max(FIRST_SCAN, min(size * _GROWTH, (end.most - scanned) // max(1, len(position))))
     return ends | position, ahead
 
 
-def _ends_within(ranges: list[OffsetRange], end: IntervalEnd, ahead: dict[int, Ahead], read: Read) -> dict[int, int]:
+def _ends_within(
+    ranges: list[OffsetRange], end: IntervalEnd, ahead: dict[int, FutureRecords], read: Read
+) -> dict[int, int]:
     """Return the interval ends within these ranges, and add the future-dated records before them to `ahead`."""
     ends: dict[int, int] = {}
     stamps: Any = read(ranges)
@@ -131,8 +133,8 @@ def _ends_within(ranges: list[OffsetRange], end: IntervalEnd, ahead: dict[int, A
             upto = later[0] if len(later) else len(offsets)
             future = np.flatnonzero((millis[:upto] > end.last) & (offsets[:upto] >= end.starts.get(partition, 0)))
             if len(future):
-                first = ahead.get(partition, Ahead(int(offsets[future[0]]), int(millis[future[0]]), 0))
-                ahead[partition] = Ahead(first.offset, first.millis, first.records + len(future))
+                first = ahead.get(partition, FutureRecords(int(offsets[future[0]]), int(millis[future[0]]), 0))
+                ahead[partition] = FutureRecords(first.offset, first.millis, first.records + len(future))
             if len(ends) == len(ranges):
                 break
     return ends

@@ -32,9 +32,9 @@ from ratchet.ledger.work import OffsetRange
 from ratchet.source.client import TIMEOUT_MS
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.interval import IntervalEnd, Stamps, interval_ends, millis, stamps_of
-from ratchet.source.lineage import Compared, EpochEnd, Lineage, compared
-from ratchet.source.metadata import Describing, Subscription, describing
-from ratchet.source.offsets import KnownLogs, TopicOffsets, Undecided
+from ratchet.source.lineage import EpochEnd, Lineage, LogComparison, compare_partitions
+from ratchet.source.metadata import MetadataClient, Subscription, describe_privilege
+from ratchet.source.offsets import KnownLogs, OpenTransaction, TopicOffsets
 from ratchet.source.port import Origin
 from ratchet.source.properties import unfit_for_columnar
 from ratchet.source.topics import Place
@@ -51,7 +51,7 @@ _EVERYTHING = IsolationLevel.READ_UNCOMMITTED
 _STAMP = attrgetter("offset"), attrgetter("timestamp")
 
 
-class Kafka(Describing):
+class Kafka(MetadataClient):
     """What the brokers say of topics and groups; use it as a context manager.
 
     Every method raises SettingsError when a broker's certificate is not trusted or a broker refuses the login,
@@ -118,8 +118,8 @@ class Kafka(Describing):
             )
 
         named = asked if isinstance(asked, Sequence) else [*asked.names]
-        right = describing([*named]) if named else f"DESCRIBE on the topics that {asked.pattern!r} matches"
-        found = self._reaching(look, right)
+        right = describe_privilege([*named]) if named else f"DESCRIBE on the topics that {asked.pattern!r} matches"
+        found = self._with_retries(look, right)
         return found if before is None else self._wanted(found, before)
 
     def mirror(self, group: str, offsets: Mapping[Place, int]) -> None:
@@ -150,7 +150,7 @@ class Kafka(Describing):
                 if error is not client_errors.NoError:
                     raise error(f"consumer group {group!r}, {named}")
 
-        self._reaching(set_, f"READ on consumer group {group!r} and on {named}")
+        self._with_retries(set_, f"READ on consumer group {group!r} and on {named}")
 
     def mirrored(self, group: str, topics: Collection[str]) -> dict[Place, int]:
         """{place: committed offset} of a consumer group in topics; empty if it has none, or is not there."""
@@ -160,7 +160,7 @@ class Kafka(Describing):
             return {(tp.topic, tp.partition): said.offset for tp, said in sorted(found.items()) if tp.topic in topics}
 
         named = titled([repr(name) for name in sorted(topics)])
-        return self._reaching(look, f"DESCRIBE on consumer group {group!r} and on {named}")
+        return self._with_retries(look, f"DESCRIBE on consumer group {group!r} and on {named}")
 
     def stable_of(self, topics: Collection[str], patterns: Sequence[Subscription] = ()) -> dict[str, dict[int, int]]:
         """{topic: {partition: last stable offset}} of many topics, in one request to each of their leaders.
@@ -185,7 +185,7 @@ class Kafka(Describing):
                 stable.setdefault(place.topic, {})[place.partition] = end.offset
             return stable
 
-        return self._reaching(look, "DESCRIBE on the topics of the pipelines") if topics or patterns else {}
+        return self._with_retries(look, "DESCRIBE on the topics of the pipelines") if topics or patterns else {}
 
     def mirrored_of(self, groups: Collection[str]) -> dict[str, dict[Place, int]]:
         """{group: what `mirrored` says of all its topics}, of many, in one request to each of their coordinators."""
@@ -196,7 +196,7 @@ class Kafka(Describing):
                 group: {(tp.topic, tp.partition): said.offset for tp, said in found[group].items()} for group in groups
             }
 
-        return self._reaching(look, "DESCRIBE on the consumer groups of the pipelines") if groups else {}
+        return self._with_retries(look, "DESCRIBE on the consumer groups of the pipelines") if groups else {}
 
     def committed_records_between(self, r: OffsetRange) -> int:
         """How many committed records a range holds, read by this client and not by Spark.
@@ -204,7 +204,7 @@ class Kafka(Describing):
         It goes by position, so a range that ends in markers or aborted records ends too. Raises
         IncompleteRead when the position does not move for 10 seconds.
         """
-        return self._reaching(lambda: self._count(r), f"READ on topic {r.topic!r}")
+        return self._with_retries(lambda: self._count(r), f"READ on topic {r.topic!r}")
 
     def read_timestamps(
         self,
@@ -217,7 +217,7 @@ class Kafka(Describing):
         if reader == "columnar" and unfit_for_columnar(self._properties) is None:
             with ColumnarSource(self._properties, origins, batch_bytes=None).read(ranges) as reading:
                 return summarize(stamps_of(reading))
-        return self._reaching(lambda: summarize(self._polled_stamps(ranges)), f"READ on {titled([*origins])}")
+        return self._with_retries(lambda: summarize(self._polled_stamps(ranges)), f"READ on {titled([*origins])}")
 
     def _count(self, r: OffsetRange) -> int:
         return sum(map(len, self._committed(r)))
@@ -290,7 +290,7 @@ class Kafka(Describing):
             return replace(found, wanted=wanted, ahead=ahead)
 
         try:
-            return self._reaching(look, describing(topics.names))
+            return self._with_retries(look, describe_privilege(topics.names))
         except RecordsLost as error:
             # Where it was planned or will be, the next look at the beginnings says so.
             raise IncompleteRead(
@@ -343,12 +343,16 @@ class Kafka(Describing):
         known: Mapping[int, Lineage],
         latest: Mapping[int, OffsetAndTimestamp],
         beginning: Mapping[int, int],
-    ) -> dict[int, Compared]:
+    ) -> dict[int, LogComparison]:
         """Each partition's log beside what was known of it; without those whose brokers keep no leader epochs."""
         epochs = {p: found.leader_epoch for p, found in latest.items() if found.leader_epoch is not None}
-        same = {p: Compared(known[p], None) for p, epoch in epochs.items() if p in known and known[p][-1][0] == epoch}
+        same = {
+            p: LogComparison(known[p], None) for p, epoch in epochs.items() if p in known and known[p][-1][0] == epoch
+        }
         others = {p: epoch for p, epoch in epochs.items() if p not in same}
-        return same | compared(lambda asked: self._epoch_ends(topics, asked, others), known, others, beginning)
+        return same | compare_partitions(
+            lambda asked: self._epoch_ends(topics, asked, others), known, others, beginning
+        )
 
     def _epoch_ends(self, topics: Topics, asked: Mapping[int, int], current: Mapping[int, int]) -> dict[int, EpochEnd]:
         """The leaders' answers to {partition: leader epoch}; a leader that is not in its `current` epoch refuses."""
@@ -377,7 +381,7 @@ class Kafka(Describing):
 
         return admin._manager.run(ask)
 
-    def _undecided(self, topics: Topics, stable: Mapping[int, int]) -> dict[int, Undecided]:
+    def _undecided(self, topics: Topics, stable: Mapping[int, int]) -> dict[int, OpenTransaction]:
         """The transactions that begin at these last stable offsets; empty where the brokers do not tell of producers.
 
         Where records have come since the offset was asked for, none begins there. What is merely told must not keep
@@ -389,7 +393,7 @@ class Kafka(Describing):
         except client_errors.KafkaError:
             return {}
         return {
-            places[tp]: Undecided(
+            places[tp]: OpenTransaction(
                 stable[places[tp]],
                 producer.producer_id,
                 producer.producer_epoch,

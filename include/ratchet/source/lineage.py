@@ -27,20 +27,20 @@ class EpochEnd(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Compared:
+class LogComparison:
     """A log's current lineage, and the offset up to which it matches the known log (None if it matches entirely)."""
 
     lineage: Lineage
     kept: int | None
 
 
-def compare(known: Lineage, current: int, beginning: int) -> Generator[int, EpochEnd, Compared]:
+def compare(known: Lineage, current: int, beginning: int) -> Generator[int, EpochEnd, LogComparison]:
     """Compare the `known` lineage with the leader's log, which starts at `beginning` and is in epoch `current`.
 
     Yields the epochs to look up, and must be sent the leader's response to each. An empty lineage always matches.
     """
     if not known:
-        return Compared((yield from _epochs_after(-1, current, beginning)), None)
+        return LogComparison((yield from _epochs_after(-1, current, beginning)), None)
     # The leader has no records from epochs above its own.
     index = len([epoch for epoch, _ in known if epoch <= current]) - 1
     end: int | None = None
@@ -62,13 +62,13 @@ def compare(known: Lineage, current: int, beginning: int) -> Generator[int, Epoc
     if index < 0:
         # The leader's log shares no epoch with the known lineage.
         kept = known[0][1] if end is None else min(known[0][1], end)
-        return Compared((yield from _epochs_after(-1, current, max(kept, beginning))), kept)
+        return LogComparison((yield from _epochs_after(-1, current, max(kept, beginning))), kept)
     common = known[index][0]
     ends = [start for _, start in known[index + 1 : index + 2]]
     if common == current or end is None:
-        return Compared(known[: index + 1], min(ends, default=None))
+        return LogComparison(known[: index + 1], min(ends, default=None))
     newer = yield from _epochs_after(common, current, end)
-    return Compared((*known[: index + 1], *newer), min([*ends, end]))
+    return LogComparison((*known[: index + 1], *newer), min([*ends, end]))
 
 
 def _epochs_after(common: int, current: int, end: int) -> Generator[int, EpochEnd, Lineage]:
@@ -93,18 +93,18 @@ def trimmed(lineage: Lineage, beginning: int) -> Lineage:
     return lineage[before[-1] :] if before else lineage
 
 
-def compared(
+def compare_partitions(
     fetch_ends: Callable[[dict[int, int]], Mapping[int, EpochEnd]],
     known: Mapping[int, Lineage],
     current: Mapping[int, int],
     beginning: Mapping[int, int],
-) -> dict[int, Compared]:
+) -> dict[int, LogComparison]:
     """Compare each partition's log with `known`, omitting those whose leader reports no epoch.
 
     `fetch_ends` takes one leader epoch per partition and returns the leaders' responses.
     """
     comparisons = {p: compare(known.get(p, ()), epoch, beginning[p]) for p, epoch in current.items()}
-    results: dict[int, Compared] = {}
+    results: dict[int, LogComparison] = {}
     responses: Mapping[int, EpochEnd | None] = dict.fromkeys(comparisons)
     while responses:
         requests: dict[int, int] = {}
@@ -113,8 +113,8 @@ def compared(
                 # The first value is None, which starts the generator.
                 requests[partition] = comparisons[partition].send(response)  # pyright: ignore[reportArgumentType]
             except StopIteration as done:
-                log: Compared = done.value
+                log: LogComparison = done.value
                 if log.lineage:
-                    results[partition] = Compared(trimmed(log.lineage, beginning[partition]), log.kept)
+                    results[partition] = LogComparison(trimmed(log.lineage, beginning[partition]), log.kept)
         responses = fetch_ends(requests) if requests else {}
     return results

@@ -40,12 +40,12 @@ class Subscription(Protocol):
         ...
 
 
-class Describing(Client):
+class MetadataClient(Client):
     """A client that fetches the metadata of several topics in one request."""
 
     def topic_id(self, topic: str) -> tuple[str, list[int]]:
         """Return a topic's id and partitions. Raises UnknownTopic if it does not exist."""
-        return self._reaching(lambda: self._topic_id(topic), describing([topic]))
+        return self._with_retries(lambda: self._topic_id(topic), describe_privilege([topic]))
 
     def topics(self, subscription: Subscription, known: Topics | None = None) -> Topics:
         """Return the subscription's current topics. Known topics keep their numbers.
@@ -53,11 +53,11 @@ class Describing(Client):
         Raises UnknownTopic for a missing topic, and NotGranted without the READ privilege.
         """
         privilege = (
-            describing([*subscription.names])
+            describe_privilege([*subscription.names])
             if subscription.names
             else f"DESCRIBE on the topics that {subscription.pattern!r} matches"
         )
-        return self._reaching(lambda: self._found(subscription, KnownLogs(known or Topics()))[0], privilege)
+        return self._with_retries(lambda: self._found(subscription, KnownLogs(known or Topics()))[0], privilege)
 
     def ids(self, topics: Collection[str]) -> dict[str, str]:
         """Return the ids of the topics that exist, by name."""
@@ -66,7 +66,7 @@ class Describing(Client):
             responses = self._open().describe_topics(list(topics))
             return {t["name"]: str(t.get("topic_id")) for t in responses if not t["error_code"]}
 
-        return self._reaching(fetch, describing([*topics])) if topics else {}
+        return self._with_retries(fetch, describe_privilege([*topics])) if topics else {}
 
     def _topic_id(self, topic: str) -> tuple[str, list[int]]:
         metadata = self._described([topic])[topic]
@@ -101,7 +101,7 @@ class Describing(Client):
             by_topic = self._matching(subscription, extra_names)
         for name, metadata in by_topic.items():
             if "READ" not in (metadata.get("authorized_operations") or ["READ"]):
-                raise self._lacking(f"READ on topic {name!r}", "not among the broker's authorized operations")
+                raise self._not_granted(f"READ on topic {name!r}", "not among the broker's authorized operations")
         return by_topic
 
     def _matching(self, subscription: Subscription, extra_names: Collection[str]) -> _Metadata:
@@ -133,7 +133,7 @@ class Describing(Client):
     def _without_error(self, topic: str, metadata: dict[str, Any]) -> dict[str, Any]:
         error = client_errors.for_code(metadata["error_code"])
         if issubclass(error, client_errors.AuthorizationError):
-            raise self._lacking(f"DESCRIBE on topic {topic!r}", error.__name__)
+            raise self._not_granted(f"DESCRIBE on topic {topic!r}", error.__name__)
         if error is not client_errors.NoError:
             raise error(f"topic {topic!r}")
         return metadata
@@ -163,7 +163,7 @@ class Describing(Client):
             topic = result.resource_name
             error = client_errors.for_code(result.error_code)
             if issubclass(error, client_errors.AuthorizationError):
-                raise self._lacking(f"DESCRIBE_CONFIGS on topic {topic!r}", error.__name__)
+                raise self._not_granted(f"DESCRIBE_CONFIGS on topic {topic!r}", error.__name__)
             if error is not client_errors.NoError:
                 raise error(f"topic {topic!r}: {result.error_message}")
             values = {config.name: config.value for config in result.configs}
@@ -221,6 +221,6 @@ def numbered(known: Topics, ids: Mapping[str, str]) -> Topics:
     return Topics(tuple(LineTopic(name, ids.get(name, ""), name in previous and previous[name].left) for name in names))
 
 
-def describing(topics: Sequence[str]) -> str:
+def describe_privilege(topics: Sequence[str]) -> str:
     """Name the privilege needed to describe these topics, for an error message."""
     return f"DESCRIBE on {titled([repr(topic) for topic in topics])}"

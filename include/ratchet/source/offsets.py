@@ -9,7 +9,7 @@ from typing import TypeVar
 
 from ratchet.ledger.topics import Topics, number_of
 from ratchet.ledger.work import OffsetRange, utc
-from ratchet.source.interval import Ahead
+from ratchet.source.interval import FutureRecords
 from ratchet.source.lineage import Lineage
 
 T = TypeVar("T")
@@ -18,7 +18,7 @@ HANGS_AFTER = timedelta(minutes=15)
 
 
 @dataclass(frozen=True)
-class Undecided:
+class OpenTransaction:
     """An open Kafka transaction in one partition, with its first offset and its producer."""
 
     offset: int
@@ -71,8 +71,8 @@ class TopicOffsets:
     end: Mapping[int, int] = field(default_factory=dict[int, int])
     lineages: Mapping[int, Lineage] = field(default_factory=dict[int, Lineage])
     kept: Mapping[int, int] = field(default_factory=dict[int, int])
-    undecided: Mapping[int, Undecided] = field(default_factory=dict[int, Undecided])
-    ahead: Mapping[int, Ahead] = field(default_factory=dict[int, Ahead])
+    undecided: Mapping[int, OpenTransaction] = field(default_factory=dict[int, OpenTransaction])
+    ahead: Mapping[int, FutureRecords] = field(default_factory=dict[int, FutureRecords])
     since: Mapping[int, int] | None = None
     kept_tombstones: timedelta | None = None
 
@@ -113,7 +113,7 @@ class TopicOffsets:
         end = self.end.get(partition, self.stable.get(partition, 0))
         return min(until, end, self.kept.get(partition, until))
 
-    def stamped_ahead(self) -> str | None:
+    def describe_future_records(self) -> str | None:
         """Describe the future-dated records and how they are handled, or return None."""
         messages = [
             f"{ahead.records:,} records of {self.topics.said(partition)} starting at offset {ahead.offset} are {ahead}"

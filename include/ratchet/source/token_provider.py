@@ -31,7 +31,7 @@ class _Token:
     """The refresh time, on the monotonic clock."""
 
 
-_kept: dict[Grant, _Token] = {}
+_cache: dict[Grant, _Token] = {}
 _lock = Lock()
 
 
@@ -48,9 +48,9 @@ class Tokens(AbstractTokenProvider):
     def token(self) -> str:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Return a valid token."""
         with _lock:
-            cached = _kept.get(self.grant)
+            cached = _cache.get(self.grant)
             if cached is None or cached.until <= monotonic():
-                cached = _kept[self.grant] = _fetch_token(self.grant)
+                cached = _cache[self.grant] = _fetch_token(self.grant)
             return cached.text
 
     def extensions(self) -> dict[str, str]:

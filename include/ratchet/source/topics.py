@@ -66,7 +66,7 @@ class Topics(Client):
                 for name, topic_id in names.items()
             }
 
-        return self._reaching(fetch, "DESCRIBE on the topics of the pipelines") if topics else {}
+        return self._with_retries(fetch, "DESCRIBE on the topics of the pipelines") if topics else {}
 
     def times(self, offsets: Mapping[Place, int]) -> dict[Place, datetime]:
         """Return the timestamp of the first committed record at or after each offset, omitting those that time out."""
@@ -101,7 +101,7 @@ class Topics(Client):
                 consumer.close()
             return result
 
-        return self._reaching(fetch, "READ on the topics of the pipelines") if offsets else {}
+        return self._with_retries(fetch, "READ on the topics of the pipelines") if offsets else {}
 
     def _list_offsets(self, partitions: list[TopicPartition], which: OffsetSpec) -> dict[str, dict[int, int]]:
         ends = self._open().list_partition_offsets(  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs

@@ -57,7 +57,7 @@ OK, OUT_OF_RANGE, CORRUPT, UNKNOWN_TOPIC, INVALID_TOPIC, NOT_ALLOWED = 0, 1, 2, 
 """The Kafka error codes with specific handling. All others are treated as transient."""
 
 
-class Lost(Exception):
+class ConnectionLost(Exception):
     """The connection failed or could not be opened. A new one may succeed."""
 
 
@@ -72,7 +72,7 @@ class Address(NamedTuple):
 
 
 @dataclass(frozen=True)
-class TopicLayout:
+class TopicMetadata:
     """A topic's metadata: an error code, its id if the brokers support ids, and each partition's leader."""
 
     error: int
@@ -81,15 +81,15 @@ class TopicLayout:
 
 
 @dataclass(frozen=True)
-class Layout:
+class ClusterMetadata:
     """The brokers and topics in a metadata response."""
 
     brokers: dict[int, Address]
-    topics: dict[str, TopicLayout]
+    topics: dict[str, TopicMetadata]
 
 
 @dataclass(frozen=True)
-class Wanted:
+class FetchTarget:
     """One partition of a fetch request."""
 
     topic: str
@@ -113,7 +113,7 @@ class Fetched:
 
 
 @dataclass(frozen=True)
-class Answer:
+class FetchResult:
     """A fetch response. If the client is `throttled` for some seconds, partitions may be omitted."""
 
     throttled: float
@@ -160,16 +160,16 @@ class Connection:
 
     # Kafka APIs
 
-    def layout(self, topics: Sequence[str]) -> Layout:
+    def layout(self, topics: Sequence[str]) -> ClusterMetadata:
         """Fetch the metadata of the brokers and these topics."""
         requested = [MetadataRequest.MetadataRequestTopic(name=name) for name in topics]
         response: Any = self._ask(
             MetadataRequest(topics=requested, allow_auto_topic_creation=False), MetadataRequest, MetadataResponse
         )
-        return Layout(
+        return ClusterMetadata(
             {b.node_id: Address(b.host, b.port) for b in response.brokers},
             {
-                t.name: TopicLayout(
+                t.name: TopicMetadata(
                     t.error_code,
                     t.topic_id if t.topic_id and t.topic_id != _NO_TOPIC_ID else None,
                     {p.partition_index: p.leader_id for p in t.partitions if p.leader_id >= 0},
@@ -192,7 +192,7 @@ class Connection:
         (result,) = response.topics[0].partitions
         return None if result.error_code else result.offset
 
-    def fetch(self, wanted: Sequence[Wanted], size: int) -> None:
+    def fetch(self, wanted: Sequence[FetchTarget], size: int) -> None:
         """Send a fetch for at most `size` bytes in total. The first batch is returned even if it is larger."""
         version = self._version(FetchRequest)
         by_id = version >= _TOPIC_IDS_SINCE and all(piece.topic_id for piece in wanted)
@@ -229,11 +229,11 @@ class Connection:
         )
         self._send(request, version, FetchResponse)
 
-    def fetched(self) -> Answer:
+    def fetched(self) -> FetchResult:
         """Wait for the response to `fetch`."""
         response: Any = self._receive()
         if response.error_code:
-            raise Lost(f"{self.address} rejected the request: {error_name(response.error_code)}")
+            raise ConnectionLost(f"{self.address} rejected the request: {error_name(response.error_code)}")
         partitions = [
             Fetched(
                 self._names[topic.topic_id] if topic.topic_id in self._names and not topic.topic else topic.topic,
@@ -247,7 +247,7 @@ class Connection:
             for topic in response.responses
             for part in topic.partitions
         ]
-        return Answer(response.throttle_time_ms / 1000, partitions)
+        return FetchResult(response.throttle_time_ms / 1000, partitions)
 
     # Connecting and authenticating
 
@@ -262,7 +262,7 @@ class Connection:
         try:
             plain = socket.create_connection(self.address, CONNECT_SECONDS)
         except OSError as error:
-            raise Lost(f"{self.address}: {error}") from error
+            raise ConnectionLost(f"{self.address}: {error}") from error
         try:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -270,13 +270,13 @@ class Connection:
             return context.wrap_socket(plain, server_hostname=self.address.host.rstrip(".")) if secure else plain
         except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError) as error:
             plain.close()
-            raise Lost(f"{self.address}: the connection closed during the TLS handshake: {error}") from error
+            raise ConnectionLost(f"{self.address}: the connection closed during the TLS handshake: {error}") from error
         except ssl.SSLError as error:
             plain.close()
             raise self._settings_error(str(error)) from error
         except OSError as error:
             plain.close()
-            raise Lost(f"{self.address}: {error}") from error
+            raise ConnectionLost(f"{self.address}: {error}") from error
 
     def _log_in(self) -> None:
         versions: Any = self._exchange(ApiVersionsRequest(), 0, ApiVersionsResponse)
@@ -345,7 +345,7 @@ class Connection:
             for start in range(0, len(encoded), _SEND_BYTES):
                 self._socket.sendall(encoded[start : start + _SEND_BYTES])
         except OSError as error:
-            raise Lost(f"{self.address}: {error}") from error
+            raise ConnectionLost(f"{self.address}: {error}") from error
         self._pending = response_type, version
 
     def _receive(self) -> Any:
@@ -354,16 +354,16 @@ class Connection:
         (response_type, version), self._pending = self._pending, None
         size = int.from_bytes(self._read(4), "big", signed=True)
         if not 0 < size <= MAX_RESPONSE_BYTES:
-            raise Lost(f"{self.address}: invalid Kafka response size of {size:,} bytes")
+            raise ConnectionLost(f"{self.address}: invalid Kafka response size of {size:,} bytes")
         content = self._read(size)
         try:
             head = io.BytesIO(content[:256])
             header = response_type.parse_header(head, version=version)
             if header.correlation_id != self._correlation:
-                raise Lost(f"{self.address}: the response belongs to another request")
+                raise ConnectionLost(f"{self.address}: the response belongs to another request")
             return response_type.decode(content[head.tell() :], version=version)
         except (ValueError, IndexError, struct.error) as error:
-            raise Lost(f"{self.address}: cannot decode the response: {error}") from error
+            raise ConnectionLost(f"{self.address}: cannot decode the response: {error}") from error
 
     def _read(self, size: int) -> memoryview:
         buffer = memoryview(cast(Any, np.empty(size, np.uint8)))
@@ -372,8 +372,8 @@ class Connection:
             try:
                 received = self._socket.recv_into(buffer[position:])
             except OSError as error:
-                raise Lost(f"{self.address}: {error or type(error).__name__}") from error
+                raise ConnectionLost(f"{self.address}: {error or type(error).__name__}") from error
             if not received:
-                raise Lost(f"{self.address}: the broker closed the connection")
+                raise ConnectionLost(f"{self.address}: the broker closed the connection")
             position += received
         return buffer

@@ -20,7 +20,7 @@ from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.plan import course_of
 from ratchet.sinks.lookup import sink_of
-from ratchet.source.lineage import EpochEnd, compared
+from ratchet.source.lineage import EpochEnd, compare_partitions
 
 from ..moving import BEGUN, KEYS, SPEC, Produced, drain, is_exact, one, ranges_of, say
 from ..staging import always_active, do, start
@@ -91,7 +91,7 @@ class Led(Produced):
     def offsets(self, before=None, known=None):
         if known is not None and known.lineages is not None:
             now = {p: self._epochs(p)[-1][0] for p in self.records}
-            found = compared(self._ends, known.lineages, now, self.beginning)
+            found = compare_partitions(self._ends, known.lineages, now, self.beginning)
             self.lineages = {p: log.lineage for p, log in found.items()}
             self.kept = {p: log.kept for p, log in found.items() if log.kept is not None}
         return super().offsets(before, known)

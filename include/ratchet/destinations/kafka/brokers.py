@@ -13,12 +13,12 @@ from kafka.errors import BrokerResponseError, for_code
 
 from ratchet.destinations.kafka.connection import ProducerConnection
 from ratchet.source.cluster import Cluster
-from ratchet.source.wire import Address, Layout, Lost
+from ratchet.source.wire import Address, ClusterMetadata, ConnectionLost
 
 
 def is_transient(error: Exception) -> bool:
     """Whether the same request may succeed later, possibly at another broker."""
-    return isinstance(error, Lost) or (isinstance(error, BrokerResponseError) and error.retriable)
+    return isinstance(error, ConnectionLost) or (isinstance(error, BrokerResponseError) and error.retriable)
 
 
 class Brokers:
@@ -31,7 +31,7 @@ class Brokers:
             settings = {**settings, "bootstrap_servers": [f"{host}:{port}" for host, port, _ in hosts]}
         self._settings, self._id, self._topics = settings, transactional_id, {topic}
         self._cluster = Cluster(settings)
-        self._layout: Layout | None = None
+        self._layout: ClusterMetadata | None = None
         self._coordinator: ProducerConnection | None = None
 
     def leaders(self, topic: str) -> dict[int, Address]:
@@ -49,7 +49,7 @@ class Brokers:
         """Open a connection, which the caller closes."""
         try:
             return ProducerConnection(address, self._settings)
-        except Lost:
+        except ConnectionLost:
             self.report_failure(address)
             raise
 
@@ -58,12 +58,12 @@ class Brokers:
         if self._coordinator is None:
             addresses = list(self._metadata().brokers.values())
             if not addresses:
-                raise Lost("no broker has joined the cluster")
+                raise ConnectionLost("no broker has joined the cluster")
             self._coordinator = self.connect(self._cluster.by_preference(addresses)[0])
             try:
                 address = self._coordinator.find_coordinator(self._id)
             except BaseException as error:
-                self.forget_coordinator(failed=isinstance(error, Lost))
+                self.forget_coordinator(failed=isinstance(error, ConnectionLost))
                 raise
             if address != self._coordinator.address:
                 self.forget_coordinator()
@@ -93,7 +93,7 @@ class Brokers:
         self.forget_coordinator()
         self._cluster.close()
 
-    def _metadata(self) -> Layout:
+    def _metadata(self) -> ClusterMetadata:
         if self._layout is None:
             self._layout = self._cluster.layout(sorted(self._topics))
         return self._layout

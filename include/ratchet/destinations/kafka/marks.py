@@ -83,7 +83,9 @@ class Marks(Kafka):
             return None
         self._check_cleanup_policy()
         value = None
-        for records in self._reaching(lambda: list(self._committed(self._stable_range())), f"READ on topic {MARKS!r}"):
+        for records in self._with_retries(
+            lambda: list(self._committed(self._stable_range())), f"READ on topic {MARKS!r}"
+        ):
             for record in records:
                 if record.key == key:
                     value = record.value
@@ -104,7 +106,7 @@ class Marks(Kafka):
             return
         except UnknownTopic:
             pass
-        self._reaching(self._create)
+        self._with_retries(self._create)
 
     def _create(self) -> None:
         admin, error, message = self._open(), client_errors.NoError, None
@@ -139,7 +141,7 @@ class Marks(Kafka):
         begins = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.EARLIEST)
         ends = self._list_offsets(Topics.one(topic), partitions, OffsetSpec.LATEST)
         ranges = [OffsetRange(topic, p, begins[p], ends[p]) for p in partitions]
-        return self._reaching(lambda: any(map(any, map(self._committed, ranges))), f"READ on topic {topic!r}")
+        return self._with_retries(lambda: any(map(any, map(self._committed, ranges))), f"READ on topic {topic!r}")
 
     def longest_record(self, topic: str) -> int:
         """Return the topic's batch size limit in bytes."""
@@ -181,4 +183,4 @@ class Marks(Kafka):
                 raise error(f"topic {topic!r}: {result.error_message}")
             return {config.name: config.value for config in result.configs}[name]
 
-        return self._reaching(ask, f"DESCRIBE_CONFIGS on topic {topic!r}")
+        return self._with_retries(ask, f"DESCRIBE_CONFIGS on topic {topic!r}")

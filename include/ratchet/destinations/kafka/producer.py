@@ -27,7 +27,7 @@ from ratchet.destinations.kafka.serializers import Records
 from ratchet.destinations.port import no_answer
 from ratchet.errors import DestinationRefused, RatchetError
 from ratchet.source.properties import client_settings
-from ratchet.source.wire import Lost
+from ratchet.source.wire import ConnectionLost
 
 T = TypeVar("T")
 
@@ -198,12 +198,12 @@ class TransactionalProducer:
         while True:
             try:
                 return request()
-            except (Lost, BrokerResponseError) as error:
+            except (ConnectionLost, BrokerResponseError) as error:
                 if not is_transient(error):
                     raise
                 if not isinstance(error, client_errors.ConcurrentTransactionsError):
                     self._brokers.forget()
-                    self._brokers.forget_coordinator(failed=isinstance(error, Lost))
+                    self._brokers.forget_coordinator(failed=isinstance(error, ConnectionLost))
                 self._keep_waiting(since, error)
             sleep(backoff)
             backoff = min(2 * backoff, _MAX_BACKOFF_SECONDS)

@@ -15,7 +15,7 @@ from kafka.errors import BrokerResponseError, DuplicateSequenceNumberError
 
 from ratchet.destinations.kafka.brokers import Brokers, is_transient
 from ratchet.destinations.kafka.connection import REPLICATION_SECONDS, ProducerConnection, TopicPartition
-from ratchet.source.wire import Address, Lost
+from ratchet.source.wire import Address, ConnectionLost
 
 _REQUEST_BYTES = 1 << 20
 """A request takes no further batch once it has this size."""
@@ -97,7 +97,7 @@ class SendQueue:
     def _dispatch(self) -> None:
         try:
             requests = self._next_requests()
-        except (Lost, BrokerResponseError) as error:
+        except (ConnectionLost, BrokerResponseError) as error:
             if not is_transient(error):
                 raise
             self._retry_later(error)
@@ -109,7 +109,7 @@ class SendQueue:
                 self._in_doubt.update(batches.keys())
                 self._connections[address].produce(self._id, batches)
                 self._in_flight[address] = _Request(list(batches), monotonic())
-            except Lost as error:
+            except ConnectionLost as error:
                 self._disconnect(address, error)
 
     def _next_requests(self) -> dict[Address, dict[TopicPartition, bytes]]:
@@ -121,7 +121,7 @@ class SendQueue:
         for partition in waiting:
             leader = leaders[partition.topic].get(partition.partition)
             if leader is None:
-                self._retry_later(Lost(f"partition {partition.partition} of {partition.topic} has no leader"))
+                self._retry_later(ConnectionLost(f"partition {partition.partition} of {partition.topic} has no leader"))
                 continue
             is_idle = leader not in self._in_flight and monotonic() >= self._paused_until.get(leader, 0)
             if is_idle and sizes.get(leader, 0) < _REQUEST_BYTES:
@@ -139,13 +139,13 @@ class SendQueue:
             if address in answering:
                 self._receive(address)
             elif monotonic() > request.sent_at + _RESPONSE_SECONDS:
-                self._disconnect(address, Lost(f"{address}: no response for {_RESPONSE_SECONDS} s"))
+                self._disconnect(address, ConnectionLost(f"{address}: no response for {_RESPONSE_SECONDS} s"))
 
     def _receive(self, address: Address) -> None:
         request = self._in_flight.pop(address)
         try:
             response = self._connections[address].produced()
-        except Lost as error:
+        except ConnectionLost as error:
             self._disconnect(address, error)
             return
         self._in_doubt.subtract(request.partitions)
@@ -171,7 +171,7 @@ class SendQueue:
             self._queues[partition] = queue
         self.progress_at, self.last_error = max(self.progress_at, monotonic()), None
 
-    def _disconnect(self, address: Address, error: Lost) -> None:
+    def _disconnect(self, address: Address, error: ConnectionLost) -> None:
         self._in_flight.pop(address, None)
         if connection := self._connections.pop(address, None):
             connection.close()

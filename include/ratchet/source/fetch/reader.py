@@ -35,12 +35,12 @@ from ratchet.source.wire import (
     OK,
     OUT_OF_RANGE,
     UNKNOWN_TOPIC,
-    Answer,
     Connection,
+    ConnectionLost,
     Fetched,
-    Lost,
-    TopicLayout,
-    Wanted,
+    FetchResult,
+    FetchTarget,
+    TopicMetadata,
     error_name,
 )
 from ratchet.spec.limits import DEFAULT_BATCH_BYTES
@@ -206,7 +206,7 @@ class ColumnarReading:
         first = not self._topic_ids
         try:
             layout = self._cluster.layout(sorted({cursor.place.topic for cursor in leaderless}))
-        except Lost as error:
+        except ConnectionLost as error:
             self._refresh_at = self._clock() + PAUSE_SECONDS
             for cursor in leaderless:
                 if cursor.stalled is None:
@@ -223,14 +223,14 @@ class ColumnarReading:
             return
         for cursor in leaderless:
             topic, partition = cursor.partition
-            metadata = layout.topics.get(topic) or TopicLayout(UNKNOWN_TOPIC, None, {})
+            metadata = layout.topics.get(topic) or TopicMetadata(UNKNOWN_TOPIC, None, {})
             if not self._is_known(cursor, metadata):
                 continue
             cursor.leader = metadata.leaders.get(partition)
             if cursor.leader is None:
                 self._stall(cursor, BrokerUnreachable(f"{topic}-{partition} at {self._cluster.servers} has no leader"))
 
-    def _is_known(self, cursor: Cursor, metadata: TopicLayout) -> bool:
+    def _is_known(self, cursor: Cursor, metadata: TopicMetadata) -> bool:
         """Return whether the topic is available. Raises TopicChanged if it has an unexpected id."""
         topic, servers = cursor.place.topic, self._cluster.servers
         if metadata.error == NOT_ALLOWED:
@@ -273,19 +273,19 @@ class ColumnarReading:
                 return
             leader.connection.fetch(
                 [
-                    Wanted(c.place.topic, self._topic_ids[c.place.topic], c.place.partition, c.position, c.size)
+                    FetchTarget(c.place.topic, self._topic_ids[c.place.topic], c.place.partition, c.position, c.size)
                     for c in cursors
                 ],
                 2 * self._fetch_bytes,
             )
-        except Lost as error:
+        except ConnectionLost as error:
             self._drop_connection(node, cursors, error)
             return
         leader.cursors, leader.requested_at = cursors, max(self._clock(), leader.throttled_until)
         for cursor in cursors:
             cursor.in_flight = True
 
-    def _drop_connection(self, node: int, cursors: list[Cursor], error: Lost) -> None:
+    def _drop_connection(self, node: int, cursors: list[Cursor], error: ConnectionLost) -> None:
         """Close a failed connection and clear the leader of its cursors."""
         leader = self._leaders.pop(node, None)
         if leader is not None:
@@ -314,7 +314,7 @@ class ColumnarReading:
             return min((int(key.data) for key, _ in ready), key=lambda node: pending[node].requested_at)
         for node, leader in pending.items():
             if self._clock() - leader.requested_at >= ANSWER_SECONDS:
-                error = Lost(f"{leader.connection.address} has not responded for {ANSWER_SECONDS} s")
+                error = ConnectionLost(f"{leader.connection.address} has not responded for {ANSWER_SECONDS} s")
                 self._drop_connection(node, leader.cursors, error)
         return None
 
@@ -325,7 +325,7 @@ class ColumnarReading:
         leader = self._leaders[node]
         try:
             response = leader.connection.fetched()
-        except Lost as error:
+        except ConnectionLost as error:
             self._drop_connection(node, leader.cursors, error)
             return
         cursors, leader.cursors = leader.cursors, []
@@ -348,7 +348,9 @@ class ColumnarReading:
             if len(covered):
                 self.leader_epochs[partition] = covered.leader_epoch
 
-    def _process_response(self, connection: Connection, cursors: list[Cursor], response: Answer) -> list[FetchedRange]:
+    def _process_response(
+        self, connection: Connection, cursors: list[Cursor], response: FetchResult
+    ) -> list[FetchedRange]:
         """Advance the cursors by a response, and return the batches to decode."""
         fetched = {(part.topic, part.partition): part for part in response.partitions}
         served = any(part.records for part in response.partitions)
@@ -420,7 +422,7 @@ class ColumnarReading:
         if response.error == OUT_OF_RANGE:
             try:
                 start = connection.log_start(topic, partition)
-            except Lost:
+            except ConnectionLost:
                 # The response's other partitions must still be decoded, because their cursors have advanced.
                 connection.close()
                 start = None
