@@ -31,7 +31,7 @@ def staged(ledger, work: SliceWork) -> int:
     with ledger.begin() as conn:
         of = [column == getattr(work.token, name) for name, column in _OF_TRY.items()]
         for writer in conn.execute(select(writers).where(*of)).all():
-            found = delta.named(
+            found = delta.select_rows(
                 Rows((writer.schema, writer.relation), writer.txid, (writer.writer,), 0), sink_of(SPEC, writer.sink)
             )
             rows = len(conn.execute(found).all())

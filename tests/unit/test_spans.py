@@ -6,7 +6,7 @@ import pyarrow as pa
 from hypothesis import given
 from hypothesis import strategies as st
 
-from ratchet.sinks.spans import Span, are_apart
+from ratchet.sinks.spans import Span, are_disjoint
 
 positions = st.lists(st.tuples(st.integers(0, 2), st.integers(0, 9), st.integers(0, 2)), max_size=12)
 cuts = st.lists(st.integers(0, 12), max_size=3)
@@ -37,15 +37,15 @@ def test_a_span_is_known_where_positions_ascend_in_each_partition_wherever_batch
 def test_writers_whose_spans_are_apart_share_no_record(one, other):
     spans = [followed(sorted(set(rows)), []).known for rows in (one, other)]
     records = [{(p, o) for p, o, _ in rows} for rows in (one, other)]
-    if are_apart(spans):
+    if are_disjoint(spans):
         assert not records[0] & records[1]
     within = [o for p, o in records[1] if p in spans[0] and spans[0][p][0] <= o <= spans[0][p][1]]
-    assert not (within and are_apart(spans))
+    assert not (within and are_disjoint(spans))
 
 
 def test_the_same_span_twice_is_not_apart():
     span = followed([(0, 1, 0), (0, 5, 0)], []).known
-    assert not are_apart([span, span]) and are_apart([span]) and are_apart([])
+    assert not are_disjoint([span, span]) and are_disjoint([span]) and are_disjoint([])
 
 
 def test_what_was_shuffled_is_not_followed_for_long():

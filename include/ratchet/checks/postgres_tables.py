@@ -13,7 +13,7 @@ from ratchet.checks.postgres_sizes import IndexEntry, TableRow, fixed_size
 from ratchet.checks.postgres_values import PostgresValues
 from ratchet.checks.rule import Rule
 from ratchet.ledger.work import Relation
-from ratchet.sinks.catalog import place
+from ratchet.sinks.catalog import relation_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, SENT
 from ratchet.spec.columns import Column
@@ -52,7 +52,9 @@ def sink_rules(sink: Sink, conn: sa.Connection | None = None) -> list[Rule]:
     if sink.stages:
         tables.append([c.name for c in sink.stored])
     indexes = [index for table in sink.tables for index in _declared_indexes(table)]
-    rules = table_rules(columns, tables, indexes, required, deletions, conn, [place(table) for table in sink.tables])
+    rules = table_rules(
+        columns, tables, indexes, required, deletions, conn, [relation_of(table) for table in sink.tables]
+    )
     # A deletion's other values never enter the table that users index.
     others = {column.name for column in columns} - set(sink.deletes_by) if sink.takes_deletions else set()
     return [

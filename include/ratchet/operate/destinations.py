@@ -267,7 +267,7 @@ def _never_delivered(conn: Connection, destination: DestinationRow, marker: Mark
 def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tuple[str, ...]) -> list[str]:
     """Describe the committed rows that a rebuilt destination lacks."""
     notes: list[str] = []
-    if expired := retention.until(conn, pipeline, [sink.table]):
+    if expired := retention.last_expired_txid(conn, pipeline, [sink.table]):
         notes.append(
             f"WARNING: rows of transactions up to {expired} have expired from {sink.name}, so the rebuild removes them "
             "from the destination too"

@@ -150,7 +150,7 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
                 f"{each.destination} was not inspected, and ratchet will no longer clean it up. Delete any staged "
                 "files or, for a TwoPhase sink, abort this pipeline's attempts in pending()."
             )
-    if erasures.among(conn, line.pipeline, 1, line.head):
+    if erasures.affected_txids(conn, line.pipeline, 1, line.head):
         yield "The erasures are forgotten, so a new pipeline restores the erased rows if it reads their records."
 
 

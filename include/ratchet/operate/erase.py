@@ -136,7 +136,7 @@ def erase(
         line = lock_pipeline(conn, spec.name) if has_destinations else read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger")
-        mismatch = validation.misfit(conn, spec)
+        mismatch = validation.find_mismatch(conn, spec)
         if mismatch:
             raise SettingsError(f"{spec.name}: nothing was erased: {mismatch}")
         if has_destinations and steps.is_behind(conn, spec.name):
@@ -170,7 +170,7 @@ def record(
         row = read_transaction(conn, spec.name, txid, lock=True)
         detail = {"why": reason, "sink": sink.name, "columns": sorted(key), "rows": erased[txid][0]}
         history.record(conn, row, who=who, move=MOVE, detail=detail)
-    erasures.note(conn, spec.name, sink.table, erased, who, reason)
+    erasures.record(conn, spec.name, sink.table, erased, who, reason)
     beyond = conn.execute(select(func.count()).select_from(transactions).where(*_pending_conditions(spec.name)))
     waiting = replays.waiting(conn, spec.name)
     rows = {txid: rows for txid, (rows, _) in sorted(erased.items())}

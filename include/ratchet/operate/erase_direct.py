@@ -83,13 +83,13 @@ def _expected(conn: Connection, pipeline: str, sink: Sink, txid: int) -> Voted:
     committed = voted_of(conn, pipeline, sink, txid)
     if committed is None or not committed.rows:
         raise IllegalMove(f"{pipeline}: transaction {txid} has committed no rows to {sink.name}. Check the txid.")
-    rows, checksum = erasures.of(conn, pipeline, sink.table, txid, txid).get(txid, (0, 0))
+    rows, checksum = erasures.sums_by_txid(conn, pipeline, sink.table, txid, txid).get(txid, (0, 0))
     return replace(committed, rows=committed.rows - rows, checksum=(committed.checksum - checksum) % MODULUS)
 
 
 def _versions(conn: Connection, pipeline: str, sink: Sink, txids: Sequence[int]) -> list[object]:
     """Return a value that changes when one of the transactions is revised or erased."""
-    return [(newest_applied(conn, pipeline, t), erasures.of(conn, pipeline, sink.table, t, t)) for t in txids]
+    return [(newest_applied(conn, pipeline, t), erasures.sums_by_txid(conn, pipeline, sink.table, t, t)) for t in txids]
 
 
 def _stored(

@@ -249,12 +249,12 @@ def differences(conn: Connection, spec: Pipeline) -> list[Made]:
 
 def unseen(conn: Connection, spec: Pipeline) -> dict[Relation, list[str]]:
     """{table of a sink: the grants that this role lacks to see its rows}, of those tables that are there."""
-    of = [catalog.place(table) for _, sink in _declared([spec]) for table in sink.tables]
-    return catalog.unseen(conn, of) if of else {}
+    of = [catalog.relation_of(table) for _, sink in _declared([spec]) for table in sink.tables]
+    return catalog.missing_grants(conn, of) if of else {}
 
 
 def _is_of(sink: Sink, relations: Iterable[Relation]) -> bool:
-    return not {catalog.place(table) for table in sink.tables}.isdisjoint(relations)
+    return not {catalog.relation_of(table) for table in sink.tables}.isdisjoint(relations)
 
 
 def has_ledger(conn: Connection) -> bool:
@@ -282,7 +282,7 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
 
 def _columns(conn: Connection, sinks: list[Sink]) -> dict[str, list[str]]:
     """{table: its columns as PostgreSQL has them}, of those tables that are there."""
-    found = catalog.columns_of(conn, [catalog.place(table) for sink in sinks for table in sink.tables])
+    found = catalog.columns_of(conn, [catalog.relation_of(table) for sink in sinks for table in sink.tables])
     return {
         ".".join(of): [f"{name} {held.type}{'' if held.nullable else ' NOT NULL'}" for name, held in columns.items()]
         for of, columns in found.items()
@@ -310,7 +310,7 @@ def _build_indexes(ledger: Ledger, specs: list[Pipeline], say: Callable[[str], N
                 "Run `ratchet migrate` again when it has finished."
             )
         for table in [table for _, sink in _declared(specs) if not sink.brings_table for table in sink.tables]:
-            for name in indexes.lacking(conn, table):
+            for name in indexes.missing(conn, table):
                 where = f"{table.schema}.{table.name}"
                 say(f"{where}: building index {name} without blocking reads or writes")
                 try:

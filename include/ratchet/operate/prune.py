@@ -199,7 +199,7 @@ def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool
     blocked_txids = [conn.execute(query).scalar_one() for query in blockers]
     # Expiry needs the commit times, which pruning deletes.
     expiring = [sink.table for sink in sinks_of(spec) if sink.expires_after is not None]
-    expired = [retention.until(conn, spec.name, [table]) for table in expiring]
+    expired = [retention.last_expired_txid(conn, spec.name, [table]) for table in expiring]
     return min([until, *(txid - 1 for txid in blocked_txids if txid is not None), *expired])
 
 

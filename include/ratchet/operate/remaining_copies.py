@@ -120,7 +120,7 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
     elif sink.key_columns:
         advice.append("The change is delivered automatically while the destination is attached.")
     elif declared.can_revise:
-        if retention.until(conn, row.pipeline, [sink.table]):
+        if retention.last_expired_txid(conn, row.pipeline, [sink.table]):
             advice.append("Delete the rows there directly, because a rebuild would also remove all expired rows.")
         else:
             command = command_for("attach", row.pipeline, row.destination, "--anew")

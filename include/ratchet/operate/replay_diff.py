@@ -101,7 +101,7 @@ def _compare_transaction(ledger: Ledger, spec: Pipeline, reprocess: Reprocessor,
         repairs = check_sent(conn, spec, txid)
         affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
         sinks = [sink for sink in affected if not sink.is_direct]
-        temporary = {sink.name: comparison.make(conn, sink, txid) for sink in sinks}
+        temporary = {sink.name: comparison.create_candidate_table(conn, sink, txid) for sink in sinks}
         reprocess(
             work,
             lambda sink, parts: (

@@ -14,7 +14,7 @@ from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.schema import ownership
-from ratchet.sinks.schema.ownership import Rights
+from ratchet.sinks.schema.ownership import TablePrivileges
 from ratchet.spec.pipeline import Pipeline
 
 APPEND_ONLY = ("SELECT", "INSERT")
@@ -84,7 +84,7 @@ def grant(
         )
     granted: list[Granted] = []
     ledger = _relations(conn, SCHEMA)
-    on_sinks, to_read = ownership.rights(conn)
+    on_sinks, to_read = ownership.required_privileges(conn)
     may_lack = (on_sinks.keys() | to_read.keys()) - {sink.table for spec in specs for sink in sinks_of(spec)}
     if pipeline_role is not None:
         _check_role(conn, pipeline_role)
@@ -105,7 +105,7 @@ def grant(
 def lacking(conn: Connection) -> list[str]:
     """What the connection's own role lacks of the pipelines' rights, such as `INSERT on ratchet.runs`."""
     asked = [("schema", schema, right) for schema, rights in _SCHEMAS.items() for right in rights.split(", ")]
-    wanted = _wanted(conn) | ownership.rights(conn)[0]
+    wanted = _wanted(conn) | ownership.required_privileges(conn)[0]
     named = {sql.Identifier(*table).as_string(None): rights for table, rights in wanted.items()}
     asked += [("table", table, right) for table, rights in named.items() for right in rights]
     asked.append(("database", _database(conn), "TEMPORARY"))
@@ -145,7 +145,7 @@ def _check_role(conn: Connection, role: str) -> None:
 
 
 def _give(
-    conn: Connection, role: str, schemas: dict[str, str], wanted: Rights, may_lack: set[Relation]
+    conn: Connection, role: str, schemas: dict[str, str], wanted: TablePrivileges, may_lack: set[Relation]
 ) -> tuple[str, ...]:
     """Exactly these rights within ratchet's own schemas; elsewhere these beside what the role has already.
 
@@ -218,7 +218,7 @@ def _relations(conn: Connection, schema: str) -> list[str]:
     return list(found.scalars())
 
 
-def _wanted(conn: Connection) -> Rights:
+def _wanted(conn: Connection) -> TablePrivileges:
     """What the pipelines do with the tables of the ledger and with deltas."""
     deltas = {(DELTA_SCHEMA, name): ("SELECT", "INSERT", "DELETE") for name in _relations(conn, DELTA_SCHEMA)}
     return {(SCHEMA, name): RIGHTS.get(name, APPEND_ONLY) for name in _relations(conn, SCHEMA)} | deltas

@@ -105,7 +105,7 @@ def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Pru
     if line.pruned:
         said += f"; 1 to {line.pruned} are pruned"
     for sink in sinks_of(spec):
-        expired = retention.until(conn, line.pipeline, [sink.table])
+        expired = retention.last_expired_txid(conn, line.pipeline, [sink.table])
         if expired >= since:
             said += f"; rows of {sink.name} have expired up to {expired}"
     return Check(said, line.last_txid - since + 1, faults, tuple(verify_omissions.by_ledger(conn, spec, line, since)))
@@ -205,8 +205,8 @@ def _committed(
         parts = {txid: _with_releases(of) for txid, of in groupby(rows, key=lambda row: row.txid)}
         kept: dict[int, dict[str, tuple[int, int]]] = {txid: {} for txid in parts}
         for sink in sinks_of(spec):
-            gone = retention.until(conn, spec.name, [sink.table])
-            erased = erasures.of(conn, spec.name, sink.table, first, last)
+            gone = retention.last_expired_txid(conn, spec.name, [sink.table])
+            erased = erasures.sums_by_txid(conn, spec.name, sink.table, first, last)
             for one in voted(conn, spec.name, sink, first, last):
                 is_there = one.txid > gone and one.txid not in erased
                 if is_there and (one.txid > line.compacted or not sink.is_compacted):

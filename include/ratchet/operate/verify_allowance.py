@@ -33,7 +33,7 @@ class Allowance:
 
 def allowance_of(conn: Connection, sink: Sink, line: Line, destination: DestinationRow, first: int) -> Allowance:
     """Read the allowance for transactions from `first` on."""
-    sums = erasures.of(conn, line.pipeline, sink.table, first, line.head)
+    sums = erasures.sums_by_txid(conn, line.pipeline, sink.table, first, line.head)
     erased = Counter({txid: rows for txid, (rows, _) in sums.items()})
     if not destination.skips:
         return Allowance(Counter(), erased)
@@ -45,7 +45,7 @@ def allowance_of(conn: Connection, sink: Sink, line: Line, destination: Destinat
         deletions = _undelivered(conn, sink, destination, deletions)
         stale = (*(heads[row] for row in current), *deletions.values())
         return Allowance(skipped, erased, stale, frozenset(current | {(0, identity) for identity in deletions}))
-    expired = retention.until(conn, line.pipeline, [sink.table])
+    expired = retention.last_expired_txid(conn, line.pipeline, [sink.table])
     skipped.update(txid for txid, _ in heads.keys() - current if txid <= expired)
     return Allowance(skipped, erased, (), frozenset(current))
 

@@ -92,7 +92,7 @@ class Contents:
             return RowLayout((*(column for column in columns if column.name in readable), *POSITION), constants)
 
         source_of = source_lookup(conn, line.pipeline)
-        expired, others = retention.until(conn, line.pipeline, [sink.table]), list[int]()
+        expired, others = retention.last_expired_txid(conn, line.pipeline, [sink.table]), list[int]()
         with_skips = {row_ids.txid_of(skip.row) for skip in self._pinned.destination.skips}
         for vote in (vote for vote in voted(conn, line.pipeline, sink, self._first, line.head) if vote.rows):
             txid, columns = vote.txid, vote.columns or sink.declared

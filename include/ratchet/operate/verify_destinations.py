@@ -97,7 +97,7 @@ def _check(
             changing.update(changed_after(latest, spec.name, delivered))
     if changing:
         notes.append(f"{transactions_named(changing)}, whose delivery was not complete")
-    expired = min(destination.since, retention.until(conn, line.pipeline, [sink.table]))
+    expired = min(destination.since, retention.last_expired_txid(conn, line.pipeline, [sink.table]))
     if absent := {txid for txid, rows in wanted.items() if txid <= expired and rows and not sums.rows[txid]}:
         notes.append(f"{transactions_named(absent)}, whose rows may have expired before the rebuild")
     txids = sorted(txid for txid in (wanted.keys() | sums.rows.keys()) - changing - absent if txid >= first)

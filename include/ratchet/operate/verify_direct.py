@@ -54,7 +54,7 @@ def verify_direct(
             )
             for vote in voted(conn, spec.name, sink, since, line.head)
         }
-        for txid, (rows, checksum) in erasures.of(conn, spec.name, sink.table, since, line.head).items():
+        for txid, (rows, checksum) in erasures.sums_by_txid(conn, spec.name, sink.table, since, line.head).items():
             if vote := votes.get(txid):
                 votes[txid] = _Committed(vote.rows - rows, (vote.checksum - checksum) % MODULUS, vote.layout)
         pending = [to_publish(conn, row, sink) for row in steps.unpublished(conn, spec.name, address)]

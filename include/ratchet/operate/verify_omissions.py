@@ -29,7 +29,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
     for address in sorted(known - {each.address for sink in spec.sinks for each in sink.destinations}):
         yield f"{address}: all rows, because the spec no longer declares the destination"
     for sink in sinks_of(spec):
-        if (expired := retention.until(conn, spec.name, [sink.table])) >= since:
+        if (expired := retention.last_expired_txid(conn, spec.name, [sink.table])) >= since:
             yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"
         for address in (each.address for each in sink.destinations if each.address not in known):
             yield f"{address}: all rows, because `ratchet migrate` has not registered it"

@@ -59,7 +59,7 @@ def voted(
     query = select(t.txid, t.releases, t.applied[sink.name].label("applied"), votes.label("votes"))
     query = query.where(*are_applied(pipeline, first, last)).order_by(t.txid, t.revision)
     query = query if before is None else query.where(t.committed_at < before)
-    renamed = renames.of(conn, pipeline, sink)
+    renamed = renames.load(conn, pipeline, sink)
     rows = conn.execute(query, execution_options={"yield_per": _FETCH_ROWS})
     for txid, revisions in groupby(rows, key=lambda row: row.txid):
         yield _sum(txid, list(revisions)[::-1], renamed)
@@ -84,4 +84,4 @@ def _sum(txid: int, newest_first: Sequence[Row[Any, Any, Any, Any]], renamed: Se
             rows, checksum = rows - removed["rows"], checksum - int(removed["checksum"])
     applied: Mapping[str, Any] | None = revisions[0].applied
     known = int((applied or {}).get("renames", 0))
-    return Voted(txid, rows, checksum % MODULUS, applied, partial(renames.today, renames=renamed[known:]))
+    return Voted(txid, rows, checksum % MODULUS, applied, partial(renames.current_name, renames=renamed[known:]))

@@ -234,7 +234,7 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
     """
     head = line.head
     done: list[int] = []
-    other = merge_rules.other(conn, spec)
+    other = merge_rules.find_difference(conn, spec)
     if by is not None and by.state == State.PREPARED:
         _check_meaning(by, other)
     while head < line.last_txid and not line.is_paused_before(turn_of(head)):
@@ -438,7 +438,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     repaired = _check_replaceable(conn, spec, before, row)
     if steps.behind(conn, before):
         raise _IsBehind
-    awaited = exchanged.are_awaited(conn, spec.name)
+    awaited = exchanged.sinks_with_destinations(conn, spec.name)
     replaced: list[tuple[Sink, Delta, Touched | Taken | None]] = []
     committers = Committers(conn, spec, row)
     applied: dict[str, Applied] = {}
@@ -458,11 +458,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     _check_ready(spec, now, claim)
     if not direct.may_commit(spec, now, checked):
         raise Fenced(f"{spec.name}: {claim}: it changed while its files were checked; nothing was changed")
-    _check_meaning(now, merge_rules.other(conn, spec))
+    _check_meaning(now, merge_rules.find_difference(conn, spec))
     if _check_replaceable(conn, spec, line, now) != repaired:
         raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"
-    if exchanged.are_awaited(conn, spec.name) != awaited:
+    if exchanged.sinks_with_destinations(conn, spec.name) != awaited:
         raise _IsAwaited
     if steps.behind(conn, line):
         raise _IsBehind

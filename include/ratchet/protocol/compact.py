@@ -44,7 +44,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
         line = lock_pipeline(conn, spec.name)
         if line is None:
             return None
-        misfit = validation.misfit(conn, spec)
+        misfit = validation.find_mismatch(conn, spec)
         if misfit:
             # By a spec of before, what was migrated for a newer one would lose the columns that it does not know.
             return f"{spec.name}: compaction was skipped: {misfit}"

@@ -46,16 +46,16 @@ def _expire_batch(conn: Connection, spec: Pipeline, sink: Sink) -> tuple[int, in
     # A concurrent replay either replaces its rows first, or finds that they have expired.
     lock_rows(conn, spec.name)
     line = read_line(conn, spec.name)
-    if line is None or sink.expires_after is None or validation.misfit(conn, spec):
+    if line is None or sink.expires_after is None or validation.find_mismatch(conn, spec):
         return None
     if sink.destinations and steps.is_behind(conn, spec.name):
         # A destination may still need these rows. Commits after this check are too recent to expire.
         return None
-    after = retention.until(conn, spec.name, [sink.table])
+    after = retention.last_expired_txid(conn, spec.name, [sink.table])
     until = old_until(conn, line, after, sink.expires_after)
     if until <= after:
         return None
     to = min(until, step(conn, spec.name, after, until))
     rows = sink.expire(conn, after, to)
-    retention.note(conn, spec.name, sink.table, after, to, rows)
+    retention.record(conn, spec.name, sink.table, after, to, rows)
     return to, rows

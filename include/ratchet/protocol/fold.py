@@ -39,7 +39,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
     relations = stage.relations(conn, sinks, row)
     names = {sink.name for sink in sinks}
     since, until = window(conn, spec.name, row.txid)
-    rules, awaited = merge_rules.of_pipeline(conn, spec), exchanged.are_awaited(conn, spec.name)
+    rules, awaited = merge_rules.of_pipeline(conn, spec), exchanged.sinks_with_destinations(conn, spec.name)
     if any(set(voted) != names for _, _, voted in votes):
         raise Failed from StageMismatch(
             f"{spec.name}: transaction {row.txid} was prepared for different sinks than the spec now declares"
@@ -55,7 +55,7 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         if row.releases is not None:
             release = Release(row.releases, row.records or 0, voted_of(conn, spec.name, sink, row.txid))
         replaces, private = row.revision > 0, spec.private
-        renamed = len(renames.among(rules.get(sink.table)))
+        renamed = len(renames.from_rules(rules.get(sink.table)))
         awaited_as = row.revision if sink.name in awaited else None
         options = private, renamed, release, awaited_as
         yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)

@@ -151,7 +151,7 @@ class Condition(Gate, frozen=True):
 
     def ask(self, conn: Connection, of: Prepared) -> Answer:
         tables: list[CTE] = [
-            delta.named(rows, sink).cte(name.replace(".", "_"))
+            delta.select_rows(rows, sink).cte(name.replace(".", "_"))
             for name, (sink, rows) in of.written.items()
             if not sink.is_direct
         ]

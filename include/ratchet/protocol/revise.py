@@ -187,7 +187,7 @@ def check_place(conn: Connection, spec: Pipeline, line: Line, txid: int) -> None
     expired = retention.in_any_sink(conn, spec.name)
     if expired >= txid and _is_in_every_sink(conn, spec, txid):
         # The rows of a removed sink can come back only through a sink that does not have the transaction yet.
-        expired = retention.until(conn, spec.name, [sink.table for sink in sinks_of(spec)])
+        expired = retention.last_expired_txid(conn, spec.name, [sink.table for sink in sinks_of(spec)])
     if txid <= expired:
         raise NotRevisable(
             f"{where} is older than the retention of an Append: rows up to transaction {expired} have expired, and a "
@@ -202,7 +202,7 @@ def _is_in_every_sink(conn: Connection, spec: Pipeline, txid: int) -> bool:
 
 def erased_of(conn: Connection, spec: Pipeline, first: int, last: int) -> dict[int, str]:
     """{txid: why it is not revised any more} of those of these transactions of which a person has erased rows."""
-    found = erasures.among(conn, spec.name, first, last)
+    found = erasures.affected_txids(conn, spec.name, first, last)
     return dict.fromkeys(
         sorted(found), "some of its rows were erased, and a replay would restore them; the previous result remains"
     )

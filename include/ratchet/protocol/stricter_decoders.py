@@ -42,7 +42,7 @@ def objection(conn: Connection, prepared: Prepared) -> Answer | None:
     sink, rows = prepared.written[DEAD_LETTERS]
     if not rows.count:
         return None
-    error = delta.named(rows, sink, "error").subquery().c.error
+    error = delta.select_rows(rows, sink, "error").subquery().c.error
     count, reason = conn.execute(select(func.count(), func.min(error)).where(or_(*map(error.like, _NEW_ERRORS)))).one()
     why = (
         f"this release rejects {counted(count, 'record')} that earlier ones loaded ({reason}). Correct the spec, or "

@@ -30,7 +30,7 @@ from ratchet.protocol.prepare import Prepared, prepare_if_complete
 from ratchet.sinks import delta, positions, stage
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Rows, Sink
-from ratchet.sinks.spans import are_apart
+from ratchet.sinks.spans import are_disjoint
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 _GONE = "its written rows are missing"
@@ -333,10 +333,10 @@ def _rows_fault(conn: Connection, sink: Sink, rows: Rows, vote: Vote, found: Map
     """Whether rows are of this slice, and none is there twice: by the spans of their writers where those tell."""
     told = [found[writer].spans for writer in rows.writers]
     spans = [{int(p): (first, last) for p, (first, last) in span.items()} for span in told if span is not None]
-    if len(spans) < len(told) or not are_apart(spans):
+    if len(spans) < len(told) or not are_disjoint(spans):
         return sink.fault(conn, rows, vote.ranges)
     faults = [
-        delta.foreign_span(vote.ranges, partition, first, last)
+        delta.range_fault(vote.ranges, partition, first, last)
         for span in spans
         for partition, (first, last) in span.items()
     ]

@@ -13,7 +13,7 @@ from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, del
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import catalog, delta, erasures, retention
-from ratchet.sinks.catalog import Held
+from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.types import SOURCE, WRITER, as_hashed, sql_type
@@ -64,8 +64,8 @@ class Kept(Sink, frozen=True):
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         into, columns = self.rows_table, [c.name for c in self.stored]
         taken = self._give_way(conn, of)
-        copying = insert(into).from_select(columns, delta.named(of.rows, self, *columns))
-        delta.counted(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
+        copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
+        delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         return taken
 
     def _give_way(self, conn: Connection, of: Delta) -> Taken | None:
@@ -106,7 +106,7 @@ class Kept(Sink, frozen=True):
         self, conn: Connection, of: Stretch, voted: Iterable[Voted], key: Mapping[str, str]
     ) -> dict[int, tuple[int, int]]:
         """Delete the rows matching `key` in a txid range. Return their count and checksum by txid."""
-        schemas, existing = _Schemas(of, self.written), catalog.columns(conn, catalog.place(self.rows_table))
+        schemas, existing = _Schemas(of, self.written), catalog.columns(conn, catalog.relation_of(self.rows_table))
         for vote in voted:
             schemas.add(vote, self._written_with(vote))
         erased: dict[int, tuple[int, int]] = {}
@@ -121,7 +121,7 @@ class Kept(Sink, frozen=True):
     def sum_of(self, conn: Connection, pipeline: str, txid: int, which: Iterable[ColumnElement[bool]]) -> Taken:
         """Return the count and checksum of a transaction's matching rows, using the spec's current columns."""
         txids = Stretch(pipeline, txid, txid, 0, lambda _: None)
-        existing = catalog.columns(conn, catalog.place(self.rows_table))
+        existing = catalog.columns(conn, catalog.relation_of(self.rows_table))
         rows, checksum = 0, 0
         for _, hashed in self._hashes(conn, txids, _Schemas(txids, self.written), existing, which):
             rows, checksum = rows + 1, (checksum + hashed) % MODULUS
@@ -141,16 +141,16 @@ class Kept(Sink, frozen=True):
         for vote in voted:
             schemas.add(vote, self._written_with(vote))
             expected.add(vote.txid, vote.rows, vote.checksum)
-        for txid, (rows, checksum) in erasures.of(conn, of.pipeline, self.table, of.first, of.last).items():
+        for txid, (rows, checksum) in erasures.sums_by_txid(conn, of.pipeline, self.table, of.first, of.last).items():
             expected.add(txid, -rows, -checksum)
-        existing = catalog.columns(conn, catalog.place(self.rows_table))
+        existing = catalog.columns(conn, catalog.relation_of(self.rows_table))
         actual = _Sums(of)
         for number, (txid, hashed) in enumerate(self._hashes(conn, of, schemas, existing), 1):
             actual.add(txid, 1, hashed)
             if not number % _PROGRESS_ROWS:
                 of.say(f"{of.pipeline}: {self.name}, {number:,} rows of transactions {of.first:,} to {of.last:,}")
         faults = Faults()
-        expired = retention.until(conn, of.pipeline, [self.table])
+        expired = retention.last_expired_txid(conn, of.pipeline, [self.table])
         missing = [next((c.name for c in columns if c.name not in existing), None) for columns in schemas.known]
         for index, schema in enumerate(schemas.indexes):
             txid, rows = of.first + index, actual.rows[index]
@@ -178,7 +178,7 @@ class Kept(Sink, frozen=True):
         conn: Connection,
         txids: Stretch,
         schemas: _Schemas,
-        existing: Mapping[str, Held],
+        existing: Mapping[str, CatalogColumn],
         which: Iterable[ColumnElement[bool]] = (),
     ) -> Iterator[tuple[int, int]]:
         """Yield (txid, hash) for each matching visible row, using the columns that its transaction was written with.
@@ -206,7 +206,7 @@ Run = tuple[int, int]
 
 
 def _cell(
-    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, Held], runs: Sequence[Run]
+    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], runs: Sequence[Run]
 ) -> ColumnElement:
     """Select a column for hashing. If its type has changed, cast it back for the transactions in `runs`."""
     stored, kind = table.c[column.name], sql_type(column.type)

@@ -26,7 +26,7 @@ def kind_of(conn: Connection, schema: str, name: str) -> str | None:
 
 
 @dataclass(frozen=True)
-class Held:
+class CatalogColumn:
     """The definition of an existing column."""
 
     type: str
@@ -44,12 +44,12 @@ class Held:
         return not self.nullable and not self.is_key
 
 
-def columns(conn: Connection, relation: Relation) -> dict[str, Held]:
+def columns(conn: Connection, relation: Relation) -> dict[str, CatalogColumn]:
     """Return a table's columns by name, in order. The result is empty if the table does not exist."""
     return columns_of(conn, [relation]).get(relation, {})
 
 
-def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, dict[str, Held]]:
+def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, dict[str, CatalogColumn]]:
     """Return the columns of each table or view that exists."""
     query = sa.text(
         "select n.nspname, c.relname, a.attname, upper(format_type(a.atttypid, a.atttypmod))"
@@ -66,14 +66,14 @@ def columns_of(conn: Connection, relations: Iterable[Relation]) -> dict[Relation
         " order by c.oid, a.attnum"
     )
     schemas, names = [schema for schema, _ in relations], [name for _, name in relations]
-    result: dict[Relation, dict[str, Held]] = {}
+    result: dict[Relation, dict[str, CatalogColumn]] = {}
     for row in conn.execute(query, {"schemas": schemas, "names": names}):
-        column = Held(row.type, row.nullable, row.is_key, row.has_default, row.is_filled)
+        column = CatalogColumn(row.type, row.nullable, row.is_key, row.has_default, row.is_filled)
         result.setdefault((row.nspname, row.relname), {})[row.attname] = column
     return result
 
 
-def unseen(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, list[str]]:
+def missing_grants(conn: Connection, relations: Iterable[Relation]) -> dict[Relation, list[str]]:
     """Return, for each existing table that the current role cannot read, the GRANT statements that it needs."""
     query = sa.text(
         "select n.nspname, c.relname, has_schema_privilege(n.oid, 'USAGE') as enters,"
@@ -98,7 +98,7 @@ def type_of(conn: Connection, kind: sa.types.TypeEngine[Any]) -> str:
     return kind.compile(conn.dialect).replace(", ", ",")
 
 
-def is_type(conn: Connection, column: Held, kind: sa.types.TypeEngine[Any]) -> bool:
+def is_type(conn: Connection, column: CatalogColumn, kind: sa.types.TypeEngine[Any]) -> bool:
     """Return whether a column has this type, ignoring its collation."""
     return _uncollated(column.type) == _uncollated(type_of(conn, kind))
 
@@ -107,7 +107,7 @@ def _uncollated(type_name: str) -> str:
     return type_name.partition(" COLLATE ")[0]
 
 
-def are_unique(conn: Connection, relation: Relation, names: Iterable[str]) -> bool:
+def has_unique_index(conn: Connection, relation: Relation, names: Iterable[str]) -> bool:
     """Return whether a unique index that is not partial covers exactly these columns."""
     query = sa.text(
         "select exists (select from pg_index i join pg_class c on c.oid = i.indrelid"
@@ -122,7 +122,7 @@ def are_unique(conn: Connection, relation: Relation, names: Iterable[str]) -> bo
     return conn.execute(query, {"schema": schema, "name": name, "names": sorted(names)}).scalar_one()
 
 
-def with_other_likeness(conn: Connection, relation: Relation, names: Iterable[str]) -> list[str]:
+def nondeterministic_columns(conn: Connection, relation: Relation, names: Iterable[str]) -> list[str]:
     """Return the named columns that have a nondeterministic collation."""
     query = sa.text(
         "select a.attname from pg_attribute a join pg_class c on c.oid = a.attrelid"
@@ -143,7 +143,7 @@ def has_rows(conn: Connection, relation: Relation) -> bool:
     return conn.execute(sa.select(sa.exists().where(table.c._txid > 0))).scalar_one()
 
 
-def has(conn: Connection, relations: Iterable[Relation], column: str, *, null: bool = False) -> bool:
+def has_values(conn: Connection, relations: Iterable[Relation], column: str, *, null: bool = False) -> bool:
     """Return whether any row has a value in the column or, with `null`, a null. Tables that lack it are skipped."""
     for relation in [table for table, names in columns_of(conn, relations).items() if column in names]:
         schema, name = relation
@@ -153,7 +153,7 @@ def has(conn: Connection, relations: Iterable[Relation], column: str, *, null: b
     return False
 
 
-def place(table: Table) -> Relation:
+def relation_of(table: Table) -> Relation:
     """Return a table's schema and name."""
     return str(table.schema), table.name
 

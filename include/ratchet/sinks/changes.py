@@ -72,7 +72,9 @@ class Changes:
         if isinstance(self.sink, Keyed):
             keys = _touched_keys(self.sink, self._delta.txid) if self._revised_keys is None else self._revised_keys
             return self._table("added", _state(self.sink, keys))
-        return self._table("added", delta.named(self._delta.rows, self.sink)) if self._delta.release else self.rows
+        return (
+            self._table("added", delta.select_rows(self._delta.rows, self.sink)) if self._delta.release else self.rows
+        )
 
     @cached_property
     def removed(self) -> Table:

@@ -75,7 +75,7 @@ class SinkDifference:
         return f"{self.sink}: {details}; {self.before:,} {self.counts} before, {self.after:,} after"
 
 
-def make(conn: Connection, sink: Sink, txid: int) -> Table:
+def create_candidate_table(conn: Connection, sink: Sink, txid: int) -> Table:
     """Create a temporary table like the sink's delta table, with constant defaults for the columns a writer adds."""
     defaults = {"_txid": str(txid), "_writer": "0", "_source": "0", "_pipeline": "''"}
     columns = [sql_column(c) for c in sink.stored]

@@ -44,7 +44,7 @@ def index_name(table: str, ending: str) -> str:
     return f"{name[: LONGEST_NAME - 9]}_{digest}"
 
 
-def named(rows: Rows, sink: Sink, *columns: str) -> Select[Any]:
+def select_rows(rows: Rows, sink: Sink, *columns: str) -> Select[Any]:
     """Select the given writers' rows, by default with all written columns."""
     stored = table(rows.relation, sink)
     picked = [stored.c[name] for name in columns or [c.name for c in sink.written]]
@@ -81,7 +81,7 @@ def in_index_order(conn: Connection) -> Iterator[None]:
     conn.execute(text("set local enable_sort to default"))
 
 
-def counted(of: Delta, sink: Sink, count: int) -> int:
+def check_count(of: Delta, sink: Sink, count: int) -> int:
     """Return the row count, or raise StageMismatch if it differs from the votes."""
     if count != of.rows.count:
         raise StageMismatch(
@@ -91,7 +91,7 @@ def counted(of: Delta, sink: Sink, count: int) -> int:
     return count
 
 
-def number_of(conn: Connection, sink: Sink, txids: Sequence[int], writers: Sequence[int]) -> int:
+def count_rows(conn: Connection, sink: Sink, txids: Sequence[int], writers: Sequence[int]) -> int:
     """Count the given writers' rows in the given transactions."""
     stored = table(sink.home, sink)
     conditions = stored.c._txid == sa.any_(_bigints(txids)), stored.c._writer == sa.any_(_bigints(writers))
@@ -112,7 +112,7 @@ def position_fault(
     """Describe a wrong row count, a row outside the ranges or a duplicate position, if there is one."""
     if not rows.count:
         return None
-    stored = named(rows, sink, *position).subquery()
+    stored = select_rows(rows, sink, *position).subquery()
     c = [stored.c[name] for name in position]
     unique = select(*c, func.count().label("times")).group_by(*c).subquery()
     result = conn.execute(
@@ -127,7 +127,7 @@ def position_fault(
     if sum(row[3] for row in result) != rows.count:
         return f"found {sum(row[3] for row in result):,} rows, but the vote records {rows.count:,}"
     for partition, lowest, highest, times, distinct in result:
-        foreign = foreign_span(ranges, partition, lowest, highest)
+        foreign = range_fault(ranges, partition, lowest, highest)
         if foreign:
             return foreign
         if times != distinct:
@@ -135,7 +135,7 @@ def position_fault(
     return None
 
 
-def foreign_span(ranges: Iterable[OffsetRange], partition: int, first: int, last: int) -> str | None:
+def range_fault(ranges: Iterable[OffsetRange], partition: int, first: int, last: int) -> str | None:
     """Return an error message if the offsets from `first` to `last` are not within the ranges."""
     allowed = sorted(r for r in ranges if r.partition == partition)
     if not allowed or first < allowed[0].from_offset or last >= allowed[-1].until_offset:
@@ -148,14 +148,14 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
 
     A record that was aggregated, or superseded by a later one with its key, has no stored position and is not detected.
     """
-    written = named(rows, sink, "_partition", "_offset").subquery()
-    rejected = named(letters, dead, "_partition", "_offset").subquery()
+    written = select_rows(rows, sink, "_partition", "_offset").subquery()
+    rejected = select_rows(letters, dead, "_partition", "_offset").subquery()
     same = sa.and_(written.c._partition == rejected.c._partition, written.c._offset == rejected.c._offset)
     position = conn.execute(select(rejected).select_from(rejected.join(written, same)).limit(1)).first()
-    return None if position is None else both(*position)
+    return None if position is None else overlap_message(*position)
 
 
-def both(partition: int, offset: int) -> str:
+def overlap_message(partition: int, offset: int) -> str:
     """Describe a record that is both a row and a dead letter."""
     return (
         f"partition {partition}, offset {offset} is both a row and a dead letter; the transform must return only one "
@@ -163,9 +163,9 @@ def both(partition: int, offset: int) -> str:
     )
 
 
-def beside_letters(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
+def release_fault(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
     """Describe a row of a release that does not come from a released dead letter, if there is one."""
-    written = named(rows, sink, "_partition", "_offset")
+    written = select_rows(rows, sink, "_partition", "_offset")
     letters = select(dead_letter_deltas.c._partition, dead_letter_deltas.c._offset).where(*taken)
     # Not a join: the planner expects the filter on error text to match one row, and would choose a nested loop.
     result = conn.execute(written.except_(letters).limit(1)).first()

@@ -13,7 +13,7 @@ Sum = tuple[int, int]
 """A row count and the sum of the rows' hashes."""
 
 
-def of(conn: Connection, pipeline: str, table: Relation, first: int, last: int) -> dict[int, Sum]:
+def sums_by_txid(conn: Connection, pipeline: str, table: Relation, first: int, last: int) -> dict[int, Sum]:
     """Return the count and checksum of a table's erased rows, for each affected txid in a range."""
     c = erasures.c
     schema, name = table
@@ -22,14 +22,14 @@ def of(conn: Connection, pipeline: str, table: Relation, first: int, last: int) 
     return {txid: (int(rows), int(checksum)) for txid, rows, checksum in conn.execute(query)}
 
 
-def among(conn: Connection, pipeline: str, first: int, last: int) -> set[int]:
+def affected_txids(conn: Connection, pipeline: str, first: int, last: int) -> set[int]:
     """Return the txids in a range that have erased rows in any sink, even one that the spec no longer declares."""
     c = erasures.c
     conditions = (c.pipeline == pipeline, c.txid.between(first, last))
     return set(conn.execute(select(c.txid).where(*conditions).distinct()).scalars())
 
 
-def note(conn: Connection, pipeline: str, table: Relation, erased: Mapping[int, Sum], who: str, reason: str) -> None:
+def record(conn: Connection, pipeline: str, table: Relation, erased: Mapping[int, Sum], who: str, reason: str) -> None:
     """Record an erasure. Call this in the database transaction that deletes the rows."""
     schema, name = table
     row = {"pipeline": pipeline, "schema": schema, "name": name, "who": who, "reason": reason}

@@ -12,7 +12,7 @@ from ratchet.ledger.schema import destinations, exchanged
 from ratchet.ledger.work import Relation
 
 
-def are_awaited(conn: Connection, pipeline: str) -> frozenset[str]:
+def sinks_with_destinations(conn: Connection, pipeline: str) -> frozenset[str]:
     """Return the sinks that have a registered destination, even a detached one, which may be attached again."""
     return frozenset(conn.execute(select(destinations.c.sink).where(destinations.c.pipeline == pipeline)).scalars())
 

@@ -22,7 +22,7 @@ _VECTORIZE_FROM = 64
 """Fewer rows are converted faster one by one."""
 
 
-def in_one_form(sink: str, rows: pa.Table, columns: Sequence[Column], *, private: bool = False) -> pa.Table:
+def canonicalize(sink: str, rows: pa.Table, columns: Sequence[Column], *, private: bool = False) -> pa.Table:
     """Convert these columns to their canonical form, so that equal values compare equal. May return `rows` itself.
 
     Raises TransformError if a value is invalid for its column's type. With `private`, the error omits the value.

@@ -204,7 +204,7 @@ class Keyed(Sink, frozen=True):
             sum(counts[1:], counts[0]),
         ).add_cte(*changes, *inserts)
         fingerprint, found, living, changed = conn.execute(asked).one()
-        delta.counted(of, self, found)
+        delta.check_count(of, self, found)
         self._check_folded(conn, of, living, changed)
         return self._noted(of, fingerprint)
 
@@ -221,9 +221,9 @@ class Keyed(Sink, frozen=True):
             conn.execute(delete(into).where(into.c._txid == of.txid))
         elif of.release.before is not None:
             self._check_before(conn, of, of.release.before)
-        self._touch(conn, touched, delta.named(of.rows, self))
-        copying = insert(into).from_select(columns, delta.named(of.rows, self, *columns))
-        delta.counted(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
+        self._touch(conn, touched, delta.select_rows(of.rows, self))
+        copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
+        delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
         count_rows(conn, touched)
         folded = temporary(conn, self._named("folded"), [into.c[n] for n in (*self._names, TXID.name)])

@@ -73,7 +73,7 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
     if count != rows.count:
         return f"found {count:,} rows, but the vote records {rows.count:,}"
     for each in runs:
-        if foreign := delta.foreign_span(ranges, each.partition, int(each.first.min()), int(each.until.max()) - 1):
+        if foreign := delta.range_fault(ranges, each.partition, int(each.first.min()), int(each.until.max()) - 1):
             return foreign
         repeats = np.flatnonzero((each.n[1:] == each.n[:-1]) & (each.first[1:] < each.until[:-1]))
         if len(repeats):
@@ -83,12 +83,12 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
 
 def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows) -> str | None:
     """Describe a record that is both a row and a dead letter, if there is one."""
-    dead_offsets = _offsets(conn, delta.named(letters, dead, "_partition", "_offset"))
+    dead_offsets = _offsets(conn, delta.select_rows(letters, dead, "_partition", "_offset"))
     for each in _runs(conn, rows):
         offsets = dead_offsets(each.partition)
         start, end = each.containing(offsets)
         if len(both := start[start < end]):
-            return delta.both(each.partition, int(offsets[both[0]]))
+            return delta.overlap_message(each.partition, int(offsets[both[0]]))
     return None
 
 

@@ -10,7 +10,7 @@ from ratchet.ledger.schema import expired
 from ratchet.ledger.work import Relation
 
 
-def until(conn: Connection, pipeline: str, tables: Iterable[Relation]) -> int:
+def last_expired_txid(conn: Connection, pipeline: str, tables: Iterable[Relation]) -> int:
     """Return the last txid that has expired from any of these tables, or 0."""
     c = expired.c
     conditions = (c.pipeline == pipeline, tuple_(c.schema, c.name).in_(list(tables)))
@@ -23,7 +23,7 @@ def in_any_sink(conn: Connection, pipeline: str) -> int:
     return conn.execute(select(func.coalesce(func.max(c.until_txid), 0)).where(c.pipeline == pipeline)).scalar_one()
 
 
-def note(conn: Connection, pipeline: str, table: Relation, after: int, until_txid: int, rows: int) -> None:
+def record(conn: Connection, pipeline: str, table: Relation, after: int, until_txid: int, rows: int) -> None:
     """Record an expiry, in the database transaction that deletes the rows. Consecutive ones of a day share an entry."""
     c, (schema, name) = expired.c, table
     identity = {"pipeline": pipeline, "schema": schema, "name": name}

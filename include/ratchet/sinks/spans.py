@@ -52,7 +52,7 @@ class Span:
         return True
 
 
-def are_apart(spans: Iterable[Mapping[int, tuple[int, int]]]) -> bool:
+def are_disjoint(spans: Iterable[Mapping[int, tuple[int, int]]]) -> bool:
     """Return whether the spans are disjoint, in which case no two writers share a position."""
     by_partition: dict[int, list[tuple[int, int]]] = {}
     for span in spans:

@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 
 from ratchet.errors import TransformError
 from ratchet.sinks.checksum import MODULUS, batch_hashes
-from ratchet.sinks.forms import in_one_form, written_type
+from ratchet.sinks.forms import canonicalize, written_type
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import is_document
@@ -123,4 +123,4 @@ def _as_written(column: Column, batch: pa.RecordBatch) -> pa.Array:
     if not is_document(column.type) or not pa.types.is_nested(values.type):
         return values.cast(written_type(column.type))
     typed = pa.table({column.name: values.cast(arrow_type(column.type))})
-    return in_one_form("", typed, [column]).column(0).combine_chunks()
+    return canonicalize("", typed, [column]).column(0).combine_chunks()

@@ -17,7 +17,7 @@ from ratchet.ledger.schema import destinations, targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog, views
-from ratchet.sinks.catalog import Held
+from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, renames
 from ratchet.sinks.schema.renames import Rename
@@ -119,7 +119,7 @@ def differences(conn: Connection, pipeline: str, sink: Sink) -> Made:
 
 def anew(pipeline: str, sink: Sink) -> Made:
     """What is made of a sink of which nothing is there."""
-    names = () if sink.brings_table else tuple(".".join(catalog.place(table)) for table in sink.tables)
+    names = () if sink.brings_table else tuple(".".join(catalog.relation_of(table)) for table in sink.tables)
     addresses = tuple(destination.address for destination in sink.destinations)
     return Made(pipeline, sink.name, names, (), (), (), sink.shown if sink.is_view else None, (), addresses)
 
@@ -137,14 +137,14 @@ class _Due:
 
 def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     """Compare a sink's tables with the spec; NotMigrated where they cannot be brought to it."""
-    kinds = {table: catalog.kind_of(conn, *catalog.place(table)) for table in sink.tables}
+    kinds = {table: catalog.kind_of(conn, *catalog.relation_of(table)) for table in sink.tables}
     existing = [table for table, kind in kinds.items() if kind]
     if not sink.is_direct:
         _check_kinds(conn, sink, kinds)
     before = merge_rules.stored(conn, pipeline, sink, existing)
-    held = {table: catalog.columns(conn, catalog.place(table)) for table in existing}
+    held = {table: catalog.columns(conn, catalog.relation_of(table)) for table in existing}
     fresh, renamed = renames.find(
-        conn, pipeline, sink, {catalog.place(t): of for t, of in held.items()}, renames.among(before)
+        conn, pipeline, sink, {catalog.relation_of(t): of for t, of in held.items()}, renames.from_rules(before)
     )
     merge_rules.check(conn, sink, existing, before, fresh)
     columns: list[tuple[str, str]] = []
@@ -155,20 +155,20 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     for table, unique in zip(sink.tables, sink.unique, strict=True):
         if table not in existing:
             continue
-        name = ".".join(catalog.place(table))
+        name = ".".join(catalog.relation_of(table))
         now = {new: old for of, old, new in renamed if of == name}
-        found = {renames.today(n, [(o, w) for w, o in now.items()]): column for n, column in held[table].items()}
+        found = {renames.current_name(n, [(o, w) for w, o in now.items()]): column for n, column in held[table].items()}
         if not sink.brings_table:
             added = _lacks(conn, sink, table, found)
             allowed = _may_be_null(table, found)
             found |= added | {n: replace(found[n], nullable=True) for n in allowed}
             columns += [(name, column) for column in added]
             nullable += [(name, column) for column in allowed]
-            lacking += [(name, index) for index in indexes.lacking(conn, table, was_index)]
+            lacking += [(name, index) for index in indexes.missing(conn, table, was_index)]
         compatibility.check(conn, sink, table, unique, found, now)
     shown = list(catalog.columns(conn, sink.table)) if sink.is_view else []
     view = sink.shown if sink.is_view and sink.tables and not shown else None
-    made = tuple(".".join(catalog.place(table)) for table in sink.tables if table not in existing)
+    made = tuple(".".join(catalog.relation_of(table)) for table in sink.tables if table not in existing)
     changed = tuple(columns), tuple(nullable), tuple(renamed)
     new = unknown_destinations(conn, pipeline, sink)
     return _Due(Made(pipeline, sink.name, made, *changed, view, tuple(lacking), new), existing, before, fresh)
@@ -186,20 +186,20 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
         steps.declare(conn, pipeline, destination.address, can_revise=_can_revise(sink, destination))
     for schema in dict.fromkeys([sink.table[0], *(str(table.schema) for table in sink.tables)]):
         conn.execute(CreateSchema(schema, if_not_exists=True))
-    renames.carry_out(conn, sink, made.renamed)
+    renames.apply(conn, sink, made.renamed)
     for table in sink.tables:
-        name = ".".join(catalog.place(table))
+        name = ".".join(catalog.relation_of(table))
         if table not in due.existing:
             table.create(conn)
         for column in [column for of, column in made.columns if of == name]:
             _add(conn, table, column)
         for column in [column for of, column in made.nullable if of == name]:
-            where = sql.Identifier(*catalog.place(table)), sql.Identifier(column)
+            where = sql.Identifier(*catalog.relation_of(table)), sql.Identifier(column)
             catalog.driver(conn).execute(sql.SQL("alter table {} alter column {} drop not null").format(*where))
     if sink.is_view and sink.tables:
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))
-    merge_rules.own(conn, pipeline, sink, due.before, due.fresh)
+    merge_rules.register(conn, pipeline, sink, due.before, due.fresh)
 
 
 def _can_revise(sink: Sink, destination: DeclaredDestination) -> bool:
@@ -255,7 +255,7 @@ def _dropped_empty(conn: Connection, pipeline: str, sink: Sink) -> bool:
     if not _are_empty(conn, there):
         return False
     try:
-        ownership.dropped(conn, known)
+        ownership.drop_target(conn, known)
     except IllegalMove as error:
         raise NotMigrated(f"sink {sink.name!r}: {error}") from error
     return True
@@ -287,23 +287,25 @@ def _check_kinds(conn: Connection, sink: Sink, kinds: dict[Table, str | None]) -
             )
 
 
-def _lacks(conn: Connection, sink: Sink, table: Table, found: Mapping[str, Held]) -> dict[str, Held]:
+def _lacks(conn: Connection, sink: Sink, table: Table, found: Mapping[str, CatalogColumn]) -> dict[str, CatalogColumn]:
     """The columns that a table lacks, as they are to be."""
-    added: dict[str, Held] = {}
+    added: dict[str, CatalogColumn] = {}
     for column in table.columns:
         if column.name in found:
             continue
-        if not column.nullable and catalog.has_rows(conn, catalog.place(table)):
+        if not column.nullable and catalog.has_rows(conn, catalog.relation_of(table)):
             raise NotMigrated(
                 f"sink {sink.name!r}: cannot add the NOT NULL column {column.name} because {table.schema}.{table.name} "
                 "has rows. Declare it without not null."
             )
         kind = catalog.type_of(conn, column.type)
-        added[column.name] = Held(kind, bool(column.nullable), is_key=False, has_default=False, is_filled=False)
+        added[column.name] = CatalogColumn(
+            kind, bool(column.nullable), is_key=False, has_default=False, is_filled=False
+        )
     return added
 
 
-def _may_be_null(table: Table, found: Mapping[str, Held]) -> list[str]:
+def _may_be_null(table: Table, found: Mapping[str, CatalogColumn]) -> list[str]:
     """Those columns of a table of ours that may be null by the spec, or are not in it any more, and may not so far."""
     required = {column.name for column in table.columns if not column.nullable}
     return [name for name, held in found.items() if held.is_required and name not in required]
@@ -313,6 +315,6 @@ def _add(conn: Connection, table: Table, name: str) -> None:
     column = table.columns[name]
     # What stands behind the name of the type is its collation; both are the dialect's own words.
     kind = column.type.compile(conn.dialect) + ("" if column.nullable else " not null")
-    where = sql.Identifier(*catalog.place(table)), sql.Identifier(name)
+    where = sql.Identifier(*catalog.relation_of(table)), sql.Identifier(name)
     statement = sql.SQL("alter table {} add column {} {}")
     catalog.driver(conn).execute(statement.format(*where, sql.SQL(cast("LiteralString", kind))))

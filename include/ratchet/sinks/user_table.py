@@ -68,9 +68,9 @@ class Copied(Kept, frozen=True):
         into, staged = self.target, delta.table(of.rows.relation, self)
         computed = {"_topic": _topic_name(of.topics, staged.c._partition), TXID.name: staged.c._txid}
         names = [c.name for c in into.columns]
-        query = delta.named(of.rows, self).with_only_columns(*(computed.get(n, staged.c.get(n)) for n in names))
+        query = delta.select_rows(of.rows, self).with_only_columns(*(computed.get(n, staged.c.get(n)) for n in names))
         statement = insert(into).from_select(names, query).execution_options(preserve_rowcount=True)
-        delta.counted(of, self, conn.execute(statement).rowcount)
+        delta.check_count(of, self, conn.execute(statement).rowcount)
         return self.noted(of)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> None:

@@ -25,7 +25,7 @@ from ratchet.ledger.fence import hold_try
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.forms import in_one_form
+from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.positions import PositionLog
 from ratchet.sinks.spans import Span
@@ -145,7 +145,7 @@ class Writer:
         going = self._going[sink.name]
         going.spans.add(rows)
         if not normalized:
-            rows = in_one_form(sink.name, rows, sink.needed, private=self._into.private)
+            rows = canonicalize(sink.name, rows, sink.needed, private=self._into.private)
         going.empty_ids += _count_empty(rows, sink.deduplicates_by)
         going.waiting.append(rows)
         waiting = going.waiting

@@ -13,7 +13,7 @@ from pyspark.sql import DataFrame
 from ratchet.ledger.work import OffsetRange, SinkVote, Tag
 from ratchet.sinks.binary import COPY_ENDS, encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
-from ratchet.sinks.forms import in_one_form
+from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import ALL
 from ratchet.sinks.writer import Into, Writer, Written, check_own, vote_for
@@ -98,7 +98,7 @@ class _Keeping:
         tables = [pa.Table.from_batches([batch]) for batch in batches if batch.num_rows]
         if not tables:
             return None
-        rows = in_one_form(self.sink.name, pa.concat_tables(tables), self.sink.needed, private=self.private)
+        rows = canonicalize(self.sink.name, pa.concat_tables(tables), self.sink.needed, private=self.private)
         check_own(self.sink, rows, self.ranges)
         kept = self.sink.combine(rows).select([c.name for c in self.sink.written])
         return kept if kept.num_rows else None

@@ -16,7 +16,7 @@ from ratchet.formats.envelope import Envelope, needs_value_in_every_row, needs_w
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits
-from ratchet.sinks.forms import in_one_form
+from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
@@ -139,7 +139,7 @@ def _values(column: pa.ChunkedArray) -> list[Any]:
 
 def _seen(sink: Sink, table: pa.Table) -> list[Row]:
     """The rows of the sink's table after these; TransformError where it takes one of them not."""
-    kept = sink.combine(in_one_form(sink.name, table, sink.needed))
+    kept = sink.combine(canonicalize(sink.name, table, sink.needed))
     if DELETED.name in kept.column_names:
         kept = kept.filter(pc.invert(kept.column(DELETED.name)))
     if sink.key_names:

@@ -22,7 +22,7 @@ from ratchet.protocol.begin_result import Skip, Skipped
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
-from ratchet.sinks.schema.ownership import rights
+from ratchet.sinks.schema.ownership import required_privileges
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.until import until
 
@@ -230,7 +230,7 @@ def test_user_object_with_a_sinks_name_stays(ledger):
     with ledger.begin() as conn:
         conn.execute(text("drop view rows; drop table totals"))
         conn.execute(text("create table rows (salary int); create table totals (salary int)"))
-        assert set(rights(conn)[0]) == {("public", "latest")}
+        assert set(required_privileges(conn)[0]) == {("public", "latest")}
     done = drop(ledger, "line", "x", "somebody")
     assert done.left == ("public.rows", "public.totals")
     assert {"public.latest", "ratchet_delta.public.rows", "ratchet_delta.public.totals"} <= set(done.relations)

@@ -19,7 +19,7 @@ from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.delivery.deliver import nowhere
-from ratchet.sinks.forms import in_one_form
+from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.lookup import sink_of
 
 from ..staging import SPEC, Log
@@ -106,7 +106,7 @@ class Candidates:
             assert _texts(actual[name]) == _texts(expected[name]), name
 
     def _normalized(self, table: pa.Table) -> pa.Table:
-        return in_one_form(self.sink.name, table, self.sink.declared)
+        return canonicalize(self.sink.name, table, self.sink.declared)
 
 
 def _texts(values: pa.ChunkedArray) -> list[str]:

@@ -21,7 +21,7 @@ from ratchet.destinations.partition_paths import partition_values
 from ratchet.destinations.reader import BATCH_BYTES, Reader, count_batches
 from ratchet.destinations.storage.parquet_batches import open_parquet, read_batches
 from ratchet.destinations.storage.volume import Volume, concurrently
-from ratchet.sinks.forms import in_one_form
+from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Date, Json, String, Time, Timestamp, Type, Uuid, is_document
@@ -125,7 +125,7 @@ def _is_quoted(kind: Type) -> bool:
 def _parse(texts: pa.Table, columns: Sequence[Column]) -> Iterator[pa.RecordBatch]:
     # The tool with which an operator has deleted erased rows may format documents differently.
     documents = [replace(column, type=Json()) for column in columns if is_document(column.type)]
-    for batch in in_one_form("files", texts, documents, private=True).to_batches():
+    for batch in canonicalize("files", texts, documents, private=True).to_batches():
         yield pa.record_batch({column.name: text_values.parse(column.type, batch[column.name]) for column in columns})
 
 

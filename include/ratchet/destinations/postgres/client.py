@@ -258,12 +258,12 @@ class PostgresClient(Outside):
     def _check_unique(self, conn: Connection) -> None:
         """Raise DestinationRefused unless the key is unique in the table and compares as in the ledger."""
         names = [column.name for column in self._owner.key]
-        if not catalog.are_unique(conn, self._relation, names):
+        if not catalog.has_unique_index(conn, self._relation, names):
             raise DestinationRefused(
                 f"{self._where} has no unique index on exactly ({', '.join(names)}); nothing was sent. Add one with "
                 "`create unique index`; it must not be partial or deferrable."
             )
-        nondeterministic = catalog.with_other_likeness(conn, self._relation, names)
+        nondeterministic = catalog.nondeterministic_columns(conn, self._relation, names)
         if nondeterministic:
             raise DestinationRefused(
                 f"{self._where}: key column {nondeterministic[0]} has a nondeterministic collation, so different "

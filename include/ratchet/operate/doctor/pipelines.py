@@ -27,7 +27,7 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
 
 def _tables(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
     with ledger.begin() as conn:
-        mismatch = validation.misfit(conn, spec)
+        mismatch = validation.find_mismatch(conn, spec)
     if mismatch:
         remedy = (
             f"Run `ratchet plan {spec.name}` to list the differences, and `ratchet migrate {spec.name}` to create "

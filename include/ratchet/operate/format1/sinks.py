@@ -18,7 +18,7 @@ from ratchet.operate.format1 import checksums
 from ratchet.operate.format1.ledger import pipeline_roles
 from ratchet.operate.format1.replacement import OLD_SCHEMA, Replacement, execute, names
 from ratchet.sinks import catalog, delta, tables
-from ratchet.sinks.catalog import Held
+from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 from ratchet.sinks.tables import Made
 
@@ -95,7 +95,7 @@ def convert(conn: Connection, pipeline: str, sink: Sink, say: Callable[[str], No
     return result
 
 
-def _check_columns(conn: Connection, sink: Sink, columns: Mapping[str, Held]) -> None:
+def _check_columns(conn: Connection, sink: Sink, columns: Mapping[str, CatalogColumn]) -> None:
     """Refuse a column that the copy would leave out or cast."""
     declared = {column.name: column.type for column in delta.table(sink.home, sink).columns}
     for name, column in columns.items():
@@ -120,7 +120,7 @@ def _check_rows(conn: Connection, pipeline: str, table: Replacement) -> None:
         raise table.refusal("it has rows whose _topic or _txid the pipeline did not write")
 
 
-def _copy(conn: Connection, sink: Sink, table: Replacement, columns: Mapping[str, Held]) -> int:
+def _copy(conn: Connection, sink: Sink, table: Replacement, columns: Mapping[str, CatalogColumn]) -> int:
     values = {
         column.name: sql.Identifier(column.name) if column.name in columns else sql.Literal(_NEW_COLUMNS[column.name])
         for column in sink.stored
@@ -130,7 +130,7 @@ def _copy(conn: Connection, sink: Sink, table: Replacement, columns: Mapping[str
     return execute(conn, "insert into {} ({}) select {} from {}", *parts).rowcount
 
 
-def _record_columns(conn: Connection, pipeline: str, sink: Sink, columns: Mapping[str, Held]) -> None:
+def _record_columns(conn: Connection, pipeline: str, sink: Sink, columns: Mapping[str, CatalogColumn]) -> None:
     """Store the columns that old commits wrote, so that they can still be verified after the spec gains a column."""
     execute(
         conn,

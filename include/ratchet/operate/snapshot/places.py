@@ -233,7 +233,7 @@ def _sink_rows(
     rows = tuple({name: plain(value) for name, value in each.items()} for each in shown)
     if rows:
         return Found(sink.name, rows, None)
-    if row.txid <= retention.until(conn, spec.name, [sink.table]):
+    if row.txid <= retention.last_expired_txid(conn, spec.name, [sink.table]):
         return Found(sink.name, (), Unknown.EXPIRED)
     if sink.is_compacted:
         return Found(sink.name, (), Unknown.MERGED if row.txid <= line.compacted else Unknown.REPLACED)

@@ -40,8 +40,8 @@ class ReplayLimits:
         if not txids:
             return {}
         conn, name = self.conn, self.spec.name
-        erased = erasures.among(conn, name, txids[0], txids[-1])
-        expired = retention.until(conn, name, [sink.table for sink in sinks_of(self.spec)])
+        erased = erasures.affected_txids(conn, name, txids[0], txids[-1])
+        expired = retention.last_expired_txid(conn, name, [sink.table for sink in sinks_of(self.spec)])
         expired_anywhere = retention.in_any_sink(conn, name)
         # Committers and destinations treat all committed transactions alike, and all voided ones.
         examples = {txid in results: txid for txid in txids}

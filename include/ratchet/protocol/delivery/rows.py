@@ -52,7 +52,7 @@ def next_change(
     if step.txid <= line.pruned and not sink.key_columns:
         raise _undeliverable(target, step, "was pruned")
     if sink.is_direct:
-        if erasures.among(conn, target.pipeline, step.txid, step.txid) and steps.is_abandoned(
+        if erasures.affected_txids(conn, target.pipeline, step.txid, step.txid) and steps.is_abandoned(
             conn, step, target.destination
         ):
             raise _undeliverable(target, step, "has erased rows, which its staged files would restore")
@@ -190,7 +190,7 @@ def _check_deltas(
     conn: Connection, target: DestinationRow, sink: Sink, txids: Sequence[int], writers: Sequence[int], rows: int
 ) -> None:
     """Raise StageMismatch unless the deltas have the voted number of rows. A missing key would never be updated."""
-    actual = delta.number_of(conn, sink, txids, writers)
+    actual = delta.count_rows(conn, sink, txids, writers)
     if actual != rows:
         raise StageMismatch(
             f"{target.pipeline}: {target.destination}: {'.'.join(sink.home)} has {counted(actual, 'row')} for the "

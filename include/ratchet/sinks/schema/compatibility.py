@@ -9,13 +9,13 @@ from sqlalchemy import Connection, Table
 
 from ratchet.errors import NotMigrated
 from ratchet.sinks import catalog
-from ratchet.sinks.catalog import Held
+from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 
 
-def misfit(conn: Connection, sink: Sink, table: Table, columns: Mapping[str, Held]) -> str | None:
+def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[str, CatalogColumn]) -> str | None:
     """Describe the first column that differs from the sink's declaration and the remedy, or return None."""
-    name = ".".join(catalog.place(table))
+    name = ".".join(catalog.relation_of(table))
     for column in table.columns:
         where, expected = f"sink {sink.name!r}: {name}.{column.name}", catalog.type_of(conn, column.type)
         if column.name not in columns:
@@ -59,7 +59,7 @@ def check(
     sink: Sink,
     table: Table,
     unique: tuple[str, ...],
-    columns: Mapping[str, Held],
+    columns: Mapping[str, CatalogColumn],
     old_names: Mapping[str, str],
 ) -> None:
     """Raise NotMigrated if a column differs from its declaration or the key has no unique constraint.
@@ -67,7 +67,7 @@ def check(
     `columns` describes the table after the migration. `old_names` maps the columns to be renamed to their current
     names.
     """
-    problem = misfit(conn, sink, table, columns)
+    problem = find_mismatch(conn, sink, table, columns)
     if problem:
         raise NotMigrated(problem)
     inspector = sa.inspect(conn)

@@ -8,7 +8,7 @@ from sqlalchemy import Connection, MetaData, Table, text
 from sqlalchemy.schema import CreateIndex, DropIndex
 
 
-def lacking(conn: Connection, table: Table, old_names: Mapping[str, str] | None = None) -> list[str]:
+def missing(conn: Connection, table: Table, old_names: Mapping[str, str] | None = None) -> list[str]:
     """Return the names of the indexes that are missing or invalid.
 
     `old_names` maps the indexes to be renamed to their current names.

@@ -21,7 +21,7 @@ from ratchet.sinks.schema.renames import Rename
 from ratchet.spec.pipeline import Pipeline
 
 
-def other(conn: Connection, spec: Pipeline) -> str | None:
+def find_difference(conn: Connection, spec: Pipeline) -> str | None:
     """Describe how the spec's merge rules differ from the stored ones, or return None."""
     rules = of_pipeline(conn, spec)
     for sink in sinks_of(spec):
@@ -95,7 +95,7 @@ def stored(conn: Connection, pipeline: str, sink: Sink, existing: list[Table]) -
                 f"needed, drop it and all of its tables with `ratchet drop {owner}`."
             )
         for table in existing:
-            if catalog.has_rows(conn, catalog.place(table)):
+            if catalog.has_rows(conn, catalog.relation_of(table)):
                 raise NotMigrated(
                     f"{where}: {table.schema}.{table.name} contains rows from transactions unknown to this ledger. "
                     "Give the sink another table and read both through a view."
@@ -142,12 +142,12 @@ def check(
         )
 
 
-def own(
+def register(
     conn: Connection, pipeline: str, sink: Sink, before: dict[str, Any] | None, new_renames: Sequence[Rename]
 ) -> None:
     """Record the pipeline that owns the sink's tables, and their merge rules."""
     schema, name = sink.table
-    renamed = [*renames.among(before), *new_renames]
+    renamed = [*renames.from_rules(before), *new_renames]
     fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
     conn.execute(
         upsert(targets)
@@ -169,7 +169,7 @@ def _check_same(
     A change that affects no row is allowed, so that a migration can be reverted: making a key column without nulls NOT
     NULL, or removing a column without values.
     """
-    relations = [catalog.place(table) for table in existing]
+    relations = [catalog.relation_of(table) for table in existing]
     if isinstance(stored.get("key"), list):
         stored = {**stored, "key": _without_nulls(conn, sink, stored["key"], relations, old_names)}
     difference = _describe_difference({**stored, "columns": []}, sink.meaning)
@@ -179,7 +179,7 @@ def _check_same(
             "Restore the old definition, or give the sink a new table and fill it with `ratchet replay`."
         )
     for name in _removed_columns(stored, sink.meaning):
-        if catalog.has(conn, relations, name):
+        if catalog.has_values(conn, relations, name):
             raise NotMigrated(
                 f"{where}: {_removed_column_message(name)}. Restore the column (the transform may return null for it), "
                 "declare its new name in renamed, or give the sink a new table and fill it with `ratchet replay`."
@@ -194,7 +194,9 @@ def _without_nulls(
 
     def has_null(name: str) -> bool:
         return any(
-            catalog.has(conn, relations, candidate, null=True) for candidate in (name, old_names.get(name)) if candidate
+            catalog.has_values(conn, relations, candidate, null=True)
+            for candidate in (name, old_names.get(name))
+            if candidate
         )
 
     return [

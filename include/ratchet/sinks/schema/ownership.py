@@ -16,16 +16,16 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
 from ratchet.sinks.types import TXID
 
-Rights = dict[Relation, tuple[str, ...]]
+TablePrivileges = dict[Relation, tuple[str, ...]]
 """A role's privileges, by table."""
 
 
-def rights(conn: Connection) -> tuple[Rights, Rights]:
+def required_privileges(conn: Connection) -> tuple[TablePrivileges, TablePrivileges]:
     """Return the privileges that the pipeline role and the reader role need on the sinks of all pipelines.
 
     Delta tables are not included, because only the pipeline role may access them.
     """
-    pipelines: Rights = {}
+    pipelines: TablePrivileges = {}
     for row in conn.execute(sa.select(targets)).all():
         relation = row.schema, row.name
         if _is_sink_relation(conn, relation, row.fold["shows"]):
@@ -65,7 +65,7 @@ def drop(conn: Connection, pipeline: str) -> DropResult:
     depends on a relation to be dropped.
     """
     rows = conn.execute(sa.select(targets).where(targets.c.pipeline == pipeline).order_by(targets.c.schema, "name"))
-    results = [dropped(conn, row) for row in rows.all()]
+    results = [drop_target(conn, row) for row in rows.all()]
     return DropResult(
         tuple(n for each in results for n in each.dropped), tuple(n for each in results for n in each.left)
     )
@@ -83,7 +83,7 @@ def row_counts(conn: Connection, pipeline: str) -> dict[str, int]:
     return counts
 
 
-def dropped(conn: Connection, row: sa.Row) -> DropResult:
+def drop_target(conn: Connection, row: sa.Row) -> DropResult:
     """Drop the relations of one row of `targets`."""
     if "into" in row.fold:
         return DropResult((), (row.fold["into"],))

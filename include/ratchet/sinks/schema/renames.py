@@ -27,24 +27,24 @@ Renamed = tuple[str, str, str]
 """(table, old, new)."""
 
 
-def today(name: str, renames: Iterable[Rename]) -> str:
+def current_name(name: str, renames: Iterable[Rename]) -> str:
     """Return a column's name after these renames."""
     for old, new in renames:
         name = new if name == old else name
     return name
 
 
-def among(rules: Mapping[str, Any] | None) -> list[Rename]:
+def from_rules(rules: Mapping[str, Any] | None) -> list[Rename]:
     """Return the renames stored with a table's merge rules."""
     return list((rules or {}).get("renamed", ()))
 
 
-def of(conn: Connection, pipeline: str, sink: Sink) -> list[Rename]:
+def load(conn: Connection, pipeline: str, sink: Sink) -> list[Rename]:
     """Return the renames of a sink's table, if the pipeline owns it."""
     schema, name = sink.table
     c = targets.c
     conditions = (c.pipeline == pipeline, c.schema == schema, c.name == name)
-    return among(conn.execute(select(c.fold).where(*conditions)).scalar_one_or_none())
+    return from_rules(conn.execute(select(c.fold).where(*conditions)).scalar_one_or_none())
 
 
 def translated(rules: Mapping[str, Any], new_renames: Sequence[Rename]) -> dict[str, Any]:
@@ -52,27 +52,27 @@ def translated(rules: Mapping[str, Any], new_renames: Sequence[Rename]) -> dict[
 
     def declared(column: str) -> str:
         name, space, rest = column.partition(" ")
-        return today(name, new_renames) + space + rest
+        return current_name(name, new_renames) + space + rest
 
     result = dict(rules)
     if isinstance(result.get("key"), list):
         result["key"] = [declared(column) for column in result["key"]]
     if isinstance(result.get("columns"), list):
-        result["columns"] = [today(name, new_renames) for name in result["columns"]]
+        result["columns"] = [current_name(name, new_renames) for name in result["columns"]]
     if isinstance(result.get("order"), str):
-        result["order"] = today(result["order"], new_renames)
+        result["order"] = current_name(result["order"], new_renames)
     if isinstance(result.get("measures"), dict):
-        result["measures"] = {today(name, new_renames): part for name, part in result["measures"].items()}
+        result["measures"] = {current_name(name, new_renames): part for name, part in result["measures"].items()}
     return result
 
 
-def due(sink: Sink, rules: Mapping[str, Any] | None) -> str | None:
+def find_pending(sink: Sink, rules: Mapping[str, Any] | None) -> str | None:
     """Describe the first pending rename. Return None if there is none or the sink has no tables yet."""
     if rules is None:
         return None
     names = (pair for new, old in sink.renamed for pair in sink.stored_as(new, old).items())
     return next(
-        (f"{o} has not been renamed to {n} yet" for n, o in names if not _is_recorded(o, n, among(rules))), None
+        (f"{o} has not been renamed to {n} yet" for n, o in names if not _is_recorded(o, n, from_rules(rules))), None
     )
 
 
@@ -106,14 +106,14 @@ def find(
     return new_renames, to_alter
 
 
-def carry_out(conn: Connection, sink: Sink, renamed: Sequence[Renamed]) -> None:
+def apply(conn: Connection, sink: Sink, renamed: Sequence[Renamed]) -> None:
     """Rename the columns. The caller has held the pipeline's lock since `find`."""
     if not renamed:
         return
     if sink.is_view and catalog.kind_of(conn, *sink.table):
         # Alter the view before the table, because readers lock them in that order.
         _alter(conn, sink.table, [(old, new) for _, old, new in renamed])
-    for relation in map(catalog.place, sink.tables):
+    for relation in map(catalog.relation_of, sink.tables):
         _alter(conn, relation, [(old, new) for table, old, new in renamed if table == ".".join(relation)])
     for new, old in sink.renamed_indexes.items():
         _rename_index(conn, sink.home[0], old, new)
@@ -163,7 +163,7 @@ def _check_outdated_names(
     known = declared | {old_name for new, old in sink.renamed for old_name in sink.stored_as(new, old).values()}
     for relation, columns in existing.items():
         for name in sorted(declared - columns.keys()):
-            new_name = today(name, history)
+            new_name = current_name(name, history)
             if new_name in columns and new_name not in known:
                 raise NotMigrated(
                     f"sink {sink.name!r}: column {name} of {'.'.join(relation)} was renamed to {new_name}. Deploy a "

@@ -21,7 +21,7 @@ from ratchet.spec.pipeline import Pipeline
 
 def probe(conn: Connection, spec: Pipeline) -> None:
     """Raise NotMigrated if the sink tables do not match the spec or cannot be read. Fast enough for every run."""
-    problem = misfit(conn, spec)
+    problem = find_mismatch(conn, spec)
     if problem:
         raise NotMigrated(
             f"{clause(problem)}; no transaction was started. Run `ratchet migrate`, which creates missing objects and "
@@ -45,7 +45,7 @@ def _empty_query(table: sa.Table) -> sa.Select[Any]:
     return sa.select(*table.columns).limit(0)
 
 
-def misfit(conn: Connection, spec: Pipeline) -> str | None:
+def find_mismatch(conn: Connection, spec: Pipeline) -> str | None:
     """Describe the first missing or unregistered object, changed merge rule or wrong column type, or return None."""
     rules, sinks = merge_rules.of_pipeline(conn, spec), sinks_of(spec)
     for sink in [sink for sink in sinks if sink.destinations]:
@@ -53,24 +53,24 @@ def misfit(conn: Connection, spec: Pipeline) -> str | None:
         if unknown:
             return f"sink {sink.name!r}: destination {unknown[0]} is not registered in the ledger"
     for sink in sinks:
-        pending = renames.due(sink, rules.get(sink.table))
+        pending = renames.find_pending(sink, rules.get(sink.table))
         if pending:
             return f"sink {sink.name!r}: {pending}"
-    difference = merge_rules.other(conn, spec)
+    difference = merge_rules.find_difference(conn, spec)
     if difference:
         return difference
     needed = {sink.name: (*sink.tables, *([sink.target] if sink.is_view else [])) for sink in sinks}
-    existing = catalog.columns_of(conn, [catalog.place(table) for tables in needed.values() for table in tables])
+    existing = catalog.columns_of(conn, [catalog.relation_of(table) for tables in needed.values() for table in tables])
     for sink in sinks:
         for table in needed[sink.name]:
-            columns, name = existing.get(catalog.place(table)), ".".join(catalog.place(table))
+            columns, name = existing.get(catalog.relation_of(table)), ".".join(catalog.relation_of(table))
             if columns is None:
                 return f"sink {sink.name!r}: {name} does not exist"
             missing = [column.name for column in table.columns if column.name not in columns]
             if missing:
                 return f"sink {sink.name!r}: column {name}.{missing[0]} does not exist"
             # A view has the column types of its table, which is checked separately.
-            problem = compatibility.misfit(conn, sink, table, columns) if table in sink.tables else None
+            problem = compatibility.find_mismatch(conn, sink, table, columns) if table in sink.tables else None
             if problem:
                 return problem
         if sink.tables and sink.table not in rules:
