@@ -366,9 +366,9 @@ def into_two(df):
 
 def test_records_that_were_kept_are_let_go_when_the_job_is_interrupted(rig, mark, monkeypatch):
     kept = []
-    whole = frame_lane._kept
-    monkeypatch.setattr(frame_lane, "KEEP_FROM", 0)
-    monkeypatch.setattr(frame_lane, "_kept", lambda decoded: kept.append(decoded) or whole(decoded))
+    whole = frame_lane._cached
+    monkeypatch.setattr(frame_lane, "MIN_CACHED_OFFSETS", 0)
+    monkeypatch.setattr(frame_lane, "_cached", lambda decoded: kept.append(decoded) or whole(decoded))
     sinks = [Append(SINK, columns="a int"), Append("rows2", columns="a int")]
     spec, work = prepared(rig, into_two, sinks=sinks)
 

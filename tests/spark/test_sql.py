@@ -68,7 +68,7 @@ def test_each_sink_gets_what_its_statement_makes_of_each_record(rig, monkeypatch
     passes = []
     # The writing of the first sink counts the records: another pass would read them again.
     monkeypatch.setattr(
-        frame_lane, "_measures", lambda *given, real=frame_lane._measures: passes.append(1) or real(*given)
+        frame_lane, "_aggregates", lambda *given, real=frame_lane._aggregates: passes.append(1) or real(*given)
     )
     topic, records = sent(rig, 40, 41)
     spec = spec_of(topic, STATEMENTS, VALUE, SINKS)

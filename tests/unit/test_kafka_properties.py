@@ -6,7 +6,7 @@ from ratchet import Json, Topic
 from ratchet.errors import SettingsError
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.properties import client_settings, unfit_for_columnar
-from ratchet.spark.intake import spark_instead
+from ratchet.spark.intake import spark_source_reason
 
 AT = {"bootstrap.servers": "a:9092,b:9092"}
 
@@ -97,8 +97,8 @@ def test_spark_s_source_is_not_asked_to_log_in_by_tokens():
         "sasl.oauthbearer.client.credentials.client.secret": "secret",
     }
     topic = Topic("orders", value=Json("id bigint"))
-    assert spark_instead(topic, tokens) is None
+    assert spark_source_reason(topic, tokens) is None
     canonical = {**tokens, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
     for asked, properties in ((topic.model_copy(update={"reader": "spark"}), tokens), (topic, canonical)):
         with pytest.raises(SettingsError, match="Spark's Kafka source does not log in by OAUTHBEARER"):
-            spark_instead(asked, properties)
+            spark_source_reason(asked, properties)

@@ -47,7 +47,9 @@ def test_what_a_worker_has_loaded_for_its_first_task_is_left_alone_by_the_collec
     loaded: list[list[object]] = []
     ours, spark_s = os.pipe()
     os.write(spark_s, b"a task, and another")
-    worker = workers.Fresh("m", lambda *_: loaded.append([[] for _ in range(100)]), workers._now() + 1, is_new=is_new)
+    worker = workers.ReloadingMain(
+        "m", lambda *_: loaded.append([[] for _ in range(100)]), workers._now() + 1, is_new=is_new
+    )
     try:
         with open(ours, "rb") as infile, open(os.devnull, "wb") as outfile:
             worker(infile, outfile)

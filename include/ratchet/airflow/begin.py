@@ -39,7 +39,7 @@ class BeginOperator(PipelineOperator):
         from ratchet.protocol import row_limits
         from ratchet.protocol.begin_result import Begun, Skipped
         from ratchet.source.kafka import Kafka
-        from ratchet.spark.intake import spark_instead
+        from ratchet.spark.intake import spark_source_reason
 
         log = get_logger()
         run, params = run_of(context), context["params"]
@@ -48,7 +48,7 @@ class BeginOperator(PipelineOperator):
             if in_clear:
                 log.warning(in_clear)
             kafka = connections.kafka_properties(spec.kafka, log.info)
-            instead = spark_instead(spec.source, kafka)
+            instead = spark_source_reason(spec.source, kafka)
             if instead:
                 log.info(f"Spark's Kafka source reads the records: {instead}")
             if params.get("reason"):

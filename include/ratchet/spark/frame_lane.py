@@ -21,7 +21,7 @@ from ratchet.spark.failure import is_sparks
 from ratchet.spark.intake import Intake
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.screening import screened
-from ratchet.spark.statements import results, told
+from ratchet.spark.statements import run_statements, sql_errors
 from ratchet.spark.tally import Tally
 from ratchet.spark.writing import CheckFailed, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -30,7 +30,7 @@ from ratchet.transforms.result import check_names, raised
 from ratchet.transforms.screen import Screen
 
 _NO_ROWS = SinkVote((), 0, 0)
-KEEP_FROM = 20_000
+MIN_CACHED_OFFSETS = 20_000
 """The number of offsets from which caching the decoded records saves more than it costs."""
 
 Step = Callable[[str], AbstractContextManager[None]]
@@ -53,13 +53,13 @@ def run(
         # Step 1
         with step("decode"):
             decoded = decode(source, intake, spec)
-            if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= KEEP_FROM:
-                decoded = stack.enter_context(_kept(decoded))
+            if len(spec.sinks) > 1 and sum(map(len, work.ranges)) >= MIN_CACHED_OFFSETS:
+                decoded = stack.enter_context(_cached(decoded))
             observation = Observation(f"read_{work.token.txid}_{work.token.slice}_{time.monotonic_ns()}")
-            observed = decoded.observe(observation, *_measures())
+            observed = decoded.observe(observation, *_aggregates())
         # Step 2
         with step("transform"):
-            result = transformed(spec, work.txn_time, observed)
+            result = transform_decoded(spec, work.txn_time, observed)
             is_consumed = _is_consumed(observation)
             *declared, dead_letters = sinks_of(spec)
             rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in declared}
@@ -67,7 +67,7 @@ def run(
         votes: dict[str, SinkVote] = {}
         with suppress(CheckFailed):
             for sink in declared:
-                with step(f"write {sink.name}"), told(spec, sink.name):
+                with step(f"write {sink.name}"), sql_errors(spec, sink.name):
                     votes[sink.name] = write(rows[sink.name], sink, into, screen)
         tally = _collect_tally(observed, None if is_consumed else observation)
         dead = dead_letter_rows(spec, observed, result, errors=tally.errors)
@@ -81,18 +81,20 @@ def run(
         recheck = screen if len(work.limits.alternatives) == 1 else None
         for sink in (*declared, dead_letters):
             if sink.name in rows.keys() - votes.keys():
-                with step(f"write {sink.name}"), told(spec, sink.name):
+                with step(f"write {sink.name}"), sql_errors(spec, sink.name):
                     votes[sink.name] = write(rows[sink.name], sink, into, None if sink is dead_letters else recheck)
         votes.setdefault(DEAD_LETTERS, _NO_ROWS)
     return votes, tally
 
 
-def transformed(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[str, DataFrame]:
+def transform_decoded(spec: Pipeline, txn_time: datetime, decoded: DataFrame) -> dict[str, DataFrame]:
     """Transform the records that were decoded successfully, and return the results by sink."""
-    return applied(spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", TALLY))
+    return apply_transform(
+        spec, txn_time, decoded.where(F.col("_error").isNull() & (F.col("_n") >= 0)).drop("_error", TALLY)
+    )
 
 
-def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
+def apply_transform(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, DataFrame]:
     """Add `_txn_time` to valid records and transform them."""
     result = _call_transform(spec, good.withColumn("_txn_time", F.lit(txn_time)))
     position, letters = ["_partition", "_offset"], result.get(DEAD_LETTERS)
@@ -108,7 +110,7 @@ def applied(spec: Pipeline, txn_time: datetime, good: DataFrame) -> dict[str, Da
 
 def _call_transform(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
     if isinstance(spec.transform, Sql):
-        return results(spec, records)
+        return run_statements(spec, records)
     function = spec.load_transform()
     assert function is not None
     try:
@@ -137,7 +139,7 @@ def dead_letter_rows(
 
 
 @contextmanager
-def _kept(decoded: DataFrame) -> Iterator[DataFrame]:
+def _cached(decoded: DataFrame) -> Iterator[DataFrame]:
     """Cache the records, so that only the first pass reads Kafka and decodes."""
     persisted = decoded.persist()
     try:
@@ -147,7 +149,7 @@ def _kept(decoded: DataFrame) -> Iterator[DataFrame]:
             persisted.unpersist()
 
 
-def _measures() -> list[Column]:
+def _aggregates() -> list[Column]:
     """Collect the tasks' own tallies, because Spark evaluates every observed aggregate for every row."""
     # A string, which every kind of session converts for Python. The tallies are JSON without line breaks.
     return [F.concat_ws("\n", F.collect_list(TALLY)).alias("tallies")]
@@ -168,5 +170,5 @@ def _collect_tally(observed: DataFrame, observation: Observation | None) -> Tall
         metrics = {}
     if not metrics:
         # A transform that drops everything may let Spark drop the read as well.
-        metrics = observed.agg(*_measures()).collect()[0].asDict()
+        metrics = observed.agg(*_aggregates()).collect()[0].asDict()
     return total((metrics["tallies"] or "").splitlines())

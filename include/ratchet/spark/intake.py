@@ -130,7 +130,7 @@ class Intake:
                 yield opened
 
 
-def spark_instead(topic: Topic, kafka: Mapping[str, str]) -> str | None:
+def spark_source_reason(topic: Topic, kafka: Mapping[str, str]) -> str | None:
     """Return the reason to use Spark's Kafka source, or None to use the columnar reader.
 
     The choice depends only on the spec and the connection, so every attempt makes the same one, and a read error never

@@ -15,7 +15,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.types import POSITION
 from ratchet.spark import slice as slices
 from ratchet.spark import worker_lane
-from ratchet.spark.intake import Intake, parts_of, spark_instead
+from ratchet.spark.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import kind_of
@@ -55,7 +55,7 @@ def preview(spec: Pipeline, work: SliceWork, servers: Servers, spark: SparkSessi
 
 def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str, pa.Table]:
     """Run the tasks of the worker path sequentially, without Spark."""
-    reason = kind_of(spec).only_spark or spark_instead(spec.source, servers.kafka)
+    reason = kind_of(spec).only_spark or spark_source_reason(spec.source, servers.kafka)
     if reason:
         raise SettingsError(f"{spec.name}: this requires Spark because {reason}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)
@@ -63,7 +63,7 @@ def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str,
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
     tables: dict[str, pa.Table] = {}
     for sink in sinks_of(spec):
-        batches = list(worker_lane.Giving(spec, intake, work, sink.name)(iter([numbers])))
+        batches = list(worker_lane.SinkRowsTask(spec, intake, work, sink.name)(iter([numbers])))
         if batches:
             tables[sink.name] = pa.Table.from_batches(batches)
     return tables

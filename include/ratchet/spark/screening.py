@@ -11,7 +11,7 @@ from pyspark.sql import functions as F
 
 from ratchet.sinks.lookup import sink_of
 from ratchet.spark.result import letters_of, rows_of
-from ratchet.spark.statements import told
+from ratchet.spark.statements import sql_errors
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -53,7 +53,7 @@ def screened(
     """
     findings: list[Finding] = []
     for sink in spec.sinks:
-        with told(spec, sink.name):
+        with sql_errors(spec, sink.name):
             reports = outputs[sink.name].mapInArrow(checked(Inspection(screen, sink.name)), _FINDINGS)
             findings += map(Finding._make, reports.collect())
     errors = screen.decide(findings)

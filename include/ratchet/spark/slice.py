@@ -33,12 +33,12 @@ from ratchet.spark import frame_lane, worker_lane
 from ratchet.spark.cores import cores_of
 from ratchet.spark.decode import decode
 from ratchet.spark.failure import explained
-from ratchet.spark.intake import Intake, parts_of, spark_instead
+from ratchet.spark.intake import Intake, parts_of, spark_source_reason
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
 from ratchet.spark.screening import screened
 from ratchet.spark.servers import Servers
-from ratchet.spark.statements import told
+from ratchet.spark.statements import sql_errors
 from ratchet.spark.tally import Tally
 from ratchet.spark.tasks import part_numbers
 from ratchet.spark.writing import encoded, summed
@@ -125,7 +125,7 @@ def recompute(
     with _again(spark, spec, works, servers) as found:
         sums: dict[str, tuple[int, int]] = {}
         for name, rows in found.items():
-            with told(spec, name):
+            with sql_errors(spec, name):
                 sums[name] = summed(rows, sink_of(spec, name), ranges, spec.private)
     return sums
 
@@ -142,7 +142,7 @@ def encode(
     with _again(spark, spec, works, servers) as found:
         for name, rows in found.items():
             sink = sink_of(spec, name)
-            with told(spec, name):
+            with sql_errors(spec, name):
                 take(sink, encoded(rows, sink, ranges, spec.private))
 
 
@@ -151,7 +151,7 @@ def given(spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers
     with _again(spark, spec, [work], servers) as found:
         tables: dict[str, pa.Table] = {}
         for name, rows in found.items():
-            with told(spec, name):
+            with sql_errors(spec, name):
                 tables[name] = rows.orderBy(*_PLACE).limit(most).toArrow()
     return tables
 
@@ -202,7 +202,7 @@ def _run(
     if kind_of(spec).only_spark:
         return frame_lane.run(given, spec, intake, work, into, screen, clock.step)
     with clock.step("work"):
-        return worker_lane.run(given, worker_lane.WorkerLane(spec, spec.job_hash, intake, into, work.txn_time, screen))
+        return worker_lane.run(given, worker_lane.WriteTask(spec, spec.job_hash, intake, into, work.txn_time, screen))
 
 
 def _given(
@@ -212,11 +212,11 @@ def _given(
     intake, given = _intake(spark, spec, work, servers, ledger_url)
     if not kind_of(spec).only_spark:
         return {
-            sink.name: worker_lane.rows_of(given, worker_lane.Giving(spec, intake, work, sink.name))
+            sink.name: worker_lane.rows_of(given, worker_lane.SinkRowsTask(spec, intake, work, sink.name))
             for sink in sinks_of(spec)
         }
     decoded = decode(given, intake, spec)
-    result = frame_lane.transformed(spec, work.txn_time, decoded)
+    result = frame_lane.transform_decoded(spec, work.txn_time, decoded)
     rows = {sink.name: rows_of(spec, sink_of(spec, sink.name), result[sink.name]) for sink in spec.sinks}
     dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)
     outputs = rows if dead is None else {**rows, DEAD_LETTERS: dead}
@@ -243,7 +243,7 @@ def _intake(
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:
     """Why Spark's Kafka source reads the slice; None where tasks read parts of it."""
-    return spark_instead(spec.source, servers.kafka) if work.releases is None else None
+    return spark_source_reason(spec.source, servers.kafka) if work.releases is None else None
 
 
 class _Clock:

@@ -31,7 +31,7 @@ _TAIL = re.compile(r" SQLSTATE: \w+|\n== SQL|; line \d+ pos \d+")
 _AGGREGATES = ("MISSING_GROUP_BY", "MISSING_AGGREGATION", "UNSUPPORTED_GROUPING_EXPRESSION")
 
 
-def results(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
+def run_statements(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
     """Return each statement's result by sink, with the hidden position columns.
 
     Spark analyzes the statements but reads nothing yet. Raises TransformError for an invalid statement.
@@ -44,7 +44,7 @@ def results(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
 
 
 @contextmanager
-def told(spec: Pipeline, name: str) -> Iterator[None]:
+def sql_errors(spec: Pipeline, name: str) -> Iterator[None]:
     """Convert Spark's analysis and runtime errors to a TransformError with the statement and the location."""
     try:
         yield
@@ -64,7 +64,7 @@ def told(spec: Pipeline, name: str) -> Iterator[None]:
 
 def _apply_statement(spec: Pipeline, name: str, statement: Statement, records: DataFrame) -> DataFrame:
     hidden = [c for c in ("_partition", "_offset", "_n", "_deleted", "_record") if c in records.columns]
-    with told(spec, name):
+    with sql_errors(spec, name):
         frame = records.alias(statement.alias)
         for generator in statement.generators:
             frame = frame.select("*", F.expr(generator))

@@ -44,6 +44,6 @@ def failing(
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
         intake = replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
-        for batch in worker_lane.Giving(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
+        for batch in worker_lane.SinkRowsTask(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
             errors.update(batch.column("error").to_pylist())
     return dict(errors)

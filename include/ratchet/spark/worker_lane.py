@@ -31,7 +31,7 @@ _ARROW = pa.schema([("written", pa.string()), ("tally", pa.string())])
 
 
 @dataclass(frozen=True)
-class WorkerLane:
+class WriteTask:
     """The Spark task that writes to all sinks. It is pickled to the workers."""
 
     spec: Pipeline
@@ -78,7 +78,7 @@ class WorkerLane:
 
 
 @dataclass(frozen=True)
-class Giving:
+class SinkRowsTask:
     """The Spark task that computes one sink's rows without writing them."""
 
     spec: Pipeline
@@ -107,7 +107,7 @@ class Giving:
                 yield from table.to_batches()
 
 
-def rows_of(source: DataFrame, task: Giving) -> DataFrame:
+def rows_of(source: DataFrame, task: SinkRowsTask) -> DataFrame:
     """Return one sink's rows of a slice as a DataFrame."""
     sink = sink_of(task.spec, task.sink)
     hidden = [DELETED] if DELETED in sink.written else []
@@ -115,7 +115,7 @@ def rows_of(source: DataFrame, task: Giving) -> DataFrame:
     return source.mapInArrow(checked(task, task.spec), StructType(fields))
 
 
-def run(source: DataFrame, task: WorkerLane) -> tuple[dict[str, SinkVote], Tally]:
+def run(source: DataFrame, task: WriteTask) -> tuple[dict[str, SinkVote], Tally]:
     """Run the job over part numbers or records. The votes name only the writers of attempts that Spark accepted."""
     reports = source.mapInArrow(checked(task, task.spec), _REPORT).collect()
     writes = [json.loads(r.written) for r in reports]

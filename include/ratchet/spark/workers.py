@@ -44,7 +44,7 @@ def main(arguments: list[str]) -> None:
     for library in LIBRARIES:
         importlib.import_module(library)
     worker: Any = importlib.import_module(module)
-    worker.main = Fresh(module, worker.main, started, is_new=not replaced)
+    worker.main = ReloadingMain(module, worker.main, started, is_new=not replaced)
     if "worker_main" in vars(daemon):
         # Older versions of the daemon bind the function on import.
         cast(Any, daemon).worker_main = worker.main
@@ -74,7 +74,7 @@ def _defer_hangups() -> None:
     daemon.worker = serve_until_hangup
 
 
-class Fresh:
+class ReloadingMain:
     """Wraps a worker's main function, and restarts the interpreter first if its code is stale."""
 
     def __init__(self, module: str, worker_main: Main, started: int, *, is_new: bool):

@@ -17,7 +17,7 @@ from ratchet.spark.decode import good_fields
 from ratchet.spark.engine import SETTINGS
 from ratchet.spark.failure import explained
 from ratchet.spark.result import letters_of, rows_of
-from ratchet.spark.statements import told
+from ratchet.spark.statements import sql_errors
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 
@@ -28,14 +28,14 @@ def transformed(
     spark = session or _local()
     with explained(spec.name, str(spec.transform), lambda: None, spec.private):
         good = spark.createDataFrame(pa.Table.from_batches([rows]), StructType(good_fields(spec.source)))
-        result = frame_lane.applied(spec, txn_time, good)
+        result = frame_lane.apply_transform(spec, txn_time, good)
         given = {**result, DEAD_LETTERS: letters_of(spec, result[DEAD_LETTERS])} if DEAD_LETTERS in result else result
         rows = {name: rows_of(spec, sink_of(spec, name), frame) for name, frame in given.items()}
         return {name: _taken(spec, name, frame) for name, frame in rows.items()}
 
 
 def _taken(spec: Pipeline, name: str, rows: DataFrame) -> pa.Table:
-    with told(spec, name):
+    with sql_errors(spec, name):
         return rows.toArrow()
 
 
