@@ -87,15 +87,15 @@ def rig(ledger_url, kafka_properties, monkeypatch) -> Iterator[Rig]:
         monkeypatch.setattr(topic_watcher.connections, "ledger_url", lambda _: made.url())
         monkeypatch.setattr(topic_watcher.connections, "kafka_properties", lambda _: made.kafka())
         monkeypatch.setattr(topic_watcher, "begins_to_come", lambda name: made.coming.get(name, 0))
-        monkeypatch.setattr(topic_watcher, "LOOK_SECONDS", 0.1)
-        look = topic_watcher._Look.look
+        monkeypatch.setattr(topic_watcher, "MIN_POLL_SECONDS", 0.1)
+        look = topic_watcher._Poller.poll
 
         def counted(self, watches):
             found = look(self, watches)
             made.looked += 1
             return found
 
-        monkeypatch.setattr(topic_watcher._Look, "look", counted)
+        monkeypatch.setattr(topic_watcher._Poller, "poll", counted)
         yield made
 
 
@@ -119,7 +119,7 @@ def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig
         tasks = await rig.watched(at_once, many, idle, later)
         with ended(tasks):
             await rig.looks()
-            assert len(topic_watcher._OF) == 1 and rig.fired == {}
+            assert len(topic_watcher._WATCHERS) == 1 and rig.fired == {}
             rig.send(at_once, 3)
             rig.send(many, 9)
             await rig.until("it is told", lambda: "at_once" in rig.fired)
@@ -135,7 +135,7 @@ def test_each_pipeline_is_told_of_its_own_records_once_and_of_no_others(rig: Rig
             }
             assert rig.fired == told
         await asyncio.gather(*tasks, return_exceptions=True)
-        await rig.until("nobody watches", lambda: not topic_watcher._OF)
+        await rig.until("nobody watches", lambda: not topic_watcher._WATCHERS)
 
     with capture_logs() as lines:
         asyncio.run(scenario())
@@ -218,7 +218,7 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
 @pytest.mark.parametrize("lost", ["kafka", "ledger"])
 def test_a_server_that_is_lost_is_said_once_and_the_watch_goes_on_when_it_is_there(rig: Rig, lost: str, monkeypatch):
     monkeypatch.setattr("ratchet.source.client.TIMEOUT_MS", 200)
-    monkeypatch.setattr(topic_watcher, "MOST_SECONDS", 0.2)
+    monkeypatch.setattr(topic_watcher, "MAX_BACKOFF_SECONDS", 0.2)
     spec = rig.pipeline("shaken")
     failed = 0
 

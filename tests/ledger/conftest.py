@@ -124,7 +124,7 @@ def stages(ledger_url, monkeypatch):
 def in_no_hurry(monkeypatch):
     """Whoever is told is told by a notification."""
     monkeypatch.setattr(commit_listener, "POLL_SECONDS", 3600.0)
-    monkeypatch.setattr(commit_listener, "FIRST_SECONDS", 0.05)
+    monkeypatch.setattr(commit_listener, "MIN_BACKOFF_SECONDS", 0.05)
 
 
 @pytest.fixture

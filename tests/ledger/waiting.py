@@ -12,7 +12,7 @@ from airflow.sdk.exceptions import AirflowNotFoundException
 from sqlalchemy import make_url, text
 from structlog.testing import capture_logs
 
-from ratchet.airflow.commit_listener import Awaited, Waiting
+from ratchet.airflow.commit_listener import AwaitedTransaction, CommitListener
 from ratchet.airflow.trigger import TurnTrigger
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.begin_result import Begun
@@ -100,19 +100,19 @@ SESSIONS = "select pid from pg_stat_activity where datname = current_database() 
 ENDS = SESSIONS.replace("select pid", "select pg_terminate_backend(pid)")
 
 
-def at(ledger: Ledger) -> Waiting:
+def at(ledger: Ledger) -> CommitListener:
     async def url() -> str:
         return ledger.url
 
-    return Waiting(url)
+    return CommitListener(url)
 
 
-def awaited(begun: Begun, spec: Pipeline = SPEC) -> Awaited:
+def awaited(begun: Begun, spec: Pipeline = SPEC) -> AwaitedTransaction:
     claim = begun.claim
-    return Awaited(claim.pipeline, claim.txid, claim.revision, claim.number, spec.lease_seconds)
+    return AwaitedTransaction(claim.pipeline, claim.txid, claim.revision, claim.number, spec.lease_seconds)
 
 
-async def looked_at(who: Waiting, number: int = 1) -> None:
+async def looked_at(who: CommitListener, number: int = 1) -> None:
     """So many wait, and nothing is left that they would come upon by themselves."""
     async with asyncio.timeout(30):
         while len(who._waiters) != number or any(waiter.is_new for waiter in who._waiters):

@@ -22,7 +22,7 @@ import psycopg
 import pytest
 import yaml
 
-from ratchet.airflow.commit_listener import Awaited, Waiting
+from ratchet.airflow.commit_listener import AwaitedTransaction, CommitListener
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.postgres import _as_somebody
@@ -172,11 +172,11 @@ def test_the_ledger_sparks_workers_and_the_trigger_reach_it_and_refuse_another_r
     async def url(which: str) -> str:
         return which
 
-    awaited = Awaited(spec.name, rig.claim.txid, 0, rig.claim.number, 60)
-    said = asyncio.run(Waiting(partial(url, server.good)).wait(awaited))
+    awaited = AwaitedTransaction(spec.name, rig.claim.txid, 0, rig.claim.number, 60)
+    said = asyncio.run(CommitListener(partial(url, server.good)).wait(awaited))
     assert said == {"why": "transaction 1 is next to commit", "held": True}
     with pytest.raises(psycopg.OperationalError, match="certificate verify failed"):
-        asyncio.run(Waiting(partial(url, server.bad)).attend())
+        asyncio.run(CommitListener(partial(url, server.bad)).attend())
     # The ledger
     assert isinstance(commit(rig.ledger, spec, rig.claim), Committed)
     with pytest.raises(LedgerUnreachable, match="certificate verify failed"), Ledger(server.bad) as ledger:

@@ -26,12 +26,12 @@ from structlog.testing import capture_logs
 from ratchet import Accumulate, Append, Arrivals, Json, Pipeline, Topic, Upsert
 from ratchet.airflow import attend, connections
 from ratchet.airflow.arrivals import ArrivalsTrigger
-from ratchet.airflow.commit_listener import Awaited
+from ratchet.airflow.commit_listener import AwaitedTransaction
 from ratchet.airflow.connect import ConnectJob
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.run import activity, final_errors, run_of
-from ratchet.airflow.run_launcher import drains, run_id_for
+from ratchet.airflow.run_launcher import is_follow_up, run_id_for
 from ratchet.airflow.submit import check, secrets_file
 from ratchet.airflow.trigger import TurnTrigger
 from ratchet.dev.stack import CHECKOUT
@@ -216,7 +216,7 @@ def test_a_triggered_run_has_an_id_that_a_repeat_gives_again_and_a_clear_does_no
     ],
 )
 def test_a_run_drains_what_is_due_only_where_it_was_started_here(run_type, run_id, started_here):
-    assert drains({"dag_run": SimpleNamespace(run_type=run_type, run_id=run_id)}) is started_here
+    assert is_follow_up({"dag_run": SimpleNamespace(run_type=run_type, run_id=run_id)}) is started_here
 
 
 def test_a_run_is_named_by_its_clear_number_too():
@@ -308,7 +308,7 @@ def test_the_trigger_can_be_made_anew_from_what_airflow_stores():
     ],
 )
 def test_the_trigger_fires_on_its_turn_and_on_any_end(row, fires, held):
-    event = Awaited("orders", 3, 0, 1, 60).event(row)
+    event = AwaitedTransaction("orders", 3, 0, 1, 60).event(row)
     assert bool(event) is fires and (event is None or event["held"] is held)
 
 

@@ -19,7 +19,7 @@ import pytest
 from airflow.sdk import Connection
 
 from ratchet import Append
-from ratchet.airflow.commit_listener import Waiting
+from ratchet.airflow.commit_listener import CommitListener
 from ratchet.airflow.connections import _libpq_url
 from ratchet.cli import app, main
 from ratchet.errors import LedgerUnreachable
@@ -76,7 +76,7 @@ def by_trigger(url: str) -> str:
         return url
 
     with pytest.raises(psycopg.OperationalError) as raised:
-        asyncio.run(Waiting(ledger).attend())
+        asyncio.run(CommitListener(ledger).attend())
     return str(raised.value)
 
 

@@ -12,13 +12,13 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.reference import load
 
 
-def of_dag(spec: Pipeline) -> dict[str, Any]:
+def dag_arguments(spec: Pipeline) -> dict[str, Any]:
     """Return the DAG's arguments except `default_args`. Raises SpecError for an invalid reference."""
     arguments = {name: value for name, value in spec.airflow.given.items() if name != "default_args"}
     return {name: _resolve(value, name, f"airflow.{name}") for name, value in arguments.items()}
 
 
-def of_tasks(spec: Pipeline) -> dict[str, Any]:
+def task_arguments(spec: Pipeline) -> dict[str, Any]:
     """Return the arguments common to all tasks. Raises SpecError for an invalid reference."""
     args = spec.airflow.default_args
     return {
@@ -34,16 +34,16 @@ def of_tasks(spec: Pipeline) -> dict[str, Any]:
 def fault(spec: Pipeline) -> str | None:
     """Return the first problem with the spec's Airflow arguments or `on_halt` callbacks, or None."""
     try:
-        of_dag(spec)
-        of_tasks(spec)
+        dag_arguments(spec)
+        task_arguments(spec)
         for name in spec.on_halt:
-            called(name, "on_halt")
+            load_callable(name, "on_halt")
     except SpecError as error:
         return str(error)
     return None
 
 
-def called(reference: str, field: str) -> Callable[[Any], object]:
+def load_callable(reference: str, field: str) -> Callable[[Any], object]:
     """Import the callable that a spec field refers to. Raises SpecError if it is missing or not callable."""
     loaded = load(reference, field)
     if not callable(loaded):
@@ -54,7 +54,7 @@ def called(reference: str, field: str) -> Callable[[Any], object]:
 def _resolve(value: Any, name: str, field: str) -> Any:
     if name == "deadline":
         return [_load_deadline(reference, field) for reference in value]
-    return [called(reference, field) for reference in value] if name.endswith("_callback") else value
+    return [load_callable(reference, field) for reference in value] if name.endswith("_callback") else value
 
 
 def _load_deadline(reference: str, field: str) -> DeadlineAlert:

@@ -12,7 +12,7 @@ from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
 from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
 from ratchet.airflow.run import activity, run_of, summarize, working_on
-from ratchet.airflow.run_launcher import BEGIN, REPLAY, SUMMARY, drains
+from ratchet.airflow.run_launcher import BEGIN, REPLAY, SUMMARY, is_follow_up
 from ratchet.errors import Halted, RatchetError
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger
@@ -59,12 +59,12 @@ class BeginOperator(PipelineOperator):
                     _request_period(context, runner, kafka)
                     begun = runner.begin(
                         context["dag_run"].data_interval_end,
-                        drains=drains(context),
-                        replay_first=drains(context) and run.run_id.startswith(REPLAY),
+                        drains=is_follow_up(context),
+                        replay_first=is_follow_up(context) and run.run_id.startswith(REPLAY),
                     )
                 except RatchetError as error:
                     if isinstance(error, Halted):
-                        halted.tell(ledger, spec, run.run_id)
+                        halted.notify(ledger, spec, run.run_id)
                     context["ti"].xcom_push(SUMMARY, f"{error} ({error.code})")
                     raise
                 with about(begun.claim if isinstance(begun, Begun) else spec.name):

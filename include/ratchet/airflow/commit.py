@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from ratchet.airflow import connections
 from ratchet.airflow.another import offsets_of
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.outlets import alias_of, tell
+from ratchet.airflow.outlets import add_asset_events, alias_of
 from ratchet.airflow.progress import log_progress
 from ratchet.airflow.run import run_of, working_on
 from ratchet.errors import Fenced
@@ -73,7 +73,7 @@ class CommitOperator(PipelineOperator):
                                 get_logger().info(_row_counts(effect))
                         if outcome.txids:
                             get_logger().info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
-                        tell(context, spec, effects)
+                        add_asset_events(context, spec, effects)
             if isinstance(outcome, Waits):
                 get_logger().info("This task is deferred, and resumes automatically when the transaction can commit.")
                 trigger = TurnTrigger(

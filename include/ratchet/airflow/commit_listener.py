@@ -26,11 +26,11 @@ from ratchet.protocol.leases import RENEW
 
 POLL_SECONDS = 5.0
 """The polling interval. A notification can be lost with its connection."""
-FRESH_SECONDS = 600.0
+RECONNECT_SECONDS = 600.0
 """The maximum age of a connection, which bounds the effect of a silent failure."""
-ANSWER_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 """The query timeout, after which the listener reconnects."""
-FIRST_SECONDS, MOST_SECONDS = 1.0, 15.0
+MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 15.0
 """The bounds of the exponential backoff after a lost connection."""
 
 _SETTINGS: dict[str, Any] = {"autocommit": True, "application_name": "ratchet wait", **BY_A_POOLER, **PATIENCE}
@@ -54,7 +54,7 @@ _FINISHED_WAITS = """
 
 
 @dataclass(frozen=True)
-class Awaited:
+class AwaitedTransaction:
     """A prepared transaction that cannot commit yet, and its run's claim."""
 
     pipeline: str
@@ -85,7 +85,7 @@ class Awaited:
 
 @dataclass(eq=False)
 class _Waiter:
-    awaited: Awaited
+    awaited: AwaitedTransaction
     result: asyncio.Future[dict[str, Any]]
     is_new: bool = True
 
@@ -94,7 +94,7 @@ async def _no_direct_url() -> None:
     """The default if no connection bypasses a pooler."""
 
 
-class Waiting:
+class CommitListener:
     """Serves all commits of one event loop that wait on the same ledger.
 
     Queries use `url`. `direct` may return another URL for LISTEN, and raises SettingsError if it is misconfigured. Both
@@ -114,7 +114,7 @@ class Waiting:
         self._wake = asyncio.Event()
         self._serving: asyncio.Task[None] | None = None
 
-    async def wait(self, awaited: Awaited) -> dict[str, Any]:
+    async def wait(self, awaited: AwaitedTransaction) -> dict[str, Any]:
         """Wait until the transaction is next to commit, is no longer PREPARED, or has been taken over."""
         loop = asyncio.get_running_loop()
         waiter = _Waiter(awaited, loop.create_future())
@@ -130,7 +130,7 @@ class Waiting:
             self._wake.set()
 
     async def _serve(self) -> None:
-        pause = FIRST_SECONDS
+        pause = MIN_BACKOFF_SECONDS
         try:
             while self._waiters:
                 started = time.monotonic()
@@ -142,10 +142,10 @@ class Waiting:
                     get_logger().warning(
                         f"lost the ledger connection with {len(self._waiters)} commits waiting, retrying: {message}"
                     )
-                    if time.monotonic() - started > MOST_SECONDS:
-                        pause = FIRST_SECONDS
+                    if time.monotonic() - started > MAX_BACKOFF_SECONDS:
+                        pause = MIN_BACKOFF_SECONDS
                     await asyncio.sleep(pause * random.uniform(0.5, 1))
-                    pause = min(2 * pause, MOST_SECONDS)
+                    pause = min(2 * pause, MAX_BACKOFF_SECONDS)
         except Exception as error:
             for waiter in self._waiters:
                 if not waiter.result.done():
@@ -159,13 +159,13 @@ class Waiting:
         LISTEN precedes the query, so that no state change is missed between the two.
         """
         async with AsyncExitStack() as stack:
-            async with asyncio.timeout(ANSWER_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 conn = await stack.enter_async_context(await _connect(await self._url()))
                 listener = await self._open_listener(conn, stack)
             await self._attend(conn, listener)
 
     async def _attend(self, conn: psycopg.AsyncConnection, listener: psycopg.AsyncConnection | None) -> None:
-        until = time.monotonic() + FRESH_SECONDS
+        until = time.monotonic() + RECONNECT_SECONDS
         poll_at = 0.0
         renew_at: dict[int, float] = {}
         channels: set[str] = set()
@@ -175,14 +175,14 @@ class Waiting:
             # Later waiters join the next round, so that LISTEN precedes their first query too.
             self._wake.clear()
             waiters = list(self._waiters)
-            async with asyncio.timeout(ANSWER_SECONDS):
+            async with asyncio.timeout(TIMEOUT_SECONDS):
                 channels = await self._listen(listener, channels, waiters) if listener else channels
                 now = time.monotonic()
                 renew_at = await self._renew(conn, renew_at, now, waiters)
                 notified, self._notified = self._notified, set()
                 is_poll = now >= poll_at
                 to_check = [w for w in waiters if is_poll or w.is_new or channel_of(w.awaited.pipeline) in notified]
-                await self._look(conn, to_check)
+                await self._check(conn, to_check)
             for waiter in waiters:
                 waiter.is_new = False
             poll_at = now + POLL_SECONDS if is_poll else poll_at
@@ -247,7 +247,7 @@ class Waiting:
             )
         return {seconds: now + seconds / 3 if seconds in due else renew_at[seconds] for seconds in lengths}
 
-    async def _look(self, conn: psycopg.AsyncConnection, waiters: list[_Waiter]) -> None:
+    async def _check(self, conn: psycopg.AsyncConnection, waiters: list[_Waiter]) -> None:
         if not waiters:
             return
         rows = await conn.execute(_FINISHED_WAITS, _columns(waiters))
@@ -304,14 +304,14 @@ def _columns(waiters: Iterable[_Waiter]) -> dict[str, list[Any]]:
     }
 
 
-_OF: dict[tuple[asyncio.AbstractEventLoop, str], Waiting] = {}
+_LISTENERS: dict[tuple[asyncio.AbstractEventLoop, str], CommitListener] = {}
 """The active listeners, by event loop and ledger connection id."""
 
 
-async def wait(connection: str, awaited: Awaited) -> dict[str, Any]:
+async def wait(connection: str, awaited: AwaitedTransaction) -> dict[str, Any]:
     """Wait for a transaction through this event loop's shared listener for the ledger."""
     key = asyncio.get_running_loop(), connection
-    if key not in _OF:
+    if key not in _LISTENERS:
         urls = partial(async_ledger_url, connection), partial(async_direct_url, connection)
-        _OF[key] = Waiting(*urls, on_idle=lambda: _OF.pop(key, None))
-    return await _OF[key].wait(awaited)
+        _LISTENERS[key] = CommitListener(*urls, on_idle=lambda: _LISTENERS.pop(key, None))
+    return await _LISTENERS[key].wait(awaited)

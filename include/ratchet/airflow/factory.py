@@ -34,7 +34,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
 
     SpecError where what the spec passes to Airflow cannot be imported.
     """
-    of_tasks = arguments.of_tasks(spec)
+    of_tasks = arguments.task_arguments(spec)
     with DAG(
         spec.name,
         description=spec.description or f"Transactions from {titled(spec.source.names or [spec.source.title])}",
@@ -48,7 +48,7 @@ def make_dag(spec: Pipeline, *, auto_register: bool = True) -> DAG:
         doc_md=describe(spec),
         default_args=of_tasks,
         auto_register=auto_register,
-        **arguments.of_dag(spec),
+        **arguments.dag_arguments(spec),
     ) as dag:
         begin = BeginOperator(task_id=BEGIN, pipeline=spec.name)
         process = ProcessOperator.partial(

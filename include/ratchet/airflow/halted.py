@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from airflow.sdk.bases.notifier import BaseNotifier
 
-from ratchet.airflow.arguments import called
+from ratchet.airflow.arguments import load_callable
 from ratchet.logs import get_logger
 from ratchet.values.withheld import named
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from ratchet.protocol.halt_report import Halt
     from ratchet.spec.pipeline import Pipeline
 
-LONGEST_SECONDS = 30
+TIMEOUT_SECONDS = 30
 """A callback that takes longer counts as failed, and the task continues."""
 
 
-def tell(ledger: Ledger, spec: Pipeline, actor: str) -> None:
+def notify(ledger: Ledger, spec: Pipeline, actor: str) -> None:
     """If the pipeline is halted, call the callbacks that have not been notified yet. Never raises."""
     if not spec.on_halt:
         return
@@ -41,7 +41,7 @@ def tell(ledger: Ledger, spec: Pipeline, actor: str) -> None:
 
 def _call_with_timeout(spec: Pipeline, name: str, halt: Halt) -> str | None:
     """Run a callback, and return its error message or None."""
-    errors = [f"timed out after {LONGEST_SECONDS} s"]
+    errors = [f"timed out after {TIMEOUT_SECONDS} s"]
 
     def work() -> None:
         try:
@@ -53,12 +53,12 @@ def _call_with_timeout(spec: Pipeline, name: str, halt: Halt) -> str | None:
     # A daemon thread lets the task exit even if the callback hangs.
     thread = threading.Thread(target=work, name=f"on_halt {name}", daemon=True)
     thread.start()
-    thread.join(LONGEST_SECONDS)
+    thread.join(TIMEOUT_SECONDS)
     return next(iter(list(errors)), None)
 
 
 def _call(name: str, halt: Halt) -> None:
-    callback = called(name, "on_halt")
+    callback = load_callable(name, "on_halt")
     if isinstance(callback, BaseNotifier):
         # It renders its templates in place.
         copy.copy(callback)({"halt": halt})

@@ -155,7 +155,7 @@ class Pass:
             for spec in some:
                 if monotonic() < self._until:
                     with self._for(spec):
-                        halted.tell(ledger, spec, "maintenance")
+                        halted.notify(ledger, spec, "maintenance")
             for spec in some:
                 with self._for(spec):
                     self._clean(ledger, spec)

@@ -23,7 +23,7 @@ def asset_of(pipeline: str, sink: str) -> Asset:
     return Asset(f"x-ratchet://{pipeline}/sinks/{sink}", group=GROUP)
 
 
-def tell(context: Any, spec: Pipeline, effects: Effects) -> None:
+def add_asset_events(context: Any, spec: Pipeline, effects: Effects) -> None:
     """Add an asset event for each sink with commits. Airflow publishes the events if the task succeeds.
 
     One event lists all transactions, because a triggered run receives only the first of simultaneous events.

@@ -12,7 +12,7 @@ from airflow.sdk.exceptions import AirflowFailException, TaskDeferred
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
-from ratchet.airflow.outlets import tell
+from ratchet.airflow.outlets import add_asset_events
 from ratchet.airflow.progress import log_progress, set_detail
 from ratchet.airflow.run import run_of, summarize, withheld
 from ratchet.airflow.run_launcher import waiting_slices
@@ -97,7 +97,7 @@ def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> 
     # A group commit may have included the transactions after each load.
     commits += [(txid + n, 0) for txid, revision in commits if not revision for n in range(1, spec.max_in_flight)]
     if commits:
-        tell(context, spec, effects_of_commits(ledger, spec.name, commits))
+        add_asset_events(context, spec, effects_of_commits(ledger, spec.name, commits))
 
 
 def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, failure: str | None) -> None:
@@ -105,7 +105,7 @@ def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, fai
     run = run_of(context)
     outcome = finish(ledger, spec, run, request, failure)
     summarize(context, outcome.lines)
-    halted.tell(ledger, spec, run.run_id)
+    halted.notify(ledger, spec, run.run_id)
     if not outcome.succeeded:
         raise AirflowFailException(" ".join(outcome.lines[:2]))
     start_another(context, ledger, spec, partial(offsets_of, spec), request.head)

@@ -66,7 +66,7 @@ def is_paused(pipeline: str) -> bool:
 _FOLLOW_UP_RUN_ID = re.compile(r"(begin|process|settle|maintenance|replay)_\d+_[0-9a-f]{6}")
 
 
-def drains(context: Any) -> bool:
+def is_follow_up(context: Any) -> bool:
     """Whether ratchet started the run, rather than a schedule, an asset, a user or another DAG."""
     dag_run = context["dag_run"]
     return dag_run.run_type == "operator_triggered" and _FOLLOW_UP_RUN_ID.fullmatch(dag_run.run_id) is not None

@@ -65,7 +65,7 @@ class SettleOperator(PipelineOperator):
                     # What a halt says has its reason.
                     said = said if reason is None or reason in said else f"{said}; {reason}"
                     get_logger().info(said)
-                    halted.tell(ledger, spec, run.run_id)
+                    halted.notify(ledger, spec, run.run_id)
                     if reason is None:
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:

@@ -27,12 +27,12 @@ if TYPE_CHECKING:
     from ratchet.operate.attention import PipelinePosition
     from ratchet.source.kafka import Kafka
 
-LOOK_SECONDS, MAX_POLL_SECONDS = 0.5, 2.0
+MIN_POLL_SECONDS, MAX_POLL_SECONDS = 0.5, 2.0
 """The bounds of the polling interval.
 
 Within them it is five times the last poll's duration, so that a thousand topics do not occupy a core.
 """
-MOST_SECONDS = 15.0
+MAX_BACKOFF_SECONDS = 15.0
 """The limit of the exponential backoff after a failed poll."""
 RECONNECT_SECONDS = 600.0
 """The interval at which connections are looked up again, because passwords may be rotated."""
@@ -83,15 +83,15 @@ class TopicWatcher:
 
     async def _serve(self) -> None:
         quiet_clients()
-        loop, poller = asyncio.get_running_loop(), _Look(*self._connections)
+        loop, poller = asyncio.get_running_loop(), _Poller(*self._connections)
         # A dedicated thread, so that an unresponsive server cannot exhaust the loop's shared pool.
         thread = ThreadPoolExecutor(1, "ratchet-watch")
-        pause, is_failing = LOOK_SECONDS, False
+        pause, is_failing = MIN_POLL_SECONDS, False
         try:
             while self._watches:
                 started = time.monotonic()
                 try:
-                    reasons, error = await loop.run_in_executor(thread, poller.look, list(self._watches))
+                    reasons, error = await loop.run_in_executor(thread, poller.poll, list(self._watches))
                     for watch, reason in reasons:
                         watch.events.put_nowait(reason)
                     if error is not None:
@@ -99,13 +99,13 @@ class TopicWatcher:
                     if is_failing:
                         get_logger().info("the servers are reachable again, resumed watching pipelines")
                     elapsed = time.monotonic() - started
-                    pause, is_failing = max(LOOK_SECONDS, min(5 * elapsed, MAX_POLL_SECONDS)), False
+                    pause, is_failing = max(MIN_POLL_SECONDS, min(5 * elapsed, MAX_POLL_SECONDS)), False
                 except Exception as error:
                     if not is_failing:
                         get_logger().warning(
                             f"cannot watch {counted(len(self._watches), 'pipeline')}, retrying: {_error_message(error)}"
                         )
-                    pause, is_failing = min(2 * pause, MOST_SECONDS), True
+                    pause, is_failing = min(2 * pause, MAX_BACKOFF_SECONDS), True
                     with suppress(Exception):
                         await loop.run_in_executor(thread, poller.close)
                 await asyncio.sleep(pause)
@@ -133,7 +133,7 @@ def _error_message(error: Exception) -> str:
     return message if isinstance(error, RatchetError) else f"{type(error).__name__}: {message}"
 
 
-class _Look:
+class _Poller:
     """Polls many pipelines at once, and keeps its connections between polls."""
 
     def __init__(self, kafka: str, ledger: str):
@@ -159,7 +159,7 @@ class _Look:
             self._servers, self._reconnect_at = (brokers, database), time.monotonic() + RECONNECT_SECONDS
         return self._servers
 
-    def look(self, watches: list[_Watch]) -> tuple[list[tuple[_Watch, str]], Exception | None]:
+    def poll(self, watches: list[_Watch]) -> tuple[list[tuple[_Watch, str]], Exception | None]:
         """Return the pipelines that need a run with their reasons, and any error that cut the poll short."""
         from ratchet.operate import attention
 
@@ -248,14 +248,14 @@ class _Look:
             return True
 
 
-_OF: dict[tuple[asyncio.AbstractEventLoop, str, str], TopicWatcher] = {}
+_WATCHERS: dict[tuple[asyncio.AbstractEventLoop, str, str], TopicWatcher] = {}
 """The active watchers, by event loop and connection ids."""
 
 
 async def watch(kafka: str, ledger: str, arriving: Arriving) -> AsyncIterator[str]:
     """Yield a reason whenever the pipeline needs a run, through this event loop's shared watcher."""
     key = asyncio.get_running_loop(), kafka, ledger
-    if key not in _OF:
-        _OF[key] = TopicWatcher(kafka, ledger, on_idle=lambda: _OF.pop(key, None))
-    async for reason in _OF[key].watch(arriving):
+    if key not in _WATCHERS:
+        _WATCHERS[key] = TopicWatcher(kafka, ledger, on_idle=lambda: _WATCHERS.pop(key, None))
+    async for reason in _WATCHERS[key].watch(arriving):
         yield reason

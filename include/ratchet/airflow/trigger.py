@@ -10,7 +10,7 @@ from typing import Any
 from airflow.triggers.base import BaseTrigger, TriggerEvent
 
 from ratchet.airflow import commit_listener
-from ratchet.airflow.commit_listener import Awaited
+from ratchet.airflow.commit_listener import AwaitedTransaction
 
 
 class TurnTrigger(BaseTrigger):
@@ -39,7 +39,7 @@ class TurnTrigger(BaseTrigger):
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
         names = ("pipeline", "txid", "revision", "claim", "lease_seconds")
-        awaited = Awaited(**{name: self.arguments[name] for name in names})
+        awaited = AwaitedTransaction(**{name: self.arguments[name] for name in names})
         yield TriggerEvent(await commit_listener.wait(self.arguments["connection"], awaited))
 
 
@@ -62,6 +62,6 @@ class ClaimTrigger(BaseTrigger):
         with suppress(TimeoutError):
             async with asyncio.timeout(self._seconds):
                 await commit_listener.wait(
-                    self._connection, Awaited(**self._claim, lease_seconds=self._seconds, is_own=False)
+                    self._connection, AwaitedTransaction(**self._claim, lease_seconds=self._seconds, is_own=False)
                 )
         yield TriggerEvent({})

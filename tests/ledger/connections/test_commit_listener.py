@@ -11,7 +11,7 @@ from sqlalchemy import text
 
 from ratchet import Append, Json, MaxDeadLetters, Pipeline, Topic
 from ratchet.airflow import commit_listener
-from ratchet.airflow.commit_listener import Waiting
+from ratchet.airflow.commit_listener import CommitListener
 from ratchet.airflow.trigger import TurnTrigger
 from ratchet.ledger.channel import channel_of
 from ratchet.ledger.connection import Ledger
@@ -118,7 +118,7 @@ def test_waiter_wakes_when_its_work_is_adopted(ledger, log, two):
 @pytest.mark.parametrize("step, is_before", [("_listen", True), ("_look", True), ("_look", False)])
 def test_no_change_is_missed_before_listening(ledger, two, monkeypatch, step, is_before):
     done = []
-    inner = getattr(Waiting, step)
+    inner = getattr(CommitListener, step)
 
     async def stepped(*given):
         if is_before and not done:
@@ -128,7 +128,7 @@ def test_no_change_is_missed_before_listening(ledger, two, monkeypatch, step, is
             done.append(await asyncio.to_thread(commit, ledger, SPEC, two[0].claim))
         return found
 
-    monkeypatch.setattr(Waiting, step, stepped)
+    monkeypatch.setattr(CommitListener, step, stepped)
     event = asyncio.run(asyncio.wait_for(at(ledger).wait(awaited(two[1])), 20))
     assert event == {"why": "transaction 2 is COMMITTED", "held": True}
 
@@ -140,7 +140,7 @@ def test_waiter_that_joins_mid_poll_misses_nothing(ledger, log, two, monkeypatch
     long = [start(ledger, LONG, log, run) for run in "xy"]
     for each in long:
         do(ledger, LONG, each, lambda p, o: {"long_rows": [{"a": o}]})
-    who, inner, late = at(ledger), Waiting._listen, []
+    who, inner, late = at(ledger), CommitListener._listen, []
 
     async def listen(self, *given):
         heard = await inner(self, *given)
@@ -149,7 +149,7 @@ def test_waiter_that_joins_mid_poll_misses_nothing(ledger, log, two, monkeypatch
             await asyncio.sleep(0)
         return heard
 
-    monkeypatch.setattr(Waiting, "_listen", listen)
+    monkeypatch.setattr(CommitListener, "_listen", listen)
 
     async def waits() -> dict:
         first = asyncio.ensure_future(who.wait(awaited(two[1])))
@@ -182,7 +182,7 @@ def test_waiters_share_one_connection(ledger, log, two, monkeypatch):
 
         tasks = [asyncio.ensure_future(fires(*each)) for each in waits]
         await sessions(ledger)
-        (who,) = commit_listener._OF.values()
+        (who,) = commit_listener._LISTENERS.values()
         await looked_at(who, len(waits))
         assert len(await sessions(ledger)) == 1
         # One that is cancelled takes nothing with it.
@@ -191,7 +191,7 @@ def test_waiters_share_one_connection(ledger, log, two, monkeypatch):
         await asyncio.to_thread(commit, ledger, LONG, long[0].claim)
         found = await asyncio.wait_for(asyncio.gather(*tasks), 20)
         await sessions(ledger, 0)
-        assert commit_listener._OF == {}
+        assert commit_listener._LISTENERS == {}
         return found
 
     assert asyncio.run(all_wait()) == [f"transaction {txid} is COMMITTED" for txid in (2, *range(3, 11))]

@@ -12,7 +12,7 @@ from sqlalchemy import make_url, text
 from structlog.testing import capture_logs
 
 from ratchet.airflow import commit_listener
-from ratchet.airflow.commit_listener import Waiting
+from ratchet.airflow.commit_listener import CommitListener
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.commit import commit
@@ -44,7 +44,7 @@ def test_missing_connection_fails_current_waiters(ledger, two):
         raise SettingsError("there is no Airflow connection 'x'")
 
     async def waits() -> None:
-        who = Waiting(url)
+        who = CommitListener(url)
         urls[0] = missing
         tasks = [asyncio.ensure_future(who.wait(awaited(two[1]))) for _ in range(2)]
         for failed in await asyncio.wait_for(asyncio.gather(*tasks, return_exceptions=True), 20):
@@ -60,7 +60,7 @@ def test_missing_connection_fails_current_waiters(ledger, two):
 
 def test_unanswered_query_uses_a_new_connection(ledger, two, monkeypatch):
     """A lock that no reader should meet stands for a server that keeps its connection and says nothing."""
-    monkeypatch.setattr(commit_listener, "ANSWER_SECONDS", 0.3)
+    monkeypatch.setattr(commit_listener, "TIMEOUT_SECONDS", 0.3)
 
     async def waits() -> dict:
         who = at(ledger)
@@ -101,7 +101,7 @@ def test_wait_survives_an_unpromoted_standby(ledger, role, two):
         async def url() -> str:
             return with_password(ledger, role, "one")
 
-        who = Waiting(url)
+        who = CommitListener(url)
         with ledger.begin() as conn:
             conn.execute(text(f"alter role {role} set default_transaction_read_only = on"))
         task = asyncio.ensure_future(who.wait(awaited(two[1])))
@@ -133,10 +133,10 @@ def test_wait_survives_a_password_change(ledger, role, two, monkeypatch, is_lost
         return with_password(ledger, role, passwords[-1])
 
     if not is_lost:
-        monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.5)
+        monkeypatch.setattr(commit_listener, "RECONNECT_SECONDS", 0.5)
 
     async def change() -> dict:
-        who = Waiting(url)
+        who = CommitListener(url)
         task = asyncio.ensure_future(who.wait(awaited(two[1])))
         before = await sessions(ledger)
         with ledger.begin() as conn:
@@ -176,7 +176,7 @@ def test_wait_polls_if_it_cannot_listen(ledger, log, monkeypatch, direct, why):
     nobody = make_url(ledger.url).set(port=1).render_as_string(hide_password=False)
     connections(monkeypatch, ledger=(ledger.url, direct), closed=nobody)
     monkeypatch.setattr(commit_listener, "POLL_SECONDS", 0.02)
-    monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.2)
+    monkeypatch.setattr(commit_listener, "RECONNECT_SECONDS", 0.2)
     connected = Counted(psycopg.AsyncConnection.connect)
     monkeypatch.setattr(psycopg.AsyncConnection, "connect", connected)
     # For more than one connection.

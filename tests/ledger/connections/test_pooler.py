@@ -256,7 +256,7 @@ def test_listener_bypasses_the_pooler(pooled, ledger_url, log, monkeypatch):
 def test_wait_polls_without_notifications(single, log, monkeypatch, direct, why):
     connections(monkeypatch, ledger=(single.url, direct), pooled=single.url)
     monkeypatch.setattr(commit_listener, "POLL_SECONDS", 0.02)
-    monkeypatch.setattr(commit_listener, "FRESH_SECONDS", 0.5)
+    monkeypatch.setattr(commit_listener, "RECONNECT_SECONDS", 0.5)
     connected = Counted(psycopg.AsyncConnection.connect)
     monkeypatch.setattr(psycopg.AsyncConnection, "connect", connected)
     # For more than one connection, each of which looks so often that psycopg would prepare it.

@@ -103,7 +103,7 @@ def names() -> list[str]:
 
 def test_each_callback_gets_cause_and_remedy_once(ledger, log):
     spec = spec_of("paged", "mailed")
-    calling.tell(ledger, spec, "nobody")
+    calling.notify(ledger, spec, "nobody")
     assert CALLED == []
     begun = start(ledger, SPEC, log, "a")
     work = take_try(ledger, SPEC, begun.claim, 0)
@@ -111,7 +111,7 @@ def test_each_callback_gets_cause_and_remedy_once(ledger, log):
         raise TransformError("column b is gone")
     claims.settle(ledger, spec.model_copy(update={"max_failures": 1}), Run("dag", "a"), succeeded=False, reason="why")
     for who in ("a", "b", "maintenance"):
-        calling.tell(ledger, spec, who)
+        calling.notify(ledger, spec, who)
     assert names() == ["paged", "mailed"]
     (_, seen), _ = CALLED
     assert (seen.pipeline, seen.txid, seen.failures, seen.reason) == ("line", 1, 1, f"why {CODED}")
@@ -133,11 +133,11 @@ def test_refusals_and_silent_failures_have_codes(ledger, log):
     begun = start(ledger, SPEC, log, "a")
     vote_no(ledger, take_try(ledger, SPEC, begun.claim, 0).token, "not these")
     claims.settle(ledger, spec, Run("dag", "a"), succeeded=False, reason="failed")
-    calling.tell(ledger, spec, "a")
+    calling.notify(ledger, spec, "a")
     retry(ledger, spec, 1, who="me")
     start(ledger, SPEC, log, "b")
     claims.settle(ledger, spec, Run("dag", "b"), succeeded=False, reason="killed")
-    calling.tell(ledger, spec, "b")
+    calling.notify(ledger, spec, "b")
     assert [seen.code for _, seen in CALLED] == ["RAT-404", "RAT-405"]
     assert [seen.reason for _, seen in CALLED] == ["not these (RAT-404; ratchet explain RAT-404)", "killed"]
 
@@ -147,7 +147,7 @@ def test_manual_abort_is_not_a_transform_error(ledger, log):
     start(ledger, SPEC, log, "a")
     abort(ledger, spec, 1, "the code is wrong", who="me")
     claims.settle(ledger, spec, Run("dag", "a"), succeeded=False, reason="failed")
-    calling.tell(ledger, spec, "a")
+    calling.notify(ledger, spec, "a")
     assert [(seen.code, seen.reason) for _, seen in CALLED] == [("RAT-405", "the code is wrong")]
 
 
@@ -155,16 +155,16 @@ def test_new_halt_notifies_and_lifted_halt_does_not(ledger, log):
     spec = spec_of("paged")
     halt(ledger, log)
     retry(ledger, SPEC, 1, who="me")
-    calling.tell(ledger, spec, "too late")
+    calling.notify(ledger, spec, "too late")
     assert CALLED == []
     halt(ledger, log, "def")
-    calling.tell(ledger, spec, "f")
+    calling.notify(ledger, spec, "f")
     retry(ledger, SPEC, 1, who="me")
     halt(ledger, log, "ghi")
-    calling.tell(ledger, spec, "i")
-    calling.tell(ledger, spec, "maintenance")
+    calling.notify(ledger, spec, "i")
+    calling.notify(ledger, spec, "maintenance")
     void(ledger, SPEC, 1, who="me", reason="enough")
-    calling.tell(ledger, spec, "maintenance")
+    calling.notify(ledger, spec, "maintenance")
     assert [who for who, _, _ in told(ledger)] == ["f", "i"] and names() == ["paged", "paged"]
 
 
@@ -204,7 +204,7 @@ def test_notice_is_repeated_after_a_kill(ledger, log):
     with pytest.raises(KeyboardInterrupt):
         notify_callbacks(ledger, spec, "a", killed)
     assert told(ledger) == []
-    calling.tell(ledger, spec, "maintenance")
+    calling.notify(ledger, spec, "maintenance")
     assert names() == [f"{HERE}:paged", "paged", "mailed"]
 
 
@@ -213,7 +213,7 @@ def test_failing_callback_is_retried(ledger, log):
     spec = spec_of("raises", "paged")
     halt(ledger, log)
     for _ in range(MAX_ATTEMPTS + 2):
-        calling.tell(ledger, spec, "maintenance")
+        calling.notify(ledger, spec, "maintenance")
     assert names() == ["raises", "paged", *["raises"] * (MAX_ATTEMPTS - 1)]
     errors = [error for _, to, error in told(ledger) if to == "raises"]
     assert errors == ["ConnectionError: no mail today nor tomorrow"] * MAX_ATTEMPTS
@@ -221,9 +221,9 @@ def test_failing_callback_is_retried(ledger, log):
 
 @pytest.mark.slow
 def test_missing_or_hanging_callback_is_recorded(ledger, log, monkeypatch):
-    monkeypatch.setattr(calling, "LONGEST_SECONDS", 0.2)
+    monkeypatch.setattr(calling, "TIMEOUT_SECONDS", 0.2)
     halt(ledger, log)
-    calling.tell(ledger, spec_of("hangs", "nowhere", "paged"), "a")
+    calling.notify(ledger, spec_of("hangs", "nowhere", "paged"), "a")
     GO_ON.set()
     assert names() == ["paged"]
     hanging, missing, fine = [error for _, _, error in told(ledger)]
@@ -234,7 +234,7 @@ def test_missing_or_hanging_callback_is_recorded(ledger, log, monkeypatch):
 @pytest.mark.slow
 def test_private_pipeline_omits_error_messages(ledger, log):
     halt(ledger, log)
-    calling.tell(ledger, spec_of("raises", private=True), "a")
+    calling.notify(ledger, spec_of("raises", private=True), "a")
     (_, _, error), *_ = told(ledger)
     assert error.startswith("ConnectionError at control/test_halt_notices.py:") and "mail" not in error
 
@@ -243,11 +243,11 @@ def test_private_pipeline_omits_error_messages(ledger, log):
 def test_airflow_notifier_can_template_the_halt(ledger, log):
     spec = spec_of("notifier")
     halt(ledger, log)
-    calling.tell(ledger, spec, "c")
+    calling.notify(ledger, spec, "c")
     retry(ledger, SPEC, 1, who="me")
     committed(ledger, log, "d")
     halt(ledger, log, "efg")
-    calling.tell(ledger, spec, "g")
+    calling.notify(ledger, spec, "g")
     assert names() == ["line at 1 (RAT-405)", "line at 2 (RAT-405)"]
 
 
@@ -257,7 +257,7 @@ def test_ledger_outage_does_not_fail_the_task(ledger, monkeypatch):
         raise LedgerUnreachable("away")
 
     monkeypatch.setattr("ratchet.protocol.notices.notify_callbacks", away)
-    calling.tell(ledger, spec_of("paged"), "a")
+    calling.notify(ledger, spec_of("paged"), "a")
     assert CALLED == []
 
 

@@ -132,13 +132,13 @@ def test_commit_beyond_the_pause_waits_for_resume(ledger, two, in_no_hurry):
                 task.cancel()
                 who._serving.cancel()
         # It is moved to where it is: whoever waits is told, looks, and waits on.
-        look, looks = who._look, asyncio.Semaphore(0)
+        look, looks = who._check, asyncio.Semaphore(0)
 
         async def counted(*given) -> None:
             await look(*given)
             looks.release()
 
-        who._look = counted
+        who._check = counted
         await asyncio.to_thread(pause, ledger, 1)
         await asyncio.wait_for(looks.acquire(), 20)
         assert not task.done() and _lease(ledger, 2) > 0
