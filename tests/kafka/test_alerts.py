@@ -17,8 +17,8 @@ import yaml
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
 from ratchet.protocol.claims import settle
-from ratchet.telemetry.exporter import Exporter, Eye
-from ratchet.telemetry.measures import MEASURES
+from ratchet.telemetry.exporter import Exporter, Poller
+from ratchet.telemetry.measures import METRICS
 from tests.kafka.exported import Line
 from tests.until import until
 
@@ -37,7 +37,7 @@ def prometheus(tmp_path: Path, line: Line, ledger_url, kafka_properties) -> Iter
     """Prometheus' URL: each rule is looked at every half second, and without the time that it waits for."""
     rules = re.sub(r"for: \w+", "for: 0s", RULES.read_text())
     (tmp_path / "alerts.yml").write_text(rules)
-    with Eye(ledger_url, kafka_properties) as eye, Exporter(eye, 1, "127.0.0.1", 0) as exporter:
+    with Poller(ledger_url, kafka_properties) as eye, Exporter(eye, 1, "127.0.0.1", 0) as exporter:
         thread = threading.Thread(target=exporter.run, daemon=True)
         thread.start()
         target = {"targets": [f"127.0.0.1:{exporter.port}"]}
@@ -96,7 +96,7 @@ def test_promtool_finds_nothing_wrong_and_each_rule_fires_by_its_own_measure(tmp
     }
     rules = [rule["alert"] for group in yaml.safe_load(RULES.read_text())["groups"] for rule in group["rules"]]
     assert rules == list(cases)
-    fine = {m.prometheus: 0 for m in MEASURES.values()} | {
+    fine = {m.prometheus: 0 for m in METRICS.values()} | {
         "ratchet_topic_told": 1,
         "ratchet_up": 1,
         "ratchet_retention_left_seconds": 1e6,

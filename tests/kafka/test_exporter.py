@@ -34,9 +34,9 @@ from ratchet.operate.pauses import pause_at, resume
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
-from ratchet.telemetry.commits import Commits
-from ratchet.telemetry.exporter import Exporter, Eye
-from ratchet.telemetry.measures import MEASURES
+from ratchet.telemetry.commits import CommitCursor
+from ratchet.telemetry.exporter import Exporter, Poller
+from ratchet.telemetry.measures import METRICS
 from ratchet.telemetry.traces import trace_id
 from tests.kafka.exported import Line
 from tests.kafka.receiver import receiving
@@ -45,21 +45,21 @@ from tests.until import until
 
 
 @pytest.fixture
-def eye(ledger_url, kafka_properties) -> Iterator[Eye]:
-    with Eye(ledger_url, kafka_properties) as eye:
+def eye(ledger_url, kafka_properties) -> Iterator[Poller]:
+    with Poller(ledger_url, kafka_properties) as eye:
         yield eye
 
 
-def values(eye: Eye) -> dict[str, float]:
+def values(eye: Poller) -> dict[str, float]:
     """{measure, and its state or server where it has one: value} of one look."""
     found = {}
-    for point in eye.look().points:
+    for point in eye.poll().points:
         told_apart = [value for label, value in point.labels.items() if label in ("state", "server")]
         found[" ".join([point.measure, *told_apart])] = point.value
     return found
 
 
-def test_each_state_of_a_line_is_measured(line: Line, eye: Eye):
+def test_each_state_of_a_line_is_measured(line: Line, eye: Poller):
     assert values(eye) == {"ratchet.up ledger": 1, "ratchet.up kafka": 1, "ratchet.read_time": pytest.approx(0, abs=60)}
     line.do("a")
     line.do("b")
@@ -82,7 +82,7 @@ def test_each_state_of_a_line_is_measured(line: Line, eye: Eye):
     assert (found["ratchet.lag.records"], found["ratchet.lag.age"], found["ratchet.in_flight OPEN"]) == (0, 0, 0)
 
 
-def test_a_pause_is_measured_and_what_it_holds_is_not_stuck(line: Line, eye: Eye):
+def test_a_pause_is_measured_and_what_it_holds_is_not_stuck(line: Line, eye: Poller):
     line.do("a")
     line.begin("b")
     assert values(eye)["ratchet.paused"] == 0
@@ -95,7 +95,7 @@ def test_a_pause_is_measured_and_what_it_holds_is_not_stuck(line: Line, eye: Eye
     assert values(eye)["ratchet.paused"] == 0
 
 
-def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, eye: Eye):
+def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, eye: Poller):
     def seen() -> tuple[float, bool, bool]:
         found = values(eye)
         of = [found[f"ratchet.destination.{name}"] for name in ("lacks", "behind", "detached")]
@@ -113,7 +113,7 @@ def test_what_a_destination_lacks_is_measured_until_it_is_detached(line: Line, e
     assert seen() == (1, False, True)
 
 
-def test_dead_letters_are_counted_among_the_last_records(line: Line, eye: Eye):
+def test_dead_letters_are_counted_among_the_last_records(line: Line, eye: Poller):
     begun = line.begin("a")
     for part in begun.slices:
         work = a_try(line.ledger, begun, part.number, line.spec)
@@ -137,7 +137,7 @@ def test_dead_letters_are_counted_among_the_last_records(line: Line, eye: Eye):
     assert (found["ratchet.recent.records"], found["ratchet.recent.dead_letters"]) == (20, 6)
 
 
-def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye: Eye, client):
+def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye: Poller, client):
     topic = line.spec.source.name
     line.do("a")
     client.admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, topic, {"retention.ms": str(3 * 3600_000)})])
@@ -150,18 +150,18 @@ def test_what_retention_has_deleted_and_will_delete_is_measured(line: Line, eye:
 
 def test_a_server_that_does_not_answer_is_said_and_has_no_values(line: Line, ledger_url):
     line.do("a")
-    with Eye(ledger_url, {"bootstrap.servers": "127.0.0.1:1"}) as eye:
+    with Poller(ledger_url, {"bootstrap.servers": "127.0.0.1:1"}) as eye:
         found = values(eye)
         assert (found["ratchet.up ledger"], found["ratchet.up kafka"], found["ratchet.head"]) == (1, 0, 1)
         assert "ratchet.lag.records" not in found
-    with Eye("postgresql://nobody@127.0.0.1:1/nothing", {}) as eye:
+    with Poller("postgresql://nobody@127.0.0.1:1/nothing", {}) as eye:
         found = values(eye)
         assert (found["ratchet.up ledger"], found["ratchet.up kafka"]) == (0, 0) and "ratchet.head" not in found
-    with Eye(ledger_url, None) as eye:
+    with Poller(ledger_url, None) as eye:
         assert "ratchet.up kafka" not in values(eye)
 
 
-def test_a_topic_that_is_another_one_is_said(line: Line, eye: Eye, client, make_topic):
+def test_a_topic_that_is_another_one_is_said(line: Line, eye: Poller, client, make_topic):
     line.do("a")
     assert values(eye)["ratchet.topic_told"] == 1
     client.admin.delete_topics([line.spec.source.name])
@@ -205,7 +205,7 @@ def collector(monkeypatch) -> Iterator[Collector]:
 
 
 @pytest.fixture
-def exporter(eye: Eye) -> Iterator[Exporter]:
+def exporter(eye: Poller) -> Iterator[Exporter]:
     with Exporter(eye, 0.2, "127.0.0.1", 0) as made:
         thread = threading.Thread(target=made.run, daemon=True)
         thread.start()
@@ -228,7 +228,7 @@ def test_prometheus_is_given_every_measure_under_the_name_that_is_documented(lin
         "the line is seen", lambda: (s := scraped(exporter)).get("ratchet_since_maintenance_seconds") and s, 60
     )
     # This topic deletes nothing.
-    assert {m.prometheus for m in MEASURES.values()} - found.keys() == {"ratchet_retention_left_seconds"}
+    assert {m.prometheus for m in METRICS.values()} - found.keys() == {"ratchet_retention_left_seconds"}
     assert found["ratchet_head"][0].labels == {"pipeline": line.spec.name}
     assert {s.labels["server"]: s.value for s in found["ratchet_up"]} == {"ledger": 1, "kafka": 1}
 
@@ -278,13 +278,13 @@ def test_the_command_serves_as_the_readers_role_until_it_is_told_to_end(line: Li
 
 
 def test_commits_are_followed_in_a_ledger_that_was_restored(line: Line):
-    commits = Commits()
+    commits = CommitCursor()
 
     def new() -> list[int]:
         found = []
         for one in commits.since(line.ledger):
-            found.append(one.whole.txid)
-            commits.told(one)
+            found.append(one.transaction.txid)
+            commits.acknowledge(one)
         return found
 
     line.do("a")

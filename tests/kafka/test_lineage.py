@@ -14,8 +14,8 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.work import Run
 from ratchet.operate.destinations import detach
 from ratchet.protocol.begin import begin
-from ratchet.telemetry.exporter import Exporter, Eye
-from ratchet.telemetry.lineage import is_named
+from ratchet.telemetry.exporter import Exporter, Poller
+from ratchet.telemetry.lineage import is_configured
 from tests.kafka.exported import Line
 from tests.kafka.receiver import receiving
 from tests.ledger.staging import prepare
@@ -51,10 +51,10 @@ def told(line: Line, receiver, ledger_url, kafka_properties) -> Iterator[Receive
     def named(pipeline: str) -> dict[str, Dataset]:
         return {to.address: to.dataset("") for sink in line.spec.sinks for to in sink.destinations}
 
-    with Eye(ledger_url, kafka_properties) as eye, Exporter(eye, 0.2, "127.0.0.1", None, named) as made:
+    with Poller(ledger_url, kafka_properties) as eye, Exporter(eye, 0.2, "127.0.0.1", None, named) as made:
         thread = threading.Thread(target=made.run, daemon=True)
         thread.start()
-        made.began.wait(60)
+        made.started.wait(60)
         yield receiver
         made.stop()
         thread.join(60)
@@ -108,11 +108,13 @@ def test_a_revision_is_a_run_of_its_own(line: Line, told: Receiver):
 
 
 def test_without_kafka_there_is_no_name_for_a_topic(receiver, ledger_url):
-    with Eye(ledger_url, None) as eye, pytest.raises(SettingsError, match="Set RATCHET_KAFKA"):
+    with Poller(ledger_url, None) as eye, pytest.raises(SettingsError, match="Set RATCHET_KAFKA"):
         Exporter(eye, 1, "127.0.0.1", None)
 
 
 def test_lineage_goes_where_the_variables_of_openlineage_say_and_nowhere_without_one():
-    assert is_named({"OPENLINEAGE_URL": "http://a"}) and is_named({"OPENLINEAGE_CONFIG": "a.yml"})
-    assert is_named({"OPENLINEAGE__TRANSPORT__TYPE": "console"}) and is_named({"OPENLINEAGE__TRANSPORT": "{}"})
-    assert not is_named({"OPENLINEAGE_URL": "", "OPENLINEAGE_NAMESPACE": "a", "PATH": "/"})
+    assert is_configured({"OPENLINEAGE_URL": "http://a"}) and is_configured({"OPENLINEAGE_CONFIG": "a.yml"})
+    assert is_configured({"OPENLINEAGE__TRANSPORT__TYPE": "console"}) and is_configured(
+        {"OPENLINEAGE__TRANSPORT": "{}"}
+    )
+    assert not is_configured({"OPENLINEAGE_URL": "", "OPENLINEAGE_NAMESPACE": "a", "PATH": "/"})

@@ -11,7 +11,7 @@ from typing import Any
 from typer.main import get_command
 
 from ratchet import cli
-from ratchet.telemetry.measures import MEASURES
+from ratchet.telemetry.measures import METRICS
 
 from . import facts, json_schema, python_api
 from .facts import Surface
@@ -86,7 +86,7 @@ def metrics() -> Surface:
     return {
         name: {f"is {metric.prometheus} in Prometheus", f"has unit {metric.unit}"}
         | {f"has label {label}" for label in metric.labels}
-        for name, metric in MEASURES.items()
+        for name, metric in METRICS.items()
     }
 
 

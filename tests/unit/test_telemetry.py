@@ -9,10 +9,10 @@ import pytest
 
 from ratchet.commands.exporter import _address
 from ratchet.errors import SettingsError
-from ratchet.telemetry.measures import MEASURES
+from ratchet.telemetry.measures import METRICS
 from tests.unit.test_docs import ROOT, rows
 
-NAMES = {measure.prometheus for measure in MEASURES.values()}
+NAMES = {measure.prometheus for measure in METRICS.values()}
 MONITORING = ROOT / "docs" / "monitoring"
 
 

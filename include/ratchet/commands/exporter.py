@@ -29,11 +29,11 @@ def exporter(
     Also sends metrics and traces over OTLP if OTEL_EXPORTER_OTLP_ENDPOINT is set, and lineage events if OPENLINEAGE_URL
     is set. Lag and lineage need a Kafka connection, such as RATCHET_KAFKA.
     """
-    from ratchet.telemetry.exporter import Exporter, Eye
+    from ratchet.telemetry.exporter import Exporter, Poller
 
     host, port = _address(listen)
     kafka = kafka_properties() if variables().get("RATCHET_KAFKA") or uses_airflow() else None
-    with Eye(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, DatasetResolver().resolve) as running:
+    with Poller(ledger_url(), kafka) as eye, Exporter(eye, every, host, port, DatasetResolver().resolve) as running:
         for number in (signal.SIGTERM, signal.SIGINT):
             signal.signal(number, lambda *_: running.stop())
         typer.echo(f"metrics at http://{host}:{running.port}/metrics", err=True)

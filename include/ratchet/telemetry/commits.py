@@ -22,11 +22,11 @@ class Commit:
     """The commit of a transaction or replay, with its event id and the transaction's details."""
 
     event: int
-    whole: TransactionDetails
+    transaction: TransactionDetails
     revision: int
 
 
-class Commits:
+class CommitCursor:
     """An in-memory cursor that starts at its first poll, so commits made while the exporter is down are skipped.
 
     It keeps a position per pipeline, because event ids follow commit order only within a pipeline.
@@ -56,10 +56,10 @@ class Commits:
                     # The transaction was pruned or its pipeline dropped in the meantime.
                     self._seen[pipeline] = event
 
-    def told(self, commit: Commit) -> None:
+    def acknowledge(self, commit: Commit) -> None:
         """Advance the cursor past a commit."""
         if self._seen is not None:
-            self._seen[commit.whole.pipeline] = commit.event
+            self._seen[commit.transaction.pipeline] = commit.event
 
 
 def _latest_events(ledger: Ledger) -> dict[str, int]:

@@ -27,8 +27,8 @@ from ratchet.operate.snapshot.status import known, statuses
 from ratchet.source.topics import Topics
 from ratchet.telemetry import lineage
 from ratchet.telemetry.commits import Commit
-from ratchet.telemetry.following import PASSES, Following
-from ratchet.telemetry.measures import MEASURES, READ, SERVER, UP, Point, points
+from ratchet.telemetry.following import TRANSIENT_ERRORS, Forwarder
+from ratchet.telemetry.measures import METRICS, READ, SERVER, UP, Point, points
 from ratchet.telemetry.traces import spans
 
 
@@ -40,7 +40,7 @@ class PollResult:
     up: Mapping[str, bool]
 
 
-class Eye:
+class Poller:
     """Polls the ledger, and Kafka if its properties are given. Use it as a context manager."""
 
     def __init__(self, ledger_url: str, kafka: dict[str, str] | None):
@@ -49,7 +49,7 @@ class Eye:
         self._topics: Topics | None = None
         self._stack = ExitStack()
 
-    def __enter__(self) -> Eye:
+    def __enter__(self) -> Poller:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -67,7 +67,7 @@ class Eye:
             self._ledger = self._stack.enter_context(Ledger(self._url, waits=False))
         return self._ledger
 
-    def look(self) -> PollResult:
+    def poll(self) -> PollResult:
         """Sample all pipelines. An unreachable server has `ratchet.up` 0, and its other metrics are omitted."""
         started = time.monotonic()
         up = {"ledger": False, **({"kafka": False} if self._kafka is not None else {})}
@@ -82,7 +82,7 @@ class Eye:
                     (), self._lags([t for s in by_pipeline.values() for t in s.topics], list(by_pipeline))
                 )
                 up["kafka"] = True
-        except PASSES as error:
+        except TRANSIENT_ERRORS as error:
             self._disconnect(error)
         samples += [Point(UP.name, {SERVER: server}, int(is_up)) for server, is_up in up.items()]
         return PollResult((*samples, Point(READ.name, {}, time.monotonic() - started)), up)
@@ -111,12 +111,17 @@ class Exporter:
     """
 
     def __init__(
-        self, poller: Eye, interval: float, host: str, port: int | None, datasets: lineage.Named = lambda pipeline: {}
+        self,
+        poller: Poller,
+        interval: float,
+        host: str,
+        port: int | None,
+        datasets: lineage.DatasetLookup = lambda pipeline: {},
     ):
         self._poller, self._interval = poller, interval
-        self._latest = poller.look()
+        self._latest = poller.poll()
         self._stopped = threading.Event()
-        self.began = threading.Event()
+        self.started = threading.Event()
         """Set after the first poll. Commits from then on are exported."""
         resource = Resource.create({"service.name": "ratchet"})
         readers: list[MetricReader] = []
@@ -131,13 +136,13 @@ class Exporter:
             readers.append(PeriodicExportingMetricReader(OTLPMetricExporter(), interval * 1000))
         self._provider = MeterProvider(readers, resource)
         meter = self._provider.get_meter("ratchet")
-        for metric in MEASURES.values():
+        for metric in METRICS.values():
             meter.create_observable_gauge(metric.name, [self._observe(metric.name)], metric.unit, metric.meaning)
-        self._forwarders: list[Following] = []
+        self._forwarders: list[Forwarder] = []
         if _has_otlp_endpoint("TRACES"):
-            self._forwarders.append(Following("trace", _trace_sender(OTLPSpanExporter(), resource)))
-        if lineage.is_named():
-            self._forwarders.append(Following("lineage", lineage.Lineage(poller.brokers, datasets).send))
+            self._forwarders.append(Forwarder("trace", _trace_sender(OTLPSpanExporter(), resource)))
+        if lineage.is_configured():
+            self._forwarders.append(Forwarder("lineage", lineage.Lineage(poller.brokers, datasets).send))
 
     def __enter__(self) -> Exporter:
         return self
@@ -156,10 +161,10 @@ class Exporter:
     def run(self) -> None:
         """Poll and export until `stop` is called."""
         while not self._stopped.is_set():
-            self._latest = self._poller.look()
+            self._latest = self._poller.poll()
             for forwarder in self._forwarders if self._latest.up["ledger"] else ():
-                forwarder.go_on(self._poller.ledger)
-            self.began.set()
+                forwarder.send_pending(self._poller.ledger)
+            self.started.set()
             self._stopped.wait(self._interval)
 
     def _observe(self, name: str) -> Callable[[CallbackOptions], Iterable[Observation]]:
@@ -173,7 +178,7 @@ def _trace_sender(exporter: SpanExporter, resource: Resource) -> Callable[[Ledge
     """Return a function that exports a commit's trace."""
 
     def send(_: Ledger, commit: Commit) -> bool:
-        trace = list(spans(commit.whole, commit.revision, resource))
+        trace = list(spans(commit.transaction, commit.revision, resource))
         return exporter.export(trace) is SpanExportResult.SUCCESS
 
     return send

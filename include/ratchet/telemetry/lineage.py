@@ -48,7 +48,7 @@ _COLUMNS = text(
 )
 
 
-def is_named(variables: Mapping[str, str] = os.environ) -> bool:
+def is_configured(variables: Mapping[str, str] = os.environ) -> bool:
     """Whether the environment configures a transport for the OpenLineage client."""
     return any(
         variables.get(name) and (name in ("OPENLINEAGE_URL", "OPENLINEAGE_CONFIG") or "__TRANSPORT" in name)
@@ -71,14 +71,14 @@ class TransactionFacet(RunFacet):
     ranges: list[dict[str, str | int]]
 
 
-Named = Callable[[str], Mapping[str, Dataset]]
+DatasetLookup = Callable[[str], Mapping[str, Dataset]]
 """Returns the datasets of a pipeline's destinations by address, omitting those without a known name."""
 
 
 class Lineage:
     """Sends the events of a commit. `servers` are Kafka's bootstrap servers, the first of which names the topics."""
 
-    def __init__(self, servers: str | None, datasets: Named):
+    def __init__(self, servers: str | None, datasets: DatasetLookup):
         if not servers:
             raise SettingsError(
                 "OpenLineage needs the Kafka brokers to name topics. Set RATCHET_KAFKA, or unset OPENLINEAGE_URL."
@@ -88,9 +88,9 @@ class Lineage:
 
     def send(self, ledger: Ledger, commit: Commit) -> bool:
         """Send a commit's START and COMPLETE events, and return whether both were accepted."""
-        row = next(row for row in commit.whole.revisions if row.revision == commit.revision)
+        row = next(row for row in commit.transaction.revisions if row.revision == commit.revision)
         try:
-            for event in self.events(ledger, commit.whole, row):
+            for event in self.events(ledger, commit.transaction, row):
                 self._client.emit(event)
         except Exception as error:
             # Each transport has errors of its own.

@@ -97,7 +97,7 @@ TOPIC_AVAILABLE = Metric(
 UP = Metric("ratchet.up", "{server}", "1 if the last poll of this server succeeded, otherwise 0", (SERVER,))
 READ = Metric("ratchet.read_time", "s", "Duration of the last poll of the ledger and Kafka", ())
 
-MEASURES = {metric.name: metric for metric in list(globals().values()) if isinstance(metric, Metric)}
+METRICS = {metric.name: metric for metric in list(globals().values()) if isinstance(metric, Metric)}
 _UNFINISHED = (State.OPEN, State.PREPARED, State.ABORTED)
 
 
@@ -176,7 +176,7 @@ def document() -> str:
         "| Prometheus name | OpenTelemetry name | Unit | Labels | Value |",
         "| --- | --- | --- | --- | --- |",
     ]
-    for metric in MEASURES.values():
+    for metric in METRICS.values():
         labels = ", ".join(f"`{label}`" for label in metric.labels) or "–"
         lines.append(f"| `{metric.prometheus}` | `{metric.name}` | `{metric.unit}` | {labels} | {metric.meaning} |")
     return "\n".join([*lines, ""])
