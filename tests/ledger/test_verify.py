@@ -16,7 +16,7 @@ from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.attention import record_maintenance
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import describe_wait, maintenance_warning
+from ratchet.operate.snapshot.words import explain_state, maintenance_warning
 from ratchet.operate.verify import verify
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
@@ -102,9 +102,9 @@ def test_status_says_why_each_transaction_waits(ledger, log):
         (1, State.OPEN, 0, 2),
         (2, State.PREPARED, 2, 2),
     ]
-    assert describe_wait(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
+    assert explain_state(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
     assert (
-        describe_wait(said, said.unfinished[1])
+        explain_state(said, said.unfinished[1])
         == "prepared; waits for 1, which run a is processing; run b is working on it"
     )
     prepare(ledger, SPEC, first)

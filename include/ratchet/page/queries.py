@@ -272,7 +272,7 @@ def comes_from(
 
 
 def _status_document(spec: Pipeline, status: Status, may_move: bool) -> dict[str, object]:
-    unfinished = [{**document(row), "why": words.describe_wait(status, row)} for row in status.unfinished]
+    unfinished = [{**document(row), "why": words.explain_state(status, row)} for row in status.unfinished]
     destinations = [
         {
             **document(each),

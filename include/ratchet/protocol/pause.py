@@ -19,6 +19,6 @@ def why_paused(pipeline: str, pause: Pause) -> str:
     command = f"attach {pipeline} DESTINATION" if pause.reason == DETACHED else f"resume {pipeline}"
     retired = f", or `ratchet resume {pipeline} --reason …` if its sink was removed" if pause.reason == DETACHED else ""
     return (
-        f"{pipeline} is paused {pause_position(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; run `ratchet "
-        f"{command} --reason …` to continue{retired}"
+        f"{pipeline} is paused {pause_position(pause)} by {pause.who} since {utc(pause.at)}: {pause.reason}; "
+        f"run `ratchet {command} --reason …` to continue{retired}"
     )

@@ -43,7 +43,7 @@ def format_status(status: Status) -> list[str]:
     for t in status.in_progress:
         name = name_of(t.txid, t.revision)
         lines.append(
-            f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {describe_wait(status, t)}"
+            f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {explain_state(status, t)}"
         )
     if status.staleness:
         lines += [f"  {line}" for line in staleness.describe(status.pipeline, status.staleness)]
@@ -153,7 +153,7 @@ def _describe_code_mismatches(status: Status) -> Iterator[str]:
         yield f"{message}; if that is the older version, request it again"
 
 
-def describe_wait(status: Status, row: Standing) -> str:
+def explain_state(status: Status, row: Standing) -> str:
     """Describe what an unfinished transaction is waiting for, and which run will continue it."""
     if row.claim_ended:
         when = f"after `ratchet resume {status.pipeline}` " if status.is_paused_before(row) else ""
@@ -176,7 +176,8 @@ def describe_wait(status: Status, row: Standing) -> str:
         case Waits.COMMIT:
             return f"prepared; ready to commit; {owner}" if row.revision else f"prepared; next to commit; {owner}"
         case Waits.PAUSE:
-            return f"prepared; the pipeline is paused {pause_position(status.pause) if status.pause else 'before it'}; {owner}"
+            position = pause_position(status.pause) if status.pause else "before it"
+            return f"prepared; the pipeline is paused {position}; {owner}"
         case Waits.TURN:
             first = next((t for t in status.unfinished if t.txid == row.before and not t.revision), None)
             # A transaction after the head that is not unfinished must be voided, and the head passes it next.
