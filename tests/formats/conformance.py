@@ -78,7 +78,7 @@ class Conformance:
     def test_as_a_key_it_is_refused_or_gives_one_row(self):
         value = Json("x_ int")
         if not self.case.format.one_row:
-            with pytest.raises(SpecError, match="a key gives one row"):
+            with pytest.raises(SpecError, match="a key must produce exactly one row"):
                 Topic("t", value=value, key=self.case.format)
             return
         sent = [Message(key, b"{}") for key in self.case.values]

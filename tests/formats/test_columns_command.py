@@ -76,7 +76,7 @@ def test_columns_come_from_the_newest_schema_and_what_has_changed_is_said(run, a
     spec = (run.folder / "orders.py").read_text()
     assert f"# columns: version 1 of subject {topic}-value\n# {why}\n" in spec
     columns = "id bigint not null, customer_name string from customerName not null"
-    assert f'value=Avro("{columns}", registry="schemas"))' in spec
+    assert f'value=Avro("{columns}", registry="schemas"),' in spec
     assert run("validate").exit_code == 0
 
     same = run("columns", "orders", "--since", "1")
@@ -185,4 +185,5 @@ def test_what_a_registry_cannot_give_is_said_and_nothing_is_written(run, apicuri
 
 def test_columns_of_a_pipeline_without_a_registry_are_compared_with_nothing(run):
     assert run("init", "plain", "--columns", "a int", "--yes").exit_code == 0
-    assert "with a schema registry" in str(run("columns", "plain").exception)
+    error = str(run("columns", "plain").exception)
+    assert "uses no schema registry" in error and "set registry=" in error and "`ratchet preview plain`" in error

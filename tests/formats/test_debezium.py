@@ -257,15 +257,15 @@ def test_a_precise_decimal_is_the_number_whatever_its_scale(number):
         (lambda: Debezium("id int", times="hours"), "Debezium.times: Input should be"),
         (
             lambda: Topic("t", value=Debezium("id bigint"), key="id_ bigint", tombstones="delete"),
-            "says itself what is deleted",
+            "has its own delete events",
         ),
         (lambda: Debezium("id bigint", registry=5), "Debezium.registry: Input should be a valid string"),
-        (lambda: Topic("t", value=Json("a int"), key=Debezium("id bigint")), "a key gives one row"),
+        (lambda: Topic("t", value=Json("a int"), key=Debezium("id bigint")), "a key must produce exactly one row"),
         (
             lambda: Pipeline(
                 name="p", source=Topic("t", value=Debezium("id bigint")), sinks=[Append("a", columns="id bigint")]
             ),
-            "knows no deletions",
+            "does not support deletions",
         ),
         (
             lambda: Pipeline(
@@ -273,7 +273,7 @@ def test_a_precise_decimal_is_the_number_whatever_its_scale(number):
                 source=Topic("t", value=Debezium("id bigint")),
                 sinks=[Accumulate("a", key="id bigint", count="n")],
             ),
-            "knows no deletions",
+            "does not support deletions",
         ),
         (
             lambda: Pipeline(

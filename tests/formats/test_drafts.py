@@ -201,6 +201,12 @@ def test_events_without_a_key_need_an_order(init):
     assert init(values, "--key", "id bigint", "--order", "v").rows == [{"id": 1, "v": 2}]
 
 
+def test_wide_records_give_short_lines(init):
+    value = {f"field_{number}": number for number in range(40)}
+    draft = init([value])
+    assert draft.rows == [value] and max(map(len, draft.text.splitlines())) <= 120
+
+
 def test_omissions_are_named_and_given_columns_are_kept(init):
     value = {"a": {"b": 1, "c": 2}, "items": [{"n": 1, "m": 2}], "new\nline": 1, "at": "2024-01-01T00:00:00.1234567Z"}
     columns = "b int from a.b, items array<struct<n: int>>, at timestamp, typo int"

@@ -100,7 +100,10 @@ def test_keys_of_javas_integer_serializers(number, size):
         (lambda: Json("a int", unwrap="zip"), "unknown step 'zip'"),
         (lambda: Json("a int", unwrap="glue:1"), "invalid schema id"),
         (lambda: Avro("id int", schema=SCHEMA, unwrap="glue"), "needs the schema's id"),
-        (lambda: Topic("t", value=Json("a int"), key=Json("k int", unwrap="lines")), "a key gives one row"),
+        (
+            lambda: Topic("t", value=Json("a int"), key=Json("k int", unwrap="lines")),
+            "a key must produce exactly one row",
+        ),
     ],
 )
 def test_invalid_declarations(declare, message):

@@ -121,7 +121,8 @@ def test_what_is_not_given_is_asked(init, topic):
     run, folder = init
     done = run(given=f"asked\n{topic}\n\nupsert\nid bigint\nat\n")
     assert done.exit_code == 0, (done.output, done.exception)
-    assert 'Upsert("asked", key="id bigint", columns="customer_name string, amount' in (folder / "asked.py").read_text()
+    text = " ".join((folder / "asked.py").read_text().split())
+    assert 'Upsert( "asked", key="id bigint", columns="customer_name string, amount' in text
 
 
 @pytest.mark.parametrize(
@@ -175,7 +176,7 @@ def test_the_format_is_detected_from_sample_records(init, make_topic, kafka_prop
     producer.close()
     done = run("detected", "--topic", name, "--yes", *options)
     assert done.exit_code == 0, (done.output, done.exception)
-    assert declaration in (folder / "detected.py").read_text()
+    assert declaration in " ".join((folder / "detected.py").read_text().split())
     for arguments in (["migrate", "detected"], ["preview", "detected", "--json"]):
         done = CliRunner().invoke(cli.app, arguments)
         assert done.exit_code == 0, (done.output, done.exception)

@@ -182,7 +182,7 @@ def test_offsets_of_a_group_with_live_members_are_left_alone(kafka_properties, c
         member.partitions_for_topic(topic)
         member.subscribe([topic])
         until("the group's member has its partition", lambda: member.poll(timeout_ms=100) or member.assignment())
-        with pytest.raises(GroupHasMembers, match=f"{group}.*live members.*stop its consumers"):
+        with pytest.raises(GroupHasMembers, match=f"{group}.*live members.*Stop its consumers"):
             client.mirror(group, placed(topic, {0: 3}))
         assert mirrored(client, group, topic) == {0: 1}
     finally:
@@ -193,7 +193,7 @@ def test_offsets_of_a_group_with_live_members_are_left_alone(kafka_properties, c
 
 def test_offsets_of_a_partition_that_is_not_there_are_not_mirrored(kafka_properties, client, make_topic):
     topic, group = make_topic(), f"ratchet-{uuid4().hex}"
-    with pytest.raises(UnknownTopic, match=f"{topic}-1, {topic}-7 at .* is not there; no offset was set"):
+    with pytest.raises(UnknownTopic, match=f"{topic}-1, {topic}-7 not found at .*; no offset was set"):
         client.mirror(group, placed(topic, {0: 0, 1: 0, 7: 2}))
     with pytest.raises(UnknownTopic, match="absent"):
         client.mirror(group, placed("absent", {0: 0}))

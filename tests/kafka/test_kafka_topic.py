@@ -284,9 +284,9 @@ def test_a_revision_of_what_was_sent_is_refused_and_one_of_a_void_is_sent(sent):
     before = sent.records()
     assert [record.place[0] for record in before if record.key == b"again"] == [2] * 20 and len(before) == 60
     for run, txid in (("a", 1), ("b", 2)):
-        with pytest.raises(NotRevisable, match=f"transaction {txid}: kafka:.* cannot take back what it was sent"):
+        with pytest.raises(NotRevisable, match=f"transaction {txid}: kafka:.* cannot replace rows that were already"):
             start(sent.ledger, sent.spec, sent.log, run, 1)
-    with pytest.raises(NotRevisable, match="nothing was queued: .* cannot take back what it was sent"):
+    with pytest.raises(NotRevisable, match="nothing was queued: .* cannot replace rows that were already"):
         replay.ask(sent.ledger, sent.spec, 1, 3, reason="it was wrong", who="me")
     address = sent.destination.address
     detach(sent.ledger, "line", address, "for the test", "me")

@@ -229,5 +229,6 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
             sent.look()
     go_on.set()
     sending.join(60)
-    assert ended == [f"{sent.destination.address} advanced by 1 to commit sequence number 2"] and sent.look().step == 2
+    (summary,) = ended
+    assert summary.startswith(f"delivered 20 rows to {sent.destination.address} in ") and sent.look().step == 2
     sent.is_whole()

@@ -131,9 +131,9 @@ def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_
         assert rig.mirrored(spec)[0] in (2, 3), spec.name
     assert rig.mirrored(lost) == {0: 0, 1: 0} or rig.mirrored(lost) == {}
     lines = "\n".join(said)
-    assert "lost: transaction 1: run away was lost, its claim is ended" in lines
-    assert "queued: no run is due, as one is about to begin: 4 records are waiting" in lines
-    assert "nowhere: " not in lines and "idle: starts" not in lines
+    assert "lost: transaction 1: run away is no longer active, so its claim was ended" in lines
+    assert "queued: Not starting a run because one is about to begin: 4 records are waiting" in lines
+    assert "nowhere: " not in lines and "idle: Starting" not in lines
 
 
 def test_a_run_that_is_for_tomorrow_stops_nobody_and_where_none_begins_one_is_enough(rig):
@@ -240,7 +240,7 @@ def test_a_line_that_somebody_has_locked_is_left_to_the_next_minute(rig, monkeyp
         holder.execute("select from ratchet.pipelines where pipeline = 'held' for update")
         failed, said = rig.maintain(*specs)
     assert (failed, [name for name, _ in rig.started]) == ({}, ["free"])
-    assert "held: somebody is at work on this line and has it locked; the next minute goes on" in said
+    assert "held: Another session has locked the pipeline; the next maintenance run will retry." in said
     rig.maintain(*specs)
     assert "held" in [name for name, _ in rig.started]
 
@@ -274,7 +274,7 @@ def test_a_kafka_that_does_not_answer_fails_each_and_what_needs_none_is_done(rig
     failed, _ = rig.maintain(*specs)
     assert [name for name, _ in rig.started] == ["out_0"]
     assert {"out_1", "out_2", "out_3", "out_4"} <= failed.keys()
-    assert "not asked" in failed["out_4"]
+    assert "skipped because Kafka was unreachable" in failed["out_4"]
 
 
 def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
@@ -293,7 +293,7 @@ def test_the_task_fails_in_the_end_and_names_each(rig, monkeypatch):
 
     monkeypatch.setattr(maintenance.Pass, "_records", fails)
     task = UpkeepOperator(task_id="upkeep_0", part=0, parts=2)
-    with pytest.raises(AirflowFailException, match="upkeep of 2 of 2 pipelines failed: a: RuntimeError: by .*; c: "):
+    with pytest.raises(AirflowFailException, match="failed for 2 of 2 pipelines: a: RuntimeError: by .*; c: "):
         task.execute({"ti": rig.airflow, "dag_run": SimpleNamespace(dag_id="m", run_id="now", clear_number=0)})
     UpkeepOperator(task_id="upkeep_1", part=1, parts=2).execute(
         {"ti": rig.airflow, "dag_run": SimpleNamespace(dag_id="m", run_id="now", clear_number=0)}

@@ -57,7 +57,7 @@ def test_records_of_somebody_else_are_noticed(kafka_properties, client, planes):
     done = make_topic(client, planes)
     stranger = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"])
     stranger.send(planes.topic, b"{}", partition=0).get(timeout=10)
-    with pytest.raises(StackError, match="somebody else publishes"):
+    with pytest.raises(StackError, match="another producer is writing"):
         publish(kafka_properties, planes, done, 0, Event(), lambda records: None)
     stranger.close()
 
@@ -66,6 +66,6 @@ def test_a_topic_that_holds_too_much_is_refused(kafka_properties, client, planes
     publish(kafka_properties, planes, make_topic(client, planes), 0, Event(), lambda records: None)
     stranger = KafkaProducer(bootstrap_servers=kafka_properties["bootstrap.servers"])
     stranger.send(planes.topic, b"{}", partition=0).get(timeout=10)
-    with pytest.raises(StackError, match="something else was published"):
+    with pytest.raises(StackError, match="another producer wrote"):
         make_topic(client, planes)
     stranger.close()

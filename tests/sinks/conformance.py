@@ -267,7 +267,7 @@ class Conformance:
         begun = start(ledger, spec, Log(), "a")
         work = a_try(ledger, begun, 0, spec)
         foreign = self.rows(positions(work), 1)[0] | {"_offset": 10_000}
-        with pytest.raises(TransformError, match="offset 10000 is not of this slice"):
+        with pytest.raises(TransformError, match="offset 10000 does not belong to this slice"):
             self.written(ledger, work, [foreign], attempt=0, parts=1)
 
     def test_it_says_what_it_needs_and_what_it_keeps(self, spec):
