@@ -1,4 +1,4 @@
-"""`ratchet detach` and `ratchet attach` as a person uses them, with a connection that the environment names."""
+"""The commands `ratchet detach` and `attach`, with a connection from the environment."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def ratchet(ledger, elsewhere):
     return run
 
 
-def test_a_destination_is_left_out_and_brought_back_with_what_it_lacks(ledger, log, elsewhere, ratchet):
+def test_detach_then_attach_catches_up(ledger, log, elsewhere, ratchet):
     sent(ledger, elsewhere, log, "a")
     why = ["--reason", "the warehouse moves"]
     assert ratchet("detach", "line", ADDRESS)[0] == 2
@@ -56,7 +56,8 @@ def test_a_destination_is_left_out_and_brought_back_with_what_it_lacks(ledger, l
     assert "it is there again" in ratchet("history", "line")[1]
 
 
-def test_what_cannot_be_attached_is_said_in_a_line_and_nothing_is_changed(ledger, log, elsewhere, ratchet):
+@pytest.mark.slow
+def test_failed_attach_changes_nothing(ledger, log, elsewhere, ratchet):
     sent(ledger, elsewhere, log, "a")
     why = ["--reason", "x"]
     both = ratchet("attach", "line", ADDRESS, *why, "--anew", "--from-here")
@@ -78,8 +79,9 @@ def test_what_cannot_be_attached_is_said_in_a_line_and_nothing_is_changed(ledger
     assert len(elsewhere.rows()) == 20
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["--anew", "--from-here"])
-def test_it_is_made_anew_or_begins_here(ledger, log, elsewhere, ratchet, how):
+def test_attach_rebuilds_or_starts_from_here(ledger, log, elsewhere, ratchet, how):
     sent(ledger, elsewhere, log, "a")
     ratchet("detach", "line", ADDRESS, "--reason", "x")
     without(ledger, log, "b")
@@ -93,7 +95,8 @@ def test_it_is_made_anew_or_begins_here(ledger, log, elsewhere, ratchet, how):
     assert len(elsewhere.rows()) == had + 20
 
 
-def test_a_catalog_is_named_as_a_database_is(in_postgresql):
+@pytest.mark.slow
+def test_catalog_connection_from_the_environment(in_postgresql):
     in_postgresql.run("a")
     extra = {name: value for name, value in in_postgresql.properties.items() if name != "uri"}
 

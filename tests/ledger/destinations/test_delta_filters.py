@@ -26,7 +26,7 @@ def test_every_type_after_a_merge(bare, log, home):
     assert pipeline.wrong_results(read_with_arrow) == []
 
 
-def test_booleans_after_a_compaction_that_logs_no_bounds(bare, log, home):
+def test_booleans_compacted_without_bounds(bare, log, home):
     pipeline = FilteredPipeline(bare, log, home, "b string, flag boolean", mode="to").migrate()
     pipeline.run(inserted)
     compact_like_spark(home.where.name)
@@ -45,7 +45,7 @@ def test_an_added_column_is_null_in_older_files(bare, log, home, mode):
 
 
 @pytest.mark.all
-def test_the_owners_selection_keeps_its_reliable_columns(bare, log, home):
+def test_owners_statistics_columns_are_kept(bare, log, home):
     pipeline = FilteredPipeline(bare, log, home, "b string, x double, point struct<n: int, f: float>").migrate()
     pipeline.run(inserted)
     home.where.delta().alter.set_table_properties({"delta.dataSkippingStatsColumns": "a, `x`,point.n,`point`.`f`"})

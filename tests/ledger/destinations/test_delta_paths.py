@@ -154,7 +154,7 @@ def test_files_of_another_user_are_copied(direct, where):
 
 
 @pytest.mark.all
-def test_a_compaction_that_has_expired_from_the_log(direct, where):
+def test_compaction_expired_from_the_log(direct, where):
     where.delta().alter.set_table_properties({"delta.logRetentionDuration": "interval 0 seconds"})
     where.delta().create_checkpoint()
     where.delta().cleanup_metadata()
@@ -168,7 +168,7 @@ def test_a_compaction_that_has_expired_from_the_log(direct, where):
 
 @pytest.mark.all
 @in_directory
-def test_an_unknown_table_feature_prevents_relocation(direct, where):
+def test_unknown_feature_prevents_relocation(direct, where):
     version = where.delta().version() + 1
     protocol = {"minReaderVersion": 1, "minWriterVersion": 7, "writerFeatures": ["rowTracking", "domainMetadata"]}
     Path(where.name, f"_delta_log/{version:020}.json").write_text(json.dumps({"protocol": protocol}))
@@ -178,7 +178,7 @@ def test_an_unknown_table_feature_prevents_relocation(direct, where):
 
 
 @in_directory
-def test_repair_completes_a_removal_that_had_no_effect(direct, where):
+def test_repair_completes_an_ineffective_removal(direct, where):
     with without_relocation():
         replay(direct, 1)
     vacuum(where, full=False)
@@ -215,7 +215,7 @@ def test_repair_keeps_the_only_copy_of_rows(direct, where, history):
 
 @pytest.mark.all
 @in_directory
-def test_replays_remove_duplicates_that_were_compacted(direct, where):
+def test_replay_removes_compacted_duplicates(direct, where):
     with without_relocation():
         replay(direct, 1)
     compact_like_spark(where.name)
@@ -227,7 +227,7 @@ def test_replays_remove_duplicates_that_were_compacted(direct, where):
 
 @pytest.mark.parametrize("value", ["a~b", pytest.param("~" * 200, marks=pytest.mark.all, id="long")])
 @in_directory
-def test_delta_rs_compacts_a_direct_partition_with_a_tilde(bare, log, where, value):
+def test_compaction_of_a_direct_tilde_partition(bare, log, where, value):
     pipeline = DirectPipeline(bare, log, DeltaHome(where), options={"partition_by": "b"}).migrate()
     pipeline.run(lambda partition, offset: [{"a": offset, "b": value}])
     pipeline.home.compact()
@@ -240,7 +240,7 @@ def test_delta_rs_compacts_a_direct_partition_with_a_tilde(bare, log, where, val
 
 
 @pytest.mark.all
-def test_delta_rs_compacts_a_delivered_partition_with_a_tilde_after_a_repair(keyed):
+def test_compaction_of_a_repaired_tilde_partition(keyed):
     keyed.run("update", {0: row("x2", 2, b=NAMES[2])})
     repair(keyed.ledger, keyed.spec, keyed.opens)
     assert DeltaTable(keyed.place.to.name).optimize.compact()["numFilesAdded"] == len(NAMES)

@@ -1,4 +1,4 @@
-"""A line goes on without a destination, and the destination comes back: on, anew, or from here."""
+"""A pipeline continues without a detached destination, which later catches up, is rebuilt or skips ahead."""
 
 from __future__ import annotations
 
@@ -26,8 +26,8 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
 from ratchet.protocol.delivery.deliver import follow
 
+from ..cleanup.test_prune import age
 from ..staging import appended, prepare, start, state
-from ..test_prune import age
 from .elsewhere import SENT, Elsewhere, revise, sent, without
 
 ADDRESS = "warehouse:copied"
@@ -46,7 +46,7 @@ def faults(ledger: Ledger) -> list[str]:
 
 
 @pytest.mark.invariant("I1", "I3")
-def test_a_line_goes_on_without_a_destination_that_gets_the_rest_when_it_is_back(ledger, log, elsewhere):
+def test_attached_destination_catches_up(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     waiting = start(ledger, SENT, log, "b")
     prepare(ledger, SENT, waiting)
@@ -81,7 +81,7 @@ def test_a_line_goes_on_without_a_destination_that_gets_the_rest_when_it_is_back
 
 
 @pytest.mark.invariant("I1")
-def test_what_was_revised_while_it_was_detached_comes_as_it_is_now(ledger, log, elsewhere):
+def test_attach_delivers_replayed_rows(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     settle(ledger, SENT, Run("dag", "a"), succeeded=True)
     detach(ledger, "line", ADDRESS, "for the test", "me")
@@ -95,7 +95,7 @@ def test_what_was_revised_while_it_was_detached_comes_as_it_is_now(ledger, log, 
 
 
 @pytest.mark.invariant("I1")
-def test_rows_that_are_gone_meanwhile_are_missed_and_it_is_made_anew(ledger, log, elsewhere):
+def test_deleted_rows_require_a_rebuild(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "for the test", "me")
     without(ledger, log, "b")
@@ -109,10 +109,11 @@ def test_rows_that_are_gone_meanwhile_are_missed_and_it_is_made_anew(ledger, log
     assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("how", [How.ANEW, How.FROM_HERE])
 @pytest.mark.parametrize("mark", ["update ratchet_marks.marks set token = 5", "drop schema ratchet_marks cascade"])
 @pytest.mark.invariant("I1")
-def test_a_mark_that_somebody_has_moved_is_set_again_by_a_person(ledger, log, elsewhere, how, mark):
+def test_operator_resets_a_moved_marker(ledger, log, elsewhere, how, mark):
     sent(ledger, elsewhere, log, "a")
     elsewhere.ask("delete from copied where _offset < 5")
     elsewhere.ask(mark)
@@ -126,8 +127,9 @@ def test_a_mark_that_somebody_has_moved_is_set_again_by_a_person(ledger, log, el
     assert [row for row in elsewhere.rows() if row[3] == begun.claim.txid] == [r for r in appended(ledger) if r[3] == 2]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_one_that_is_new_is_made_anew_with_all_that_was_there_before(ledger, log, elsewhere):
+def test_rebuild_fills_a_new_destination(ledger, log, elsewhere):
     for run in "ab":
         sent(ledger, elsewhere, log, run)
     to = [Table("copied", database="warehouse"), Table("more.second", database="warehouse")]
@@ -139,8 +141,9 @@ def test_one_that_is_new_is_made_anew_with_all_that_was_there_before(ledger, log
     assert elsewhere.rows("more.second") == elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_what_is_committed_while_it_is_made_anew_is_not_lost(ledger, log, elsewhere):
+def test_commit_during_a_rebuild_is_delivered(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "for the test", "me")
     told: list[str] = []
@@ -164,7 +167,8 @@ def test_what_is_committed_while_it_is_made_anew_is_not_lost(ledger, log, elsewh
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == status(ledger, "line").head == 2
 
 
-def test_there_must_be_such_a_destination(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_unknown_destination_is_refused(ledger, log, elsewhere):
     with pytest.raises(IllegalMove, match="line has no destination 'x'; it has warehouse:copied"):
         detach(ledger, "line", "x", "for the test", "me")
     with pytest.raises(IllegalMove, match="line has no destination 'x'"):
@@ -176,8 +180,9 @@ def test_there_must_be_such_a_destination(ledger, log, elsewhere):
     assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_rows_are_not_erased_before_a_destination_has_them(ledger, log, elsewhere):
+def test_erase_waits_for_delivery(ledger, log, elsewhere):
     without(ledger, log, "a")
     with pytest.raises(IllegalMove, match="a destination has undelivered rows"):
         erase(ledger, SENT, "rows", {"_offset": "12"}, "asked for", "me")
@@ -185,8 +190,9 @@ def test_rows_are_not_erased_before_a_destination_has_them(ledger, log, elsewher
     assert erase(ledger, SENT, "rows", {"_offset": "5"}, "asked for", "me").rows and len(elsewhere.rows()) == 20
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_whoever_is_late_does_not_send_what_a_revision_has_brought_since(ledger, log, elsewhere):
+def test_late_delivery_sends_no_replayed_rows(ledger, log, elsewhere):
     """It has read the mark, and is stopped before it reads the step."""
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")
@@ -213,7 +219,8 @@ def test_whoever_is_late_does_not_send_what_a_revision_has_brought_since(ledger,
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
 
 
-def test_a_step_that_a_restored_ledger_has_lost_is_not_noted(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_commit_lost_in_a_restore_is_not_recorded(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     with ledger.begin() as conn:
         (of,) = numbered.destinations_of(conn, "line")
@@ -221,8 +228,9 @@ def test_a_step_that_a_restored_ledger_has_lost_is_not_noted(ledger, log, elsewh
         assert numbered.destinations_of(conn, "line") == [of]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_prune_leaves_the_steps_that_tell_where_destinations_are(ledger, log, elsewhere, monkeypatch):
+def test_prune_keeps_commits_that_markers_need(ledger, log, elsewhere, monkeypatch):
     monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
     for run in "ab":
         sent(ledger, elsewhere, log, run)
@@ -246,8 +254,9 @@ def test_a_prune_leaves_the_steps_that_tell_where_destinations_are(ledger, log, 
     assert elsewhere.rows() == appended(ledger) and faults(ledger) == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_destination_that_fails_holds_up_no_other(ledger, log, elsewhere):
+def test_failing_destination_blocks_no_other(ledger, log, elsewhere):
     to = [Table("copied", database="warehouse"), Table("more.second", database="warehouse")]
     spec = SENT.model_copy(update={"sinks": [Append("rows", columns="a bigint", to=to), *SENT.sinks[1:]]})
     migrate(ledger.url, [spec])
@@ -261,8 +270,9 @@ def test_a_destination_that_fails_holds_up_no_other(ledger, log, elsewhere):
     assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_each_of_several_that_do_not_know_the_ledger_is_attached_though_others_still_fail(ledger, log, elsewhere):
+def test_attach_works_while_other_markers_are_bad(ledger, log, elsewhere):
     to = [Table("copied", database="warehouse"), Table("more.second", database="warehouse")]
     spec = SENT.model_copy(update={"sinks": [Append("rows", columns="a bigint", to=to), *SENT.sinks[1:]]})
     migrate(ledger.url, [spec])
@@ -281,7 +291,8 @@ def test_each_of_several_that_do_not_know_the_ledger_is_attached_though_others_s
     assert elsewhere.rows() == elsewhere.rows("more.second") == appended(ledger) and len(appended(ledger)) > 0
 
 
-def test_a_step_that_is_gone_from_the_ledger_is_told_and_not_waited_for(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_missing_commit_is_reported_immediately(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")
     with ledger.begin() as conn:
@@ -295,8 +306,9 @@ def test_a_step_that_is_gone_from_the_ledger_is_told_and_not_waited_for(ledger, 
     assert state(ledger, 3) == State.PREPARED
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", How)
-def test_a_destination_that_is_detached_while_it_is_attached_stays_so(ledger, log, elsewhere, how):
+def test_detach_during_an_attach_wins(ledger, log, elsewhere, how):
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")
 
@@ -316,8 +328,9 @@ def test_a_destination_that_is_detached_while_it_is_attached_stays_so(ledger, lo
         assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_revision_by_a_spec_without_the_sink_takes_nothing_away(ledger, log, elsewhere):
+def test_replay_without_the_sink_deletes_nothing(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "moved house", "me")
     other = SENT.model_copy(update={"sinks": SENT.sinks[1:]})

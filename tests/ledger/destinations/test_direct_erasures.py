@@ -27,7 +27,7 @@ def erase(pipeline: DirectPipeline, ratchet, monkeypatch):
 @pytest.mark.parametrize(
     "home", ["delta", *(pytest.param(kind, marks=pytest.mark.all) for kind in ("files", "iceberg"))], indirect=True
 )
-def test_a_recorded_deletion_is_verified_and_never_replayed(pipeline: DirectPipeline, erase):
+def test_deletion_is_verified_and_never_replayed(pipeline: DirectPipeline, erase):
     pipeline.run()
     pipeline.run()
     delete(pipeline.home, 3)
@@ -47,7 +47,7 @@ def test_a_recorded_deletion_is_verified_and_never_replayed(pipeline: DirectPipe
 
 @pytest.mark.all
 @pytest.mark.parametrize("home", ["files"], indirect=True)
-def test_only_published_transactions_of_a_direct_sink_are_accepted(pipeline: DirectPipeline, erase):
+def test_only_published_transactions_are_accepted(pipeline: DirectPipeline, erase):
     pipeline.decide(pipeline.prepare())
     for sink, condition, message in [
         ("totals", "_txid=1", "no direct sink"),

@@ -62,8 +62,9 @@ def age(pipeline: DirectPipeline, hours: int) -> None:
         conn.execute(text("update ratchet.slices set tried_at = tried_at - :age"), {"age": timedelta(hours=hours)})
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("lost", ["data_files", "manifests"])
-def test_files_lost_before_the_decision_are_written_again(pipeline: DirectPipeline, lost):
+def test_files_lost_before_commit_are_rewritten(pipeline: DirectPipeline, lost):
     pipeline.run()
     begun = prepare_and_lose(pipeline, lambda home: getattr(home, lost)())
     with pytest.raises(Refused, match="was deleted after Spark wrote the files of transaction 2"):
@@ -73,6 +74,7 @@ def test_files_lost_before_the_decision_are_written_again(pipeline: DirectPipeli
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @on_disk
 @pytest.mark.parametrize("changed", ["data_files", "manifests"])
 def test_a_changed_file_is_not_published(pipeline: DirectPipeline, changed):
@@ -83,8 +85,9 @@ def test_a_changed_file_is_not_published(pipeline: DirectPipeline, changed):
         pipeline.commit(begun)
 
 
+@pytest.mark.slow
 @in_delta
-def test_a_group_ends_before_a_transaction_whose_files_are_lost(pipeline: DirectPipeline):
+def test_group_stops_before_lost_files(pipeline: DirectPipeline):
     intact = pipeline.prepare()
     damaged, last = prepare_and_lose(pipeline), pipeline.prepare()
     assert pipeline.commit(intact).txids == (1,)
@@ -93,6 +96,7 @@ def test_a_group_ends_before_a_transaction_whose_files_are_lost(pipeline: Direct
         pipeline.commit(damaged)
 
 
+@pytest.mark.slow
 @in_delta
 def test_files_are_checked_again_after_a_pause(pipeline: DirectPipeline):
     begun = pipeline.prepare()
@@ -106,8 +110,9 @@ def test_files_are_checked_again_after_a_pause(pipeline: DirectPipeline):
         pipeline.commit(begun)
 
 
+@pytest.mark.slow
 @in_delta
-def test_a_check_does_not_count_for_a_later_epoch(pipeline: DirectPipeline, monkeypatch):
+def test_later_epoch_is_checked_again(pipeline: DirectPipeline, monkeypatch):
     begun, check_files = pipeline.prepare(), direct.check_files
 
     def check_and_redo(*arguments):
@@ -125,9 +130,10 @@ def test_a_check_does_not_count_for_a_later_epoch(pipeline: DirectPipeline, monk
     assert pipeline.line.head == 0
 
 
+@pytest.mark.slow(except_first=True)
 @in_delta
 @pytest.mark.parametrize("loss", ["retention", "a new topic"])
-def test_the_only_copy_of_records_is_kept_and_the_pipeline_halts(pipeline: DirectPipeline, loss):
+def test_last_copy_is_kept_and_the_pipeline_halts(pipeline: DirectPipeline, loss):
     pipeline.settings = {"max_failures": 1}
     begun = prepare_and_lose(pipeline)
     if loss == "retention":
@@ -140,7 +146,8 @@ def test_the_only_copy_of_records_is_kept_and_the_pipeline_halts(pipeline: Direc
     assert (halted.state, halted.epoch) == (State.PREPARED, 1) and halted.halted_at is not None
 
 
-def test_files_older_than_a_day_are_written_again_where_others_clean_up(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_old_files_at_risk_of_cleanup_are_redone(pipeline: DirectPipeline):
     young = pipeline.prepare()
     age(pipeline, 23)
     assert pipeline.commit(young).txids == (1,)
@@ -153,8 +160,9 @@ def test_files_older_than_a_day_are_written_again_where_others_clean_up(pipeline
             pipeline.commit(old)
 
 
+@pytest.mark.slow
 @in_delta
-def test_old_files_are_committed_if_kafka_has_lost_their_records(pipeline: DirectPipeline):
+def test_old_files_commit_if_they_are_the_last_copy(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     age(pipeline, 100)
     pipeline.log.beginning = {0: 50, 1: 50}
@@ -163,8 +171,9 @@ def test_old_files_are_committed_if_kafka_has_lost_their_records(pipeline: Direc
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_delta
-def test_an_outage_keeps_the_votes_and_is_no_failure(pipeline: DirectPipeline):
+def test_outage_keeps_votes_and_is_no_failure(pipeline: DirectPipeline):
     begun = pipeline.prepare()
 
     def unreachable(*_):
@@ -177,8 +186,9 @@ def test_an_outage_keeps_the_votes_and_is_no_failure(pipeline: DirectPipeline):
     assert pipeline.commit(pipeline.begin()).txids == (1,)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", ["files", "delta"], indirect=True)
-def test_an_unmounted_disk_is_neither_created_again_nor_taken_for_a_loss(pipeline: DirectPipeline, tmp_path):
+def test_unmounted_disk_is_an_outage(pipeline: DirectPipeline, tmp_path):
     begun, place = pipeline.prepare(), pipeline.home.where.name
     work = a_try(pipeline.ledger, pipeline.begin(), 0, pipeline.spec)
     into = pipeline.into(work)
@@ -193,7 +203,8 @@ def test_an_unmounted_disk_is_neither_created_again_nor_taken_for_a_loss(pipelin
     assert pipeline.commit(begun).txids == (1,)
 
 
-def test_files_lost_after_the_decision_are_recovered_by_detach_replay_attach(pipeline: DirectPipeline):
+@pytest.mark.slow(except_first=True)
+def test_files_lost_after_commit_can_be_replayed(pipeline: DirectPipeline):
     pipeline.run()
     lost = prepare_and_lose(pipeline, decide=True)
     with pytest.raises(StagedFilesUnusable, match="ratchet detach .*ratchet replay line --from 2 .*ratchet attach"):
@@ -215,6 +226,7 @@ def test_files_lost_after_the_decision_are_recovered_by_detach_replay_attach(pip
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @on_disk
 def test_attach_leaves_an_operators_pause(pipeline: DirectPipeline):
     pipeline.run()
@@ -224,7 +236,8 @@ def test_attach_leaves_an_operators_pause(pipeline: DirectPipeline):
     assert (pipeline.line.pause.txid, pipeline.line.pause.reason) == (5, "an audit")
 
 
-def test_an_operator_can_accept_a_loss_but_not_rebuild(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_loss_can_be_accepted_but_not_rebuilt(pipeline: DirectPipeline):
     pipeline.run()
     prepare_and_lose(pipeline, decide=True)
     pipeline.detach()
@@ -243,8 +256,9 @@ def test_an_operator_can_accept_a_loss_but_not_rebuild(pipeline: DirectPipeline)
     assert pipeline.faults() != []
 
 
+@pytest.mark.slow
 @on_disk
-def test_an_unpublished_transaction_stays_replayable(pipeline: DirectPipeline, monkeypatch):
+def test_unpublished_commit_stays_replayable(pipeline: DirectPipeline, monkeypatch):
     monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
     pipeline.settings = {"keep_deltas": timedelta(0)}
     pipeline.run()
@@ -260,7 +274,8 @@ def test_an_unpublished_transaction_stays_replayable(pipeline: DirectPipeline, m
     pipeline.assert_exact()
 
 
-def test_a_restored_ledger_cannot_publish_rows_a_second_time(pipeline: DirectPipeline, databases):
+@pytest.mark.slow
+def test_restored_ledger_cannot_publish_twice(pipeline: DirectPipeline, databases):
     pipeline.run()
     with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
         pipeline.ledger = original
@@ -284,7 +299,7 @@ def test_a_restored_ledger_cannot_publish_rows_a_second_time(pipeline: DirectPip
 
 
 @in_delta
-def test_a_restored_ledger_cannot_commit_past_a_detached_destination(pipeline: DirectPipeline, databases):
+def test_restored_ledger_stops_while_detached(pipeline: DirectPipeline, databases):
     pipeline.run()
     with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
         pipeline.ledger = original
@@ -303,7 +318,7 @@ def test_a_restored_ledger_cannot_commit_past_a_detached_destination(pipeline: D
 
 
 @on_disk
-def test_a_copy_of_the_ledger_sweeps_none_of_the_originals_files(pipeline: DirectPipeline, databases):
+def test_ledger_copy_sweeps_no_original_files(pipeline: DirectPipeline, databases):
     pipeline.run()
     with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
         pipeline.ledger = original
@@ -317,7 +332,7 @@ def test_a_copy_of_the_ledger_sweeps_none_of_the_originals_files(pipeline: Direc
 
 
 @on_disk
-def test_a_pipeline_with_only_a_direct_sink_sweeps_none_of_another_pipelines_files(pipeline: DirectPipeline):
+def test_sweep_spares_files_of_other_pipelines(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     sink = Append("others", columns="a bigint", into=pipeline.home.declared())
     other = Pipeline(name="other", source=Topic("t", value=Json("a bigint")), sinks=[sink])
@@ -328,7 +343,7 @@ def test_a_pipeline_with_only_a_direct_sink_sweeps_none_of_another_pipelines_fil
 
 
 @on_disk
-def test_a_directory_that_has_lost_its_log_can_be_attached_again(pipeline: DirectPipeline):
+def test_directory_without_a_log_can_be_attached(pipeline: DirectPipeline):
     pipeline.run()
     shutil.rmtree(Path(pipeline.home.where.name, "_ratchet"))
     pipeline.attach(How.FROM_HERE)
@@ -368,7 +383,7 @@ def test_staging_is_swept_only_for_finished_epochs(pipeline: DirectPipeline):
 
 
 @pytest.mark.parametrize("home", [pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
-def test_a_sweep_keeps_published_objects_whose_staging_was_left(pipeline: DirectPipeline, monkeypatch):
+def test_sweep_keeps_published_objects(pipeline: DirectPipeline, monkeypatch):
     begun = pipeline.prepare()
     pipeline.decide(begun)
     with monkeypatch.context() as patched:

@@ -46,7 +46,7 @@ def test_other_partitions_are_refused(pipeline: DirectPipeline):
 
 @pytest.mark.all
 @pytest.mark.parametrize("home", ["iceberg"], indirect=True)
-def test_a_type_that_the_owner_has_widened_is_accepted(pipeline: DirectPipeline):
+def test_type_widened_by_the_owner_is_accepted(pipeline: DirectPipeline):
     pipeline.columns = COLUMNS
     pipeline.migrate().run()
     pipeline.home.loaded().update_schema().update_column("a", LongType()).commit()

@@ -74,14 +74,14 @@ def test_the_hash_covers_into_but_not_to():
     assert plain == to and len({plain, into, other}) == 3
 
 
-def test_validation_warns_of_a_file_for_every_few_records():
+def test_validation_warns_of_tiny_files():
     sink = Append("orders", columns="a bigint", into=LAKE)
     assert "min_records" in next(warnings_of(spec_of(sink, runs=Arrivals())))
     assert not [*warnings_of(spec_of(sink, runs=Arrivals(min_records=100_000))), *warnings_of(spec_of(sink))]
 
 
 @on_disk
-def test_a_sink_can_be_moved_only_before_the_first_commit(pipeline: DirectPipeline, tmp_path):
+def test_location_is_fixed_by_the_first_commit(pipeline: DirectPipeline, tmp_path):
     moved = replace(pipeline, home=DeltaHome(Where(str(tmp_path / "other"))))
     in_postgresql = pipeline.spec.model_copy(update={"sinks": [Append("rows", columns="a bigint")]})
     for spec in (moved.spec, in_postgresql, pipeline.spec):
@@ -98,7 +98,7 @@ def test_a_sink_can_be_moved_only_before_the_first_commit(pipeline: DirectPipeli
 
 
 @on_disk
-def test_commands_that_need_the_rows_say_where_they_are(pipeline: DirectPipeline):
+def test_commands_name_the_location_of_the_rows(pipeline: DirectPipeline):
     pipeline.run()
     ledger, spec = pipeline.ledger, pipeline.spec
     (place,) = where(ledger, spec, 1, 3).places

@@ -58,8 +58,9 @@ def overwrite_schema(home, **options) -> None:
     write_deltalake(home.where.name, table, mode="overwrite", schema_mode="overwrite", **options)
 
 
+@pytest.mark.slow(except_first=True)
 @in_lakes
-def test_a_replay_that_races_a_compaction_keeps_no_old_row(pipeline: DirectPipeline, monkeypatch):
+def test_replay_during_compaction_keeps_no_old_row(pipeline: DirectPipeline, monkeypatch):
     pipeline.run()
     pipeline.run()
     begun = pipeline.replay(1)
@@ -70,6 +71,7 @@ def test_a_replay_that_races_a_compaction_keeps_no_old_row(pipeline: DirectPipel
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_lakes
 def test_a_replay_keeps_rows_that_users_inserted(pipeline: DirectPipeline):
     pipeline.run()
@@ -83,8 +85,9 @@ def test_a_replay_keeps_rows_that_users_inserted(pipeline: DirectPipeline):
     assert pipeline.home.table()["a"].to_pylist() == [42] and pipeline.faults() == []
 
 
+@pytest.mark.slow
 @in_delta
-def test_a_replay_finds_compacted_rows_without_statistics(pipeline: DirectPipeline):
+def test_replay_finds_rows_without_statistics(pipeline: DirectPipeline):
     for _ in range(3):
         pipeline.run()
     pipeline.home.where.delta().alter.set_table_properties({"delta.dataSkippingNumIndexedCols": "1"})
@@ -95,11 +98,12 @@ def test_a_replay_finds_compacted_rows_without_statistics(pipeline: DirectPipeli
     pipeline.assert_exact()
 
 
+@pytest.mark.slow(except_first=True)
 @in_iceberg
 @pytest.mark.parametrize(
     ("change", "problem"), [(repartition, "partitioning was changed"), (drop_and_add, "was dropped")]
 )
-def test_files_of_an_outdated_iceberg_layout_are_written_again(pipeline: DirectPipeline, change, problem):
+def test_outdated_iceberg_layout_is_rewritten(pipeline: DirectPipeline, change, problem):
     begun = pipeline.prepare()
     change(pipeline.home)
     with pytest.raises(Refused, match=problem):
@@ -109,9 +113,10 @@ def test_files_of_an_outdated_iceberg_layout_are_written_again(pipeline: DirectP
     assert len(pipeline.home.table("b = 'p1'")) == 6
 
 
+@pytest.mark.slow
 @in_iceberg
 @pytest.mark.parametrize("change", [repartition, drop_and_add])
-def test_a_layout_change_during_the_commit_fails_it(pipeline: DirectPipeline, monkeypatch, change):
+def test_layout_change_fails_the_commit(pipeline: DirectPipeline, monkeypatch, change):
     begun = pipeline.prepare()
     pipeline.decide(begun)
     after_next_check(monkeypatch, lambda: change(pipeline.home))
@@ -125,6 +130,7 @@ def test_a_layout_change_during_the_commit_fails_it(pipeline: DirectPipeline, mo
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_lakes
 def test_a_nullable_column_of_the_owner_fits(pipeline: DirectPipeline):
     begun = pipeline.prepare()
@@ -138,8 +144,9 @@ def test_a_nullable_column_of_the_owner_fits(pipeline: DirectPipeline):
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_delta
-def test_files_of_an_outdated_delta_layout_are_written_again(pipeline: DirectPipeline):
+def test_outdated_delta_layout_is_rewritten(pipeline: DirectPipeline):
     pipeline.run()
     begun = pipeline.prepare()
     overwrite_schema(pipeline.home, partition_by=["b"])
@@ -149,6 +156,7 @@ def test_files_of_an_outdated_delta_layout_are_written_again(pipeline: DirectPip
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_delta
 @pytest.mark.parametrize(
     ("change", "named"),
@@ -160,7 +168,7 @@ def test_files_of_an_outdated_delta_layout_are_written_again(pipeline: DirectPip
         ),
     ],
 )
-def test_a_delta_feature_that_would_go_unchecked_is_refused(pipeline: DirectPipeline, change, named):
+def test_unchecked_delta_feature_is_refused(pipeline: DirectPipeline, change, named):
     begun = pipeline.prepare()
     change(pipeline.home.where.delta())
     with pytest.raises(DestinationRefused, match=f"uses {named}.*to="):
@@ -169,6 +177,7 @@ def test_a_delta_feature_that_would_go_unchecked_is_refused(pipeline: DirectPipe
     assert (refused.state, refused.failures) == (State.PREPARED, 1) and pipeline.rows() == []
 
 
+@pytest.mark.slow
 @in_delta
 @pytest.mark.parametrize(
     ("field", "options", "problem"),
@@ -179,15 +188,16 @@ def test_a_delta_feature_that_would_go_unchecked_is_refused(pipeline: DirectPipe
         (pa.field("c", pa.int64()), {"partition_by": ["c"]}, "partitioned by c"),
     ],
 )
-def test_an_existing_delta_table_that_cannot_work_is_refused(pipeline: DirectPipeline, field, options, problem):
+def test_incompatible_delta_table_is_refused(pipeline: DirectPipeline, field, options, problem):
     DeltaTable.create(pipeline.home.where.name, pa.schema([field, ("b", pa.string())]), **options)
     with pytest.raises(DestinationRefused, match=problem):
         pipeline.prepare()
     assert pipeline.home.data_files() == set()
 
 
+@pytest.mark.slow
 @in_delta
-def test_a_replay_of_an_append_only_table_is_refused_before_the_decision(pipeline: DirectPipeline):
+def test_append_only_table_refuses_a_replay_early(pipeline: DirectPipeline):
     pipeline.settings = {"max_failures": 1}
     pipeline.run()
     pipeline.home.where.delta().alter.set_table_properties({"delta.appendOnly": "true"})
@@ -197,6 +207,7 @@ def test_a_replay_of_an_append_only_table_is_refused_before_the_decision(pipelin
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @in_lakes
 def test_statistics_never_hide_a_row_from_a_filter(bare, log, home):
     log.stable = {0: 12, 1: 12}
@@ -224,8 +235,9 @@ def _literal(value: object, kind: pa.DataType) -> str:
     return f"date '{value}'" if isinstance(value, date) else f"'{value}'" if isinstance(value, str) else str(value)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", ["iceberg"], indirect=True)
-def test_iceberg_partition_values_survive_the_manifest(bare, log, home):
+def test_manifest_keeps_iceberg_partition_values(bare, log, home):
     log.stable = {0: 10, 1: 10}
     partition_by = ["b", "t", "day(ts)", "de", "bucket(4, l)", "truncate(2, y)", "da"]
     pipeline = DirectPipeline(bare, log, home, SCALARS, options={"partition_by": partition_by}).migrate()
@@ -241,6 +253,7 @@ def test_iceberg_partition_values_survive_the_manifest(bare, log, home):
     assert pipeline.faults() == []
 
 
+@pytest.mark.slow
 @in_lakes
 def test_verify_reads_rows_and_not_paths(pipeline: DirectPipeline):
     for _ in range(3):

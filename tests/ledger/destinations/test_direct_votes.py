@@ -32,8 +32,9 @@ def vote_in_parts(pipeline: DirectPipeline, work, parts: list[list[dict]], lette
     pipeline.vote(work, sinks)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("seed", range(4))
-def test_shuffled_rows_pass_unless_a_position_repeats_or_is_a_dead_letter(pipeline: DirectPipeline, monkeypatch, seed):
+def test_vote_checks_positions_of_shuffled_rows(pipeline: DirectPipeline, monkeypatch, seed):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1 + 2 * seed)
     pipeline.settings = {"slice_records": 20}
     dice = random.Random(seed)
@@ -64,7 +65,8 @@ def test_shuffled_rows_pass_unless_a_position_repeats_or_is_a_dead_letter(pipeli
                 pipeline.commit(begun)
 
 
-def test_a_release_cannot_add_a_row_for_a_record_that_has_one(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_release_cannot_duplicate_a_record(pipeline: DirectPipeline):
     pipeline.log.stable = {0: 10, 1: 10}
     pipeline.run(lambda partition, offset: None if offset in (2, 3, 5) else first(partition, offset))
     release.ask(pipeline.ledger, pipeline.spec, None, None, "", "a test", "me")
@@ -73,6 +75,7 @@ def test_a_release_cannot_add_a_row_for_a_record_that_has_one(pipeline: DirectPi
         vote_in_parts(pipeline, work, [rows_of([(0, offset) for offset in range(2, 6)], first)])
 
 
+@pytest.mark.slow
 def test_a_vote_needs_a_manifest_for_each_writer(pipeline: DirectPipeline):
     work = a_try(pipeline.ledger, pipeline.begin(), 0, pipeline.spec)
     sinks = pipeline.write(pipeline.into(work), rows_of(positions(work), first))

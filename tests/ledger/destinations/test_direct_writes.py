@@ -37,7 +37,7 @@ from .typed import COLUMNS, cells
 pytestmark = pytest.mark.invariant("I1", "I7")
 
 
-def test_rows_appear_with_their_commit_and_never_enter_postgresql(pipeline: DirectPipeline):
+def test_rows_bypass_postgresql_and_appear_on_commit(pipeline: DirectPipeline):
     pipeline.run(lambda partition, offset: [{"a": 987654321, "b": "a secret"}])
     begun = pipeline.prepare(second)
     pipeline.assert_exact()
@@ -55,6 +55,7 @@ def test_rows_appear_with_their_commit_and_never_enter_postgresql(pipeline: Dire
     assert pipeline.home.manifests() == set()
 
 
+@pytest.mark.slow(except_first=True)
 def test_only_the_voted_attempts_are_published(pipeline: DirectPipeline):
     begun = pipeline.begin()
     stale = a_try(pipeline.ledger, begun, 0, pipeline.spec)
@@ -77,7 +78,8 @@ def test_only_the_voted_attempts_are_published(pipeline: DirectPipeline):
     assert len(pipeline.home.data_files()) == (2 if isinstance(pipeline.home, FilesHome) else 5)
 
 
-def test_a_group_commit_publishes_each_transaction_in_order(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_group_commit_publishes_in_order(pipeline: DirectPipeline):
     earlier, empty, later = pipeline.prepare(), pipeline.prepare(lambda *_: []), pipeline.prepare(second)
     assert isinstance(pipeline.commit(later), Waits)
     assert pipeline.commit(earlier).txids == (1, 2, 3)
@@ -87,7 +89,8 @@ def test_a_group_commit_publishes_each_transaction_in_order(pipeline: DirectPipe
     assert pipeline.commit(empty).txids == () and pipeline.destination.step == 3
 
 
-def test_maintenance_publishes_what_a_dead_commit_task_decided(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_maintenance_publishes_for_a_dead_task(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     pipeline.decide(begun)
     assert pipeline.line.head == 1 and pipeline.rows() == []
@@ -97,6 +100,7 @@ def test_maintenance_publishes_what_a_dead_commit_task_decided(pipeline: DirectP
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rival_comes", ["before", "after the check"])
 def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch, rival_comes):
     pipeline.run()
@@ -124,6 +128,7 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
     pipeline.assert_exact()
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize("partition_by", [(), "b"])
 @pytest.mark.parametrize("compacted", [False, True])
 def test_a_replay_replaces_only_its_own_rows(bare, log, home, partition_by, compacted):
@@ -144,7 +149,8 @@ def test_a_replay_replaces_only_its_own_rows(bare, log, home, partition_by, comp
         pipeline.assert_exact()
 
 
-def test_a_voided_transaction_publishes_nothing_until_it_is_replayed(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_void_publishes_nothing_until_replayed(pipeline: DirectPipeline):
     voided, following = pipeline.prepare(), pipeline.prepare()
     # A void cannot check files, so it leaves the next transaction to that one's commit task.
     assert void(pipeline.ledger, pipeline.spec, voided.claim.txid, "a test", "me").committed == ()
@@ -157,6 +163,7 @@ def test_a_voided_transaction_publishes_nothing_until_it_is_replayed(pipeline: D
     pipeline.assert_exact()
 
 
+@pytest.mark.slow(except_first=True)
 def test_a_release_adds_files_under_the_same_txid(pipeline: DirectPipeline):
     pipeline.log.stable = {0: 10, 1: 10}
     original = pipeline.run(lambda partition, offset: None if offset % 4 == 1 else first(partition, offset))
@@ -168,6 +175,7 @@ def test_a_release_adds_files_under_the_same_txid(pipeline: DirectPipeline):
     assert before < pipeline.home.data_files()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("home", ["files"], indirect=True)
 @pytest.mark.parametrize(
     ("gate", "transform"),
@@ -187,6 +195,7 @@ def test_gates_keep_files_from_being_published(bare, log, home, gate, transform)
     pipeline.assert_exact()
 
 
+@pytest.mark.slow
 def test_every_type_is_stored_exactly(bare, log, home):
     log.stable = {0: 200}
     del log.beginning[1]
@@ -204,7 +213,8 @@ def test_every_type_is_stored_exactly(bare, log, home):
     assert pipeline.faults() == []
 
 
-def test_a_column_can_be_added_while_older_files_wait(pipeline: DirectPipeline):
+@pytest.mark.slow
+def test_column_is_added_while_older_files_wait(pipeline: DirectPipeline):
     pipeline.run()
     waiting = pipeline.prepare()
     pipeline.decide(waiting)
@@ -215,6 +225,7 @@ def test_a_column_can_be_added_while_older_files_wait(pipeline: DirectPipeline):
     assert {(row["_txid"], row["c"]) for row in pipeline.home.table().to_pylist()} == {(1, None), (2, None), (3, 7)}
 
 
+@pytest.mark.slow
 def test_files_roll_at_their_size_limit(pipeline: DirectPipeline, monkeypatch):
     monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1)
     monkeypatch.setattr(writers, "_BUFFER_BYTES", 0)
@@ -229,6 +240,7 @@ def test_files_roll_at_their_size_limit(pipeline: DirectPipeline, monkeypatch):
     assert len(pipeline.home.data_files()) == 6
 
 
+@pytest.mark.slow
 def test_many_small_files_cause_a_warning(bare, log, home, monkeypatch):
     warnings = []
     monkeypatch.setattr(manifests, "get_logger", lambda: SimpleNamespace(warning=warnings.append))
@@ -239,6 +251,7 @@ def test_many_small_files_cause_a_warning(bare, log, home, monkeypatch):
     assert len(warnings) == 1 and "added 40 files" in warnings[0] and "Arrivals(min_records=" in warnings[0]
 
 
+@pytest.mark.slow
 def test_credentials_are_not_shown(pipeline: DirectPipeline):
     into = pipeline.into(a_try(pipeline.ledger, pipeline.begin(), 0, pipeline.spec))
     staging = into.stagings["rows"]
@@ -247,7 +260,7 @@ def test_credentials_are_not_shown(pipeline: DirectPipeline):
         assert pipeline.home.properties["uri"].encode() not in pickle.dumps(staging)
 
 
-def test_slices_that_start_together_create_and_extend_the_table_once(pipeline: DirectPipeline):
+def test_concurrent_slices_set_up_the_table_once(pipeline: DirectPipeline):
     def start_together(of: DirectPipeline) -> None:
         barrier = Barrier(4)
 

@@ -1,6 +1,8 @@
-"""`ratchet doctor` says of each destination whether it answers, has its mark, and has what is committed."""
+"""`ratchet doctor` checks each destination's reachability, commit marker and lag."""
 
 from __future__ import annotations
+
+import pytest
 
 from ratchet import Append, DeltaLake, Table
 from ratchet.destinations.port import Undecided
@@ -30,7 +32,7 @@ def one(ledger, opens, spec=SENT) -> tuple[Severity, str | None, str]:
     return finding.severity, finding.error, finding.what
 
 
-def test_a_destination_is_well_before_its_first_step_and_behind_it(ledger, log, elsewhere):
+def test_healthy_before_and_after_first_delivery(ledger, log, elsewhere):
     assert one(ledger, elsewhere.opens) == (
         Severity.OK,
         None,
@@ -46,9 +48,7 @@ def test_a_destination_is_well_before_its_first_step_and_behind_it(ledger, log, 
     )
 
 
-def test_one_that_lacks_a_step_one_that_does_not_answer_and_one_whose_mark_is_moved_are_told_apart(
-    ledger, log, elsewhere
-):
+def test_lag_outage_and_moved_marker_are_distinct(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")
     assert one(ledger, elsewhere.opens) == (
@@ -73,7 +73,7 @@ def test_one_that_lacks_a_step_one_that_does_not_answer_and_one_whose_mark_is_mo
     assert (severity, error) == (Severity.FAULT, "RAT-603") and "its commit marker is missing" in what
 
 
-def test_one_that_has_a_step_which_nobody_notes_is_a_fault_in_time_as_the_line_waits_for_that(ledger, log, elsewhere):
+def test_unrecorded_delivery_becomes_a_fault(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     sent(ledger, elsewhere, log, "b")
     with ledger.begin() as conn:
@@ -90,7 +90,8 @@ def test_one_that_has_a_step_which_nobody_notes_is_a_fault_in_time_as_the_line_w
     assert severity is Severity.FAULT and "further commits wait" in what
 
 
-def test_one_that_is_sent_to_while_it_is_looked_at_has_no_other_mark_for_that(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_concurrent_delivery_is_no_moved_marker(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
 
     def late(destination, owner):
@@ -109,7 +110,8 @@ def test_one_that_is_sent_to_while_it_is_looked_at_has_no_other_mark_for_that(le
     )
 
 
-def test_one_that_is_detached_is_not_asked(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_detached_destination_is_not_contacted(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "moved house", "me")
     elsewhere.opened.clear()
@@ -120,7 +122,8 @@ def test_one_that_is_detached_is_not_asked(ledger, log, elsewhere):
     assert one(ledger, elsewhere.opens)[0] is Severity.OK
 
 
-def test_without_a_connection_it_is_not_checked_and_what_the_ledger_knows_is_said(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_missing_connection_skips_the_check(ledger, log, elsewhere):
     def nothing(*_):
         raise SettingsError("connection 'warehouse' is not named")
 
@@ -133,9 +136,8 @@ def test_without_a_connection_it_is_not_checked_and_what_the_ledger_knows_is_sai
     assert unchecked.severity is Severity.WARNING and "not checked" in unchecked.what
 
 
-def test_a_login_that_is_refused_is_no_missing_connection_and_a_ledger_that_is_away_no_reason_to_detach(
-    ledger, elsewhere
-):
+@pytest.mark.slow
+def test_login_and_ledger_errors_get_own_remedies(ledger, elsewhere):
     class Refuses:
         def __enter__(self):
             raise SettingsError("the login is refused")
@@ -148,7 +150,8 @@ def test_a_login_that_is_refused_is_no_missing_connection_and_a_ledger_that_is_a
     assert "detach" not in (finding.remedy or "")
 
 
-def test_a_lake_whose_disk_is_not_there_is_told_as_that_may_be(lake):
+@pytest.mark.slow
+def test_missing_lake_suggests_an_unmounted_disk(lake):
     lake.run("a")
     away = lake.where.beside("away")
     lake.where.move_to(away)
@@ -158,7 +161,8 @@ def test_a_lake_whose_disk_is_not_there_is_told_as_that_may_be(lake):
     assert one(lake.ledger, lake.opens, lake.spec)[0] is Severity.OK
 
 
-def test_a_catalog_is_looked_at_without_a_change(in_postgresql, elsewhere):
+@pytest.mark.slow
+def test_catalog_check_changes_nothing(in_postgresql, elsewhere):
     said = one(in_postgresql.ledger, in_postgresql.opens, in_postgresql.spec)
     assert said == (
         Severity.OK,
@@ -179,7 +183,8 @@ def test_a_catalog_is_looked_at_without_a_change(in_postgresql, elsewhere):
     assert (severity, error) == (Severity.FAULT, "RAT-603") and "the table does not exist in the catalog" in what
 
 
-def test_while_somebody_sends_there_it_is_left_alone(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_busy_destination_is_left_alone(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
 
     def opens(destination, owner):
@@ -188,7 +193,8 @@ def test_while_somebody_sends_there_it_is_left_alone(ledger, log, elsewhere):
     assert one(ledger, opens) == (Severity.OK, None, f"{ADDRESS}: a delivery is in progress")
 
 
-def test_one_that_only_the_ledger_knows_is_a_fault_until_it_is_detached(ledger, elsewhere):
+@pytest.mark.slow
+def test_destination_missing_from_spec_is_a_fault(ledger, elsewhere):
     severity, _, what = one(ledger, elsewhere.opens, SPEC)
     assert severity is Severity.FAULT
     assert what == f"{ADDRESS} is a destination of rows in the ledger, but not in the spec"
@@ -196,7 +202,8 @@ def test_one_that_only_the_ledger_knows_is_a_fault_until_it_is_detached(ledger, 
     assert found(ledger, elsewhere.opens, SPEC) == []
 
 
-def test_each_destination_of_a_sink_has_a_finding_of_its_own(bare, elsewhere, tmp_path):
+@pytest.mark.slow
+def test_each_destination_has_its_own_finding(bare, elsewhere, tmp_path):
     to = [DeltaLake(str(tmp_path / "lake")), Table("copied", database="warehouse")]
     spec = SPEC.model_copy(update={"sinks": [Append("rows", columns="a bigint", to=to), *SPEC.sinks[1:]]})
     migrate(bare.url, [SPEC])

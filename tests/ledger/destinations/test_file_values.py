@@ -1,4 +1,4 @@
-"""What files take and refuse; readers find values there as they were."""
+"""The values and layouts that a Files destination accepts and refuses."""
 
 from __future__ import annotations
 
@@ -79,9 +79,10 @@ def test_parquet_has_values_of_every_type(files):
     check(pq.read_table(pa.BufferReader(held)).sort_by("_offset"), given)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("form", ["csv", "json"])
-def test_text_is_read_back_as_it_was_by_the_format_of_the_same_columns(files, form):
+def test_text_formats_round_trip(files, form):
     given, held = typed(files, form, infinite=False)
     columns = f"{COLUMNS}, place bigint from _offset"
     if form == "csv":
@@ -102,8 +103,9 @@ def test_text_is_read_back_as_it_was_by_the_format_of_the_same_columns(files, fo
     check(pa.Table.from_batches([decoded.columns]).sort_by("place"), given)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", ["csv", "json"])
-def test_what_a_text_does_not_hold_is_refused(files, form):
+def test_text_formats_refuse_unsupported_values(files, form):
     with pytest.raises(
         DestinationRefused, match=f"column . contains a value that {form.upper()} cannot represent .NaN, .*Parquet"
     ):
@@ -111,9 +113,10 @@ def test_what_a_text_does_not_hold_is_refused(files, form):
     assert not list((files.path.parent / "typed").glob("data/*"))
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("form", ["parquet", "csv", "json"])
-def test_files_are_divided_by_columns_that_they_then_lack(bare, log, tmp_path, form, monkeypatch):
+def test_partition_columns_are_left_out_of_files(bare, log, tmp_path, form, monkeypatch):
     # Fewer files are open than there are directories, and little is held.
     monkeypatch.setattr(file_writers, "_MAX_OPEN_FILES", 2)
     monkeypatch.setattr(file_writers, "_BUFFER_BYTES", 0)
@@ -143,9 +146,10 @@ def test_files_are_divided_by_columns_that_they_then_lack(bare, log, tmp_path, f
     assert first.column_names == ["a", "_source", "_partition", "_offset", "_n", "_txid"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "said"), [("", "an empty string"), ("x" * 300, "a string of 300 characters")])
 @pytest.mark.parametrize("form", ["parquet", "csv"])
-def test_a_text_that_no_directory_is_called_is_refused(bare, log, tmp_path, text, said, form):
+def test_invalid_partition_value_is_refused(bare, log, tmp_path, text, said, form):
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, "a int, b string", {"partition_by": "b", "format": form})
     migrate(bare.url, [files.spec])
     with pytest.raises(DestinationRefused, match=f"partition column b contains {said}"):
@@ -153,8 +157,9 @@ def test_a_text_that_no_directory_is_called_is_refused(bare, log, tmp_path, text
     assert files.seen() == files.hidden("incoming") == [] and files.mark().step == 0
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_step_of_many_batches_arrives_wholly_and_in_few_files(bare, log, tmp_path):
+def test_large_commit_arrives_in_few_files(bare, log, tmp_path):
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, "a bigint, b string")
     migrate(bare.url, [files.spec])
     files.run("a", of=lambda at: {"a": 1, "b": f"{at['_offset']}" * 60_000})
@@ -162,8 +167,9 @@ def test_a_step_of_many_batches_arrives_wholly_and_in_few_files(bare, log, tmp_p
     assert all(row["b"] == f"{row['_offset']}" * 60_000 for row in files.table().to_pylist())
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_csv_is_what_others_read(bare, log, tmp_path):
+def test_other_readers_can_parse_the_csv(bare, log, tmp_path):
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, "b string, n decimal(38,18)", {"format": "csv"})
     migrate(bare.url, [files.spec])
     texts, least = ["\ufeffabc", "\\.", 'a"b', "a,b", "a\r\nb", "\n", "\\N", " ", "0", "", None], Decimal("1e-18")
@@ -173,8 +179,9 @@ def test_csv_is_what_others_read(bare, log, tmp_path):
     assert set(found["n"]) == {"0.000000000000000001"}
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_column_that_is_added_is_in_new_files(files):
+def test_added_column_appears_in_new_files(files):
     files.run("a")
     files.columns = "a bigint, b string"
     migrate(files.ledger.url, [files.spec])
@@ -187,7 +194,8 @@ def test_a_column_that_is_added_is_in_new_files(files):
     assert files.record(3).layout.columns == {"a": "bigint", "b": "string"}
 
 
-def test_files_that_one_reader_cannot_read_together_are_refused(files):
+@pytest.mark.slow
+def test_incompatible_file_schemas_are_refused(files):
     files.columns = "a bigint, b int"
     migrate(files.ledger.url, [files.spec])
     files.run("a", of=lambda at: {"a": 1, "b": 2})
@@ -198,7 +206,8 @@ def test_files_that_one_reader_cannot_read_together_are_refused(files):
     assert files.seen() == before and files.mark().step == 1
 
 
-def test_a_column_that_differs_in_case_alone_is_refused(files):
+@pytest.mark.slow
+def test_case_only_column_difference_is_refused(files):
     files.run("a")
     files.columns = "a bigint, B int"
     migrate(files.ledger.url, [files.spec])
@@ -211,8 +220,9 @@ def test_a_column_that_differs_in_case_alone_is_refused(files):
     assert files.seen() == before and files.mark().step == 2
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_another_format_is_written_anew(files):
+def test_format_change_needs_a_rebuild(files):
     files.run("a")
     files.more = {"format": "csv"}
     with pytest.raises(DestinationRefused, match=r"contains parquet files, not csv. .*attach --anew"):
@@ -224,7 +234,8 @@ def test_another_format_is_written_anew(files):
     assert files.rows() == appended(files.ledger)
 
 
-def test_a_directory_that_has_something_of_somebody_else_is_refused(files):
+@pytest.mark.slow
+def test_directory_with_foreign_files_is_refused(files):
     files.path.mkdir(parents=True)
     (files.path / "mine.parquet").touch()
     with pytest.raises(DestinationRefused, match=r"already contains mine.parquet and does not belong to this pipeline"):
@@ -236,6 +247,7 @@ def test_a_directory_that_has_something_of_somebody_else_is_refused(files):
     assert [path.name for path in files.path.iterdir()] == ["mine.parquet"]
 
 
+@pytest.mark.slow
 def test_a_directory_of_another_pipeline_is_refused(files):
     with files.open("other") as other:
         other.start(Mark(0, 1))
@@ -253,7 +265,7 @@ def test_a_directory_of_another_pipeline_is_refused(files):
         ({"name": "/lake/a", "format": "orc"}, "Files.format"),
     ],
 )
-def test_what_is_no_directory_of_files_is_refused(given, error):
+def test_invalid_location_is_refused(given, error):
     with pytest.raises(SpecError, match=error):
         Files(**given)
 
@@ -268,11 +280,11 @@ def test_what_is_no_directory_of_files_is_refused(given, error):
         ("a bigint, l array<timestamp(millis)>", {"format": "csv"}, "declare it as timestamp"),
     ],
 )
-def test_columns_that_files_cannot_be_given_are_refused(columns, more, error):
+def test_unsupported_columns_are_refused(columns, more, error):
     with pytest.raises(SpecError, match=error):
         Append("rows", columns=columns, to=Files("/lake/orders", **more))
 
 
-def test_one_directory_of_files_has_one_address():
+def test_directory_has_one_canonical_address():
     assert Files("//lake//orders/").address == Files("/lake/orders").address == "files:/lake/orders"
     assert DeltaLake("/lake/orders").address != Files("/lake/orders").address

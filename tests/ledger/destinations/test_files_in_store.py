@@ -50,7 +50,7 @@ def files(bare, log, bucket) -> StoredFiles:
     return pipeline
 
 
-def test_commits_replays_and_a_rebuild_leave_exactly_the_sinks_rows(files: StoredFiles):
+def test_commits_replays_and_rebuild_match_the_sink(files: StoredFiles):
     for run in "abc":
         files.run(run)
     for clear_number, run in enumerate("bab", 1):

@@ -59,7 +59,7 @@ def test_snapshot_expiry_does_not_hide_a_rollback(iceberg, release):
 
 
 @pytest.mark.all
-def test_a_later_compaction_does_not_hide_a_rollback(iceberg):
+def test_compaction_does_not_hide_a_rollback(iceberg):
     iceberg.run("a")
     first = iceberg.loaded().current_snapshot().snapshot_id
     iceberg.run("b")
@@ -76,7 +76,7 @@ def test_a_later_compaction_does_not_hide_a_rollback(iceberg):
 
 
 @pytest.mark.all
-def test_replays_and_retention_are_not_mistaken_for_a_rollback(in_postgresql):
+def test_replays_and_expiry_are_not_rollbacks(in_postgresql):
     iceberg = in_postgresql
     iceberg.run("a")
     iceberg.run("b")
@@ -91,7 +91,7 @@ def test_replays_and_retention_are_not_mistaken_for_a_rollback(in_postgresql):
 
 
 @pytest.mark.parametrize("release", RELEASES)
-def test_a_rollback_of_only_a_replay_is_found_in_earlier_metadata(iceberg, release):
+def test_rollback_of_a_replay_is_detected(iceberg, release):
     iceberg.run("a")
     before = iceberg.loaded().current_snapshot().snapshot_id
     iceberg.run("a", clear_number=1, drop=1)
@@ -109,7 +109,7 @@ def test_a_rollback_of_only_a_replay_is_found_in_earlier_metadata(iceberg, relea
 
 @pytest.mark.all
 @pytest.mark.parametrize("rolls_back", [True, False])
-def test_earlier_metadata_tells_a_rolled_back_deletion_from_a_users_own(bare, elsewhere, log, tmp_path, rolls_back):
+def test_rollback_differs_from_a_user_deletion(bare, elsewhere, log, tmp_path, rolls_back):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path)
     keyed.run("a", {0: row("x", 0), 1: row("y", 0)})
     keyed.run("b", {0: row("z", 0)})
@@ -144,7 +144,7 @@ def test_metadata_of_a_new_table_stays_bounded(bare, elsewhere, log, tmp_path, u
 
 
 @pytest.mark.all
-def test_metadata_settings_of_the_tables_owner_are_kept(iceberg):
+def test_owners_metadata_settings_are_kept(iceberg):
     iceberg.run("a")
     settings = dict.fromkeys(["commit.manifest-merge.enabled", "write.metadata.delete-after-commit.enabled"], "false")
     assert {iceberg.loaded().properties.get(name) for name in settings} == {"true"}
@@ -153,7 +153,7 @@ def test_metadata_settings_of_the_tables_owner_are_kept(iceberg):
     assert settings.items() <= iceberg.loaded().properties.items()
 
 
-def test_old_rows_are_updated_after_the_partitioning_has_changed(bare, elsewhere, log, tmp_path):
+def test_update_after_partition_evolution(bare, elsewhere, log, tmp_path):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path)
     keyed.run("a", {number: row(key, number) for number, key in enumerate("uvwxyz")})
     iceberg.loaded().update_spec().add_field("k", "bucket[2]", "bucket").commit()
@@ -167,7 +167,7 @@ def test_old_rows_are_updated_after_the_partitioning_has_changed(bare, elsewhere
 
 
 @pytest.mark.all
-def test_a_replay_rewrites_a_file_of_an_earlier_partitioning(iceberg):
+def test_replay_after_partition_evolution(iceberg):
     iceberg.run("a")
     iceberg.run("b")
     compact(iceberg)
@@ -177,7 +177,7 @@ def test_a_replay_rewrites_a_file_of_an_earlier_partitioning(iceberg):
 
 
 @pytest.mark.all
-def test_metadata_files_of_an_existing_table_are_not_deleted(in_postgresql, tmp_path):
+def test_existing_table_keeps_its_metadata_files(in_postgresql, tmp_path):
     iceberg = in_postgresql
     iceberg.run("a")
     keep_properties_of("0.1", iceberg)
@@ -188,7 +188,7 @@ def test_metadata_files_of_an_existing_table_are_not_deleted(in_postgresql, tmp_
 
 
 @pytest.mark.all
-def test_delivery_resumes_without_a_rebuild_after_the_newest_rows_were_deleted(in_postgresql):
+def test_deleting_newest_rows_needs_no_rebuild(in_postgresql):
     iceberg = in_postgresql
     iceberg.run("a")
     iceberg.run("b")

@@ -1,4 +1,4 @@
-"""What an Iceberg table is not given, and in which words."""
+"""The values and tables that an Iceberg destination refuses."""
 
 from __future__ import annotations
 
@@ -51,6 +51,7 @@ def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
     assert iceberg.rows() == appended(iceberg.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("columns", "cell", "error"),
     [
@@ -75,7 +76,7 @@ def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
         ),
     ],
 )
-def test_a_value_that_readers_of_a_table_do_not_know_is_refused(in_postgresql, columns, cell, error):
+def test_unreadable_value_is_refused(in_postgresql, columns, cell, error):
     iceberg = in_postgresql
     iceberg.columns = columns
     migrate(iceberg.ledger.url, [iceberg.spec])
@@ -88,7 +89,8 @@ def test_a_value_that_readers_of_a_table_do_not_know_is_refused(in_postgresql, c
     assert iceberg.table().num_rows == 0 and iceberg.mark().step == 0
 
 
-def test_an_iceberg_table_that_has_rows_of_somebody_else_is_refused(iceberg):
+@pytest.mark.slow
+def test_table_with_foreign_rows_is_refused(iceberg):
     iceberg.made(pa.schema([("a", pa.int64())])).append(pa.table({"a": pa.array([1], pa.int64())}))
     with pytest.raises(DestinationRefused, match="already contains rows that this pipeline did not write"):
         iceberg.run("a")
@@ -99,8 +101,9 @@ def test_an_iceberg_table_that_has_rows_of_somebody_else_is_refused(iceberg):
     assert iceberg.table().num_rows == 1 and len(iceberg.loaded().snapshots()) == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("made", [True, later(False)])
-def test_an_iceberg_table_of_another_pipeline_is_refused(in_postgresql, made):
+def test_table_of_another_pipeline_is_refused(in_postgresql, made):
     iceberg = in_postgresql
     if made:
         iceberg.made(pa.schema([("a", pa.int64())]))
@@ -111,6 +114,7 @@ def test_an_iceberg_table_of_another_pipeline_is_refused(in_postgresql, made):
     assert iceberg.table().num_rows == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("held", "error"),
     [
@@ -128,7 +132,7 @@ def test_an_iceberg_table_of_another_pipeline_is_refused(in_postgresql, made):
         ),
     ],
 )
-def test_a_table_whose_columns_do_not_fit_is_refused(in_postgresql, held, error):
+def test_incompatible_columns_are_refused(in_postgresql, held, error):
     in_postgresql.made(pa.schema(held))
     with pytest.raises(DestinationRefused, match=error):
         in_postgresql.run("a")
@@ -136,14 +140,14 @@ def test_a_table_whose_columns_do_not_fit_is_refused(in_postgresql, held, error)
 
 
 @pytest.mark.all
-def test_a_table_of_another_version_of_the_format_is_refused(in_postgresql):
+def test_other_format_version_is_refused(in_postgresql):
     in_postgresql.made(pa.schema([("a", pa.int64())]), properties={"format-version": "1"})
     with pytest.raises(DestinationRefused, match="uses Iceberg format version 1, but only version 2 is supported"):
         in_postgresql.run("a")
 
 
 @pytest.mark.all
-def test_a_table_that_is_divided_by_a_number_that_is_not_like_itself_is_refused(in_postgresql):
+def test_partitioning_that_allows_nan_is_refused(in_postgresql):
     iceberg = in_postgresql
     iceberg.columns = "a double"
     migrate(iceberg.ledger.url, [iceberg.spec])

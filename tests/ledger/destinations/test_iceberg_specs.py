@@ -1,4 +1,4 @@
-"""What is no Iceberg table, and no catalog of such, is refused in a line."""
+"""Validation of Iceberg table declarations and catalog connections."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from ratchet.spec.types import BIGINT
         ("a timestamp, a_day int", {"partition_by": "day(a)"}, "the day partition field a_day, which conflicts with"),
     ],
 )
-def test_a_table_that_iceberg_does_not_have_is_refused(columns, given, error):
+def test_invalid_table_declaration_is_refused(columns, given, error):
     with pytest.raises(SpecError, match=error):
         Append("rows", columns=columns, to=Iceberg(**{"name": "sales.orders", "catalog": "lakehouse", **given}))
 
@@ -42,7 +42,7 @@ def test_a_table_that_iceberg_does_not_have_is_refused(columns, given, error):
     ("names", "error"),
     [("_FILE", "column name _FILE is reserved by Iceberg readers"), ("Aa", "A and a differ only in case")],
 )
-def test_names_that_readers_do_not_tell_apart_are_refused(names, error):
+def test_ambiguous_column_names_are_refused(names, error):
     fields = [Column(name, BIGINT) for name in ([names] if names.startswith("_") else names)]
     assert error in (Iceberg("sales.orders", catalog="lakehouse").misfit(fields, ()) or "")
 
@@ -57,12 +57,12 @@ def test_names_that_readers_do_not_tell_apart_are_refused(names, error):
         (("https://host/", None, None, {"s3.region": {}}), "'s3.region' in its extra must be a string"),
     ],
 )
-def test_a_connection_that_is_no_catalog_is_told_without_its_values(given, error):
+def test_invalid_connection_error_hides_values(given, error):
     with pytest.raises(SettingsError, match=f"connection 'lakehouse': .*{error}"):
         properties_of("connection 'lakehouse'", *given)
 
 
-def test_what_a_connection_says_is_what_airflows_own_provider_makes_of_it():
+def test_connection_matches_the_airflow_provider():
     said = properties_of("x", "https://host/v1/", "me", "secret", {"warehouse": "w", "rest.sigv4-enabled": True})
     assert json.loads(said) == {
         "type": "rest",
@@ -81,6 +81,7 @@ def test_what_a_connection_says_is_what_airflows_own_provider_makes_of_it():
     assert json.loads(properties_of("x", "", None, None, database)) == database
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("properties", "error", "said"),
     [
@@ -89,7 +90,7 @@ def test_what_a_connection_says_is_what_airflows_own_provider_makes_of_it():
         ({"type": "rest", "uri": "http://127.0.0.1:1", "credential": "me:canary"}, DestinationUnreachable, "Committed"),
     ],
 )
-def test_a_catalog_that_cannot_be_had_is_told_without_its_secrets(in_postgresql, properties, error, said):
+def test_catalog_error_hides_secrets(in_postgresql, properties, error, said):
     in_postgresql.properties = properties
     with pytest.raises(error, match=f"lakehouse:sales.orders: .*{said}") as caught:
         in_postgresql.run("a")

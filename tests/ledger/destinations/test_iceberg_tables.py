@@ -1,4 +1,4 @@
-"""What an Iceberg table takes; readers find values there as they were."""
+"""Types, partitioning and schema evolution of an Iceberg destination."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ later = partial(pytest.param, marks=pytest.mark.all)
 
 
 @pytest.mark.invariant("I1")
-def test_a_column_that_is_added_is_added_there(iceberg):
+def test_added_column_reaches_the_table(iceberg):
     iceberg.run("a")
     iceberg.columns = "a bigint, b string"
     migrate(iceberg.ledger.url, [iceberg.spec])
@@ -48,7 +48,8 @@ def test_a_column_that_is_added_is_added_there(iceberg):
     assert len(iceberg.loaded().snapshots()) == 4, "a column comes with its step"
 
 
-def test_lineage_calls_a_table_by_where_its_files_are(iceberg):
+@pytest.mark.slow
+def test_lineage_names_the_table_by_location(iceberg):
     iceberg.run("a")
     (file, *_) = iceberg.files()
     named = iceberg.to.dataset(json.dumps(iceberg.properties))
@@ -68,7 +69,7 @@ def sent(iceberg: IcebergOf, columns: str, made: list[dict]) -> pa.Table:
 
 
 @pytest.mark.invariant("I1")
-def test_values_of_every_type_are_read_back_as_they_were(iceberg):
+def test_every_type_round_trips(iceberg):
     with psycopg.connect(iceberg.ledger.url) as conn:
         # What a session shows of a value is no part of it.
         for said in ("extra_float_digits = -10", "timezone = 'Pacific/Auckland'"):
@@ -94,7 +95,7 @@ def test_values_of_every_type_are_read_back_as_they_were(iceberg):
 
 
 @pytest.mark.invariant("I1")
-def test_an_array_that_is_null_is_no_empty_one_whatever_is_in_it(in_postgresql):
+def test_null_and_empty_arrays_stay_distinct(in_postgresql):
     columns = "s array<struct<x: int, l: array<struct<y: string>>>>, m map<string, array<struct<x: smallint>>>"
     lists = [None, [], [None], [{"x": None, "l": None}], [{"x": 1, "l": []}, {"x": 2, "l": [None, {"y": None}]}]]
     maps = [None, [], [("k", None)], [("k", []), ("l", [None, {"x": -1}])]]
@@ -103,8 +104,9 @@ def test_an_array_that_is_null_is_no_empty_one_whatever_is_in_it(in_postgresql):
     assert [row["m"] for row in in_postgresql.read("m")] == [maps[n % 4] for n in range(20)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_texts_are_what_they_were_wherever_they_stand(in_postgresql):
+def test_strings_round_trip_in_any_position(in_postgresql):
     iceberg = in_postgresql
     iceberg.columns, iceberg.more = "b string", {"partition_by": "b"}
     migrate(iceberg.ledger.url, [iceberg.spec])
@@ -128,9 +130,10 @@ MOMENTS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
 @pytest.mark.parametrize("by", [DIVIDED, later(("day(at)", "day", "other", "truncate(7, b)"))])
-def test_a_table_is_divided_as_iceberg_says_and_finds_its_rows(in_postgresql, by, monkeypatch):
+def test_partitioning_follows_the_iceberg_spec(in_postgresql, by, monkeypatch):
     # Many times of what is in memory at once.
     monkeypatch.setattr(iceberg_files, "BYTES", 1000)
     # Partition values must also survive a merge of manifests.
@@ -169,8 +172,9 @@ def test_a_table_is_divided_as_iceberg_says_and_finds_its_rows(in_postgresql, by
     assert iceberg.rows() == appended(iceberg.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_others_may_compact_the_table_and_expire_its_snapshots_between_two_steps(iceberg):
+def test_delivery_survives_table_maintenance(iceberg):
     for run in "abc":
         iceberg.run(run)
     # All rows in one file, as a compaction leaves them, and a person's own beside them.
@@ -192,8 +196,9 @@ def test_others_may_compact_the_table_and_expire_its_snapshots_between_two_steps
     assert [row["a"] for row in iceberg.table().to_pylist() if row["_txid"] is None] == [7]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
-def test_a_table_that_others_change_while_a_step_is_committed_takes_it_once(iceberg, monkeypatch):
+def test_concurrent_table_change_adds_rows_once(iceberg, monkeypatch):
     iceberg.run("a")
     once, changes = SingleAttempt.commit_once, iter(range(3))
 
@@ -214,8 +219,9 @@ def test_a_table_that_others_change_while_a_step_is_committed_takes_it_once(iceb
     assert iceberg.rows() == appended(iceberg.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_table_that_is_rolled_back_is_told_and_gets_what_it_lacks(iceberg):
+def test_rollback_is_detected_and_caught_up(iceberg):
     iceberg.run("a")
     earlier = iceberg.loaded().current_snapshot().snapshot_id
     iceberg.run("b")
@@ -228,8 +234,9 @@ def test_a_table_that_is_rolled_back_is_told_and_gets_what_it_lacks(iceberg):
     assert iceberg.rows() == appended(iceberg.ledger) and iceberg.mark().step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_table_whose_rows_rest_on_nothing_of_ours_has_no_mark(in_postgresql):
+def test_unrelated_snapshot_has_no_marker(in_postgresql):
     iceberg = in_postgresql
     iceberg.made(pa.schema([("a", pa.int64())])).append(pa.table({"a": pa.array([1], pa.int64())}))
     of_somebody = iceberg.loaded().current_snapshot().snapshot_id
@@ -246,8 +253,9 @@ def test_a_table_whose_rows_rest_on_nothing_of_ours_has_no_mark(in_postgresql):
     assert [row["a"] for row in iceberg.table().to_pylist() if row["_txid"] is None] == [1]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_an_iceberg_table_that_is_gone_is_told_and_made_anew(iceberg):
+def test_dropped_table_can_be_rebuilt(iceberg):
     iceberg.run("a")
     with iceberg.catalog() as catalog:
         catalog.drop_table(iceberg.name)
@@ -262,7 +270,7 @@ def test_an_iceberg_table_that_is_gone_is_told_and_made_anew(iceberg):
 
 @pytest.mark.all
 @pytest.mark.invariant("I1")
-def test_an_attached_table_goes_on_or_leaves_what_it_has(in_postgresql):
+def test_attach_catches_up_or_keeps_existing_rows(in_postgresql):
     iceberg = in_postgresql
     iceberg.run("a")
     detach(iceberg.ledger, "line", iceberg.address, "for the test", "me")
@@ -279,7 +287,7 @@ def test_an_attached_table_goes_on_or_leaves_what_it_has(in_postgresql):
 
 @pytest.mark.all
 @pytest.mark.invariant("I1")
-def test_an_empty_table_that_was_made_by_hand_is_taken_as_it_is(in_postgresql):
+def test_existing_empty_table_is_accepted(in_postgresql):
     iceberg = in_postgresql
     fields = [NestedField(1, "a", LongType(), required=False), NestedField(2, "mine", StringType(), required=False)]
     iceberg.made(Schema(*fields))
@@ -292,7 +300,7 @@ def test_an_empty_table_that_was_made_by_hand_is_taken_as_it_is(in_postgresql):
 
 
 @pytest.mark.all
-def test_a_column_is_renamed_there_too(in_postgresql):
+def test_renamed_column_reaches_the_table(in_postgresql):
     iceberg = in_postgresql
     iceberg.run("a")
     spec = iceberg.spec

@@ -1,4 +1,4 @@
-"""Whatever a line does, and whatever is lost on the way, two Iceberg tables have what readers see in the ledger."""
+"""Two Iceberg tables match their sink after random operations and faults."""
 
 from __future__ import annotations
 
@@ -58,7 +58,5 @@ class IcebergWalk(Walk):
 
 @pytest.mark.parametrize("seed", [pytest.param(n, marks=pytest.mark.all) for n in range(20)])
 @pytest.mark.invariant("I1", "I2", "I3")
-def test_iceberg_tables_have_what_readers_see_after_whatever_a_line_does(
-    bare, elsewhere, log, tmp_path, monkeypatch, seed
-):
+def test_iceberg_matches_after_random_operations(bare, elsewhere, log, tmp_path, monkeypatch, seed):
     walked(IcebergWalk(seed, bare, elsewhere, log, [], tmp_path, monkeypatch))

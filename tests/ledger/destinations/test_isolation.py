@@ -24,7 +24,7 @@ def set_default(url: str, level: str) -> None:
 
 
 @pytest.mark.parametrize("level", ["repeatable read", pytest.param("serializable", marks=pytest.mark.all)])
-def test_a_writer_survives_a_lease_renewal_under_any_default_isolation(ledger, log, level):
+def test_writer_survives_a_lease_renewal(ledger, log, level):
     set_default(ledger.url, level)
     claim = start(ledger, SENT, log, "a").claim
     with ledger.begin() as conn:
@@ -39,7 +39,7 @@ def test_a_writer_survives_a_lease_renewal_under_any_default_isolation(ledger, l
     assert levels == ["repeatable read", *["read committed"] * 3]
 
 
-def test_a_table_destination_is_written_in_read_committed(ledger, log, elsewhere):
+def test_table_delivery_uses_read_committed(ledger, log, elsewhere):
     set_default(elsewhere.url, "serializable")
     elsewhere.ask("create table copied (level text default current_setting('transaction_isolation'), _txid bigint)")
     sent(ledger, elsewhere, log, "a")
@@ -47,7 +47,7 @@ def test_a_table_destination_is_written_in_read_committed(ledger, log, elsewhere
     assert elsewhere.ask("select distinct level from copied") == [("read committed",)]
 
 
-def test_an_iceberg_catalog_is_written_in_read_committed(elsewhere, tmp_path):
+def test_iceberg_catalog_uses_read_committed(elsewhere, tmp_path):
     set_default(elsewhere.url, "serializable")
     properties = json.dumps(on_postgresql(elsewhere.url, tmp_path))
     with opened("lakehouse", properties, "here") as catalog, catalog.engine.begin() as conn:

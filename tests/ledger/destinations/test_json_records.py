@@ -111,7 +111,7 @@ def rendered(content: Content, key: Column | None = None) -> list[Record]:
 
 
 @pytest.mark.invariant("I1")
-def test_sorted_and_grouped_rows_of_every_type_match_with_every_key(change: Change, grouped: Change):
+def test_every_type_matches_with_every_key(change: Change, grouped: Change):
     assert offsets_per_group(change) is None
     assert list(assembled(change)) == rendered(change)
     for key in grouped.fields:
@@ -128,14 +128,14 @@ def test_rows_and_deletions_of_a_keyed_sink_match(change: Change):
         assert 0 < sum(value is None for value, _, _ in records) < ROWS
 
 
-def test_postgres_sorts_the_groups_and_not_the_rows(grouped: Change):
+def test_postgres_sorts_groups_instead_of_rows(grouped: Change):
     query, _ = grouped._text_query(sql.Identifier("t"))
     ((plans,),) = grouped.conn.execute(sql.SQL("explain (format json) ") + query)
     top = plans[0]["Plan"]
     assert (top["Node Type"], top["Plans"][0].get("Strategy")) == ("Sort", "Hashed")
 
 
-def test_groups_omit_skipped_rows_and_notice_missing_ones(grouped: Change):
+def test_groups_handle_skipped_and_missing_rows(grouped: Change):
     query = sql.SQL("select {} from shuffled order by _partition, _offset, _n limit 1")
     skipped = grouped.conn.execute(query.format(row_ids.expression((), grouped.fields))).fetchone()
     assert list(assembled(replace(grouped, skipped=skipped, rows=ROWS - 1))) == rendered(grouped)[1:]
@@ -143,7 +143,7 @@ def test_groups_omit_skipped_rows_and_notice_missing_ones(grouped: Change):
         list(assembled(replace(grouped, skipped=skipped)))
 
 
-def test_records_end_before_the_first_unfit_row_and_at_the_end_of_a_trial(grouped: Change):
+def test_records_stop_at_a_bad_row_or_trial_limit(grouped: Change):
     expected, records = rendered(grouped), []
     with pytest.raises(TrialEnded):
         records.extend(assembled(replace(grouped, trial=range(5, 8))))
@@ -158,18 +158,18 @@ def test_records_end_before_the_first_unfit_row_and_at_the_end_of_a_trial(groupe
 
 
 @pytest.mark.parametrize("update", ["t = repeat('x', 5000)", "_n = 100", "_source = 100"])
-def test_rows_that_could_overfill_a_group_are_sorted(grouped: Change, update: str):
+def test_oversized_group_falls_back_to_sorting(grouped: Change, update: str):
     statement = sql.SQL("update shuffled set {} where ctid = (select min(ctid) from shuffled)")
     grouped.conn.execute(statement.format(sql.SQL(update)))
     assert offsets_per_group(grouped) is None
 
 
-def test_a_step_that_could_exhaust_the_memory_of_postgres_is_sorted(grouped: Change, monkeypatch: pytest.MonkeyPatch):
+def test_oversized_commit_falls_back_to_sorting(grouped: Change, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(offset_groups, "_STEP_BYTES", 10_000)
     assert offsets_per_group(grouped) is None
 
 
-def test_more_columns_than_a_function_has_arguments_match(conn: psycopg.Connection):
+def test_columns_beyond_the_argument_limit_match(conn: psycopg.Connection):
     cells = [sql.SQL("nullif(g, {}) as {}").format(number % 7, sql.Identifier(f"c{number}")) for number in range(200)]
     statement = sql.SQL(
         "create table wide as select {}, 'a' || g as s, 1 as _txid, 1 as _writer, 1 as _source, 0 as _partition, "
@@ -182,5 +182,5 @@ def test_more_columns_than_a_function_has_arguments_match(conn: psycopg.Connecti
 
 
 @pytest.mark.parametrize("texts", [[b"ab", b"ab", b"ab"], [b"ab", b"a", b"bab"], [b"ab", b"ab", b"ac"], [b"", None]])
-def test_only_a_column_of_equal_values_is_merged_with_its_neighbors(texts: list[bytes | None]):
+def test_only_constant_columns_are_merged(texts: list[bytes | None]):
     assert concatenate(b"<", from_list(texts), b">").to_pylist() == [b"<" + (text or b"") + b">" for text in texts]

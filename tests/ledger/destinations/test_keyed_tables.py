@@ -1,4 +1,4 @@
-"""What a table in another database, a Delta Lake table and an Iceberg table must be to have rows by key."""
+"""Requirements on PostgreSQL, Delta Lake and Iceberg tables that receive a keyed sink."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def keyed(request, bare, elsewhere, log, tmp_path) -> Keyed:
         ),
     ],
 )
-def test_a_table_in_which_rows_of_keys_do_not_give_way_is_refused(in_table, elsewhere, there, said):
+def test_table_that_cannot_upsert_is_refused(in_table, elsewhere, there, said):
     elsewhere.ask(f"create table latest_there ({COLUMNS})")
     with psycopg.connect(as_superuser(elsewhere.url)) as conn:
         conn.execute(there)
@@ -68,8 +68,9 @@ def test_a_table_in_which_rows_of_keys_do_not_give_way_is_refused(in_table, else
     assert in_table.there() == ([("y", 7, None)] if "insert into" in there else [])
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_table_of_ones_own_with_more_columns_in_its_index_and_rows_without_a_txid_is_taken(in_table, elsewhere):
+def test_user_table_with_a_wider_index_is_accepted(in_table, elsewhere):
     elsewhere.ask(f"create table latest_there ({COLUMNS}, mine text default 'm')")
     elsewhere.ask("insert into latest_there values ('own', 7)")
     elsewhere.ask("create unique index on latest_there (k) include (a)")
@@ -81,8 +82,9 @@ def test_a_table_of_ones_own_with_more_columns_in_its_index_and_rows_without_a_t
     assert in_table.there() == [("own", 7, None), ("x", 3, 2)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_column_that_is_gained_is_added_there_and_an_older_process_sends_it_too(keyed):
+def test_older_process_delivers_an_added_column(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 1)})
     wider = keyed.with_spec(columns="a bigint, b string")
     migrate(keyed.ledger.url, [wider.spec])
@@ -94,8 +96,9 @@ def test_a_column_that_is_gained_is_added_there_and_an_older_process_sends_it_to
     wider.is_whole()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_columns_are_told_apart_whatever_their_case(bare, elsewhere, log, tmp_path):
+def test_column_names_are_case_sensitive(bare, elsewhere, log, tmp_path):
     keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log, columns="a bigint, At string")
     keyed.names = ("k", "a", "_txid", '"At"')
     keyed.run("a", {0: row("x", 1, At="é"), 1: row("y", 1, At="`")})
@@ -104,7 +107,8 @@ def test_columns_are_told_apart_whatever_their_case(bare, elsewhere, log, tmp_pa
     assert keyed.place.rows(["k", "a", "_txid", "At"]) == here == [("x", 2, 2, "b")]
 
 
-def test_a_lake_with_what_is_not_tried_for_keys_is_refused(bare, elsewhere, log, tmp_path):
+@pytest.mark.slow
+def test_unsupported_delta_feature_is_refused(bare, elsewhere, log, tmp_path):
     keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log)
     keyed.run("a", {0: row("x", 1)})
     DeltaTable(keyed.place.to.name).alter.add_feature(
@@ -117,7 +121,7 @@ def test_a_lake_with_what_is_not_tried_for_keys_is_refused(bare, elsewhere, log,
 @pytest.mark.all
 @pytest.mark.parametrize("mode", ["name", "id"])
 @pytest.mark.parametrize("reader_version", [2, 3])
-def test_a_lake_with_mapped_columns_takes_rows_by_key(bare, elsewhere, log, tmp_path, mode, reader_version):
+def test_column_mapping_supports_keyed_rows(bare, elsewhere, log, tmp_path, mode, reader_version):
     keyed = Keyed.made(bare, Place.of("delta", elsewhere, tmp_path), log, columns="a bigint, d decimal(5,2)")
     columns = arrow_schema(Owner.of(keyed.spec, sink_of(keyed.spec, "latest")).columns)
     schema = pa.schema([field.with_nullable(True) for field in columns])

@@ -1,4 +1,4 @@
-"""Keys of every type that a key may have are the same in a destination, and so are the values under them."""
+"""Keys and values of every supported type reach a destination unchanged."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def values_of(dice: random.Random) -> dict[str, Any]:
 
 @pytest.mark.parametrize("kind", KINDS)
 @pytest.mark.invariant("I1")
-def test_keys_and_values_of_every_type_are_there_as_they_are_here(bare, log, elsewhere, tmp_path, kind):
+def test_keys_and_values_of_every_type_round_trip(bare, log, elsewhere, tmp_path, kind):
     place = Place.of(kind, elsewhere, tmp_path)
     key = ", ".join(f"{column} not null" for column in KEYS)
     columns = f"ord bigint, {', '.join(map(str, OTHERS))}"

@@ -1,4 +1,4 @@
-"""Whatever a line does, and whatever is lost on the way, destinations of sinks with keys have their state."""
+"""Keyed destinations match their sinks after random operations and faults."""
 
 from __future__ import annotations
 
@@ -70,9 +70,8 @@ class Walk(KeyedWalk):
         return [tuple(row.values()) for row in found.select(names).to_pylist()]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.all) for n in range(1, 20))])
 @pytest.mark.invariant("I1", "I2", "I3")
-def test_destinations_of_keys_have_the_state_after_whatever_a_line_does(
-    bare, elsewhere, log, tmp_path, monkeypatch, seed
-):
+def test_state_matches_after_random_operations(bare, elsewhere, log, tmp_path, monkeypatch, seed):
     walked(Walk(seed, bare, elsewhere, log, tmp_path, monkeypatch))

@@ -67,7 +67,7 @@ def test_filters_before_and_after_compaction(bare, log, home, mode, spark):
 
 
 @in_delta
-def test_a_rebuild_of_partitions_with_every_ascii_character(bare, log, home, spark):
+def test_rebuild_with_every_ascii_partition_value(bare, log, home, spark):
     values = ["é" + "".join(map(chr, range(start, start + 32))) for start in (1, 33, 65)] + ["{|}~\x7f🙂"]
     pipeline = FilteredPipeline(bare, log, home, "b string", mode="to").migrate()
     for _ in range(2):

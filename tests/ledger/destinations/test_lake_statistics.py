@@ -55,7 +55,7 @@ def test_filters_find_long_decimals(bare, log, tmp_path, monkeypatch, release, m
 
 @pytest.mark.all
 @pytest.mark.parametrize("selection", [None, "a, `x`,s.x"])
-def test_added_decimals_get_no_statistics_and_other_columns_keep_theirs(on_disk, selection):
+def test_only_added_decimals_lose_statistics(on_disk, selection):
     on_disk.run("a")
     if selection:
         on_disk.delta().alter.set_table_properties({"delta.dataSkippingStatsColumns": selection})
@@ -70,7 +70,7 @@ def test_added_decimals_get_no_statistics_and_other_columns_keep_theirs(on_disk,
 
 
 @pytest.mark.all
-def test_a_step_sent_while_statistics_are_corrected_is_not_sent_twice(on_disk, monkeypatch):
+def test_statistics_repair_duplicates_no_delivery(on_disk, monkeypatch):
     on_disk.columns = COLUMNS
     migrate(on_disk.ledger.url, [on_disk.spec])
     overtaken = []
@@ -98,7 +98,7 @@ def test_a_long_decimal_key_is_updated_in_place(bare, elsewhere, log, tmp_path, 
 
 
 @pytest.mark.all
-def test_a_table_that_refuses_the_columns_keeps_its_properties(on_disk):
+def test_refused_columns_keep_table_properties(on_disk):
     on_disk.where.create(("a", pa.int64()), ("x", pa.string()))
     on_disk.run("a")
     version = on_disk.delta().version()

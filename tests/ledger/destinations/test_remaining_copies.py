@@ -43,7 +43,7 @@ def test_the_printed_commands_clear_a_table(ledger, log, elsewhere, ratchet, det
     assert elsewhere.rows() == appended(ledger) and len(elsewhere.rows()) == 18
 
 
-def test_verify_reports_erased_rows_and_accepts_their_deletion(ledger, log, elsewhere, ratchet):  # noqa: F811
+def test_verify_reports_erased_rows_until_deleted(ledger, log, elsewhere, ratchet):  # noqa: F811
     sent(ledger, elsewhere, log, "a")
     ratchet(*ERASE)
     assert "it still has 2 erased rows" in ratchet("verify", "line", "--destinations")[1]
@@ -75,7 +75,7 @@ def test_the_advice_clears_files_and_lakes(bare, log, elsewhere, tmp_path, kind)
 
 
 @pytest.mark.all
-def test_a_rebuild_warns_about_expired_rows_and_is_not_advised(ledger, log, elsewhere):
+def test_rebuild_is_not_advised_after_expiry(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     sink = Append("rows", columns="a bigint", to=TO).model_copy(update={"keep": timedelta(microseconds=1)})
     assert list(expire(ledger, SENT.model_copy(update={"sinks": [sink, *SENT.sinks[1:]]})))

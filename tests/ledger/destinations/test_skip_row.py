@@ -95,7 +95,7 @@ def test_the_command_in_status_frees_the_pipeline(stuck, log, elsewhere, ratchet
     assert ratchet("verify", "line", "--destinations")[0] == 3
 
 
-def test_on_halt_fires_once_per_refusal_and_delivery_clears_it(pending, elsewhere):
+def test_on_halt_fires_once_per_refusal(pending, elsewhere):
     spec, halts = SENT.model_copy(update={"on_halt": ("alerts:page",)}), list[Halt]()
     elsewhere.ask("alter table copied add constraint odd check (_offset <> 13)")
     for partition in (0, 1):
@@ -112,7 +112,7 @@ def test_on_halt_fires_once_per_refusal_and_delivery_clears_it(pending, elsewher
 
 
 @pytest.mark.all
-def test_a_failing_callback_is_retried_and_a_changed_message_is_no_new_refusal(stuck, elsewhere):
+def test_callback_retry_is_not_a_new_refusal(stuck, elsewhere):
     spec = SENT.model_copy(update={"on_halt": ("alerts:page",)})
     calls = [notices.notify_callbacks(stuck, spec, "me", lambda *_: "down") for _ in range(notices.MAX_ATTEMPTS + 2)]
     assert sum(map(len, calls)) == notices.MAX_ATTEMPTS
@@ -147,7 +147,7 @@ def test_a_row_is_blamed_only_if_it_is_the_cause(pending, elsewhere, statement, 
 
 
 @pytest.mark.all
-def test_an_outage_is_no_refusal_and_a_moved_marker_offers_no_skip(pending, elsewhere):
+def test_outage_or_moved_marker_offers_no_skip(pending, elsewhere):
     with pytest.raises(DestinationUnreachable):
         follow(pending, SENT, Elsewhere(f"{elsewhere.url}_missing").opens)
     assert refusal_of(pending) is None
@@ -181,7 +181,7 @@ def test_the_operator_finds_or_names_rows(pending, elsewhere, ratchet, monkeypat
 
 
 @pytest.mark.all
-def test_a_replay_offers_the_row_again_only_if_it_changed(stuck, log, elsewhere):
+def test_replay_resends_only_a_changed_row(stuck, log, elsewhere):
     skip_refused(stuck)
     with pytest.raises(DestinationRefused):
         revise(stuck, elsewhere, log, "b", 1)
@@ -192,7 +192,7 @@ def test_a_replay_offers_the_row_again_only_if_it_changed(stuck, log, elsewhere)
 
 
 @pytest.mark.all
-def test_a_rebuild_keeps_skips_unless_they_are_cancelled(stuck, log, elsewhere):
+def test_rebuild_keeps_skips_unless_cancelled(stuck, log, elsewhere):
     skip_refused(stuck)
     rebuild = (stuck, SENT, ADDRESS, How.ANEW, "why", "me", elsewhere.opens)
     assert "omits 1 skipped row" in attach(*rebuild).said and len(elsewhere.rows()) == 39
@@ -207,7 +207,7 @@ def test_a_rebuild_keeps_skips_unless_they_are_cancelled(stuck, log, elsewhere):
 
 
 @pytest.mark.all
-def test_a_delivery_that_began_before_the_skip_may_still_succeed(stuck, elsewhere):
+def test_delivery_in_flight_may_outrun_a_skip(stuck, elsewhere):
     late = Late(stuck, SENT, elsewhere.opens)
     skip_refused(stuck)
     elsewhere.ask("alter table copied drop constraint odd")
@@ -217,7 +217,7 @@ def test_a_delivery_that_began_before_the_skip_may_still_succeed(stuck, elsewher
 
 
 @pytest.mark.all
-def test_a_refusal_that_a_skip_overtook_is_not_recorded(pending, elsewhere):
+def test_refusal_after_a_skip_is_not_recorded(pending, elsewhere):
     elsewhere.ask(CHECK)
 
     def opens(destination, owner):
@@ -232,7 +232,7 @@ def test_a_refusal_that_a_skip_overtook_is_not_recorded(pending, elsewhere):
 
 
 @pytest.mark.all
-def test_verify_accepts_an_erased_skip_but_no_unaudited_one(stuck, elsewhere):
+def test_verify_accepts_only_audited_skips(stuck, elsewhere):
     skip_refused(stuck)
     follow(stuck, SENT, elsewhere.opens)
     erase(stuck, SENT, "rows", {"_offset": "13"}, "why", "me")
@@ -296,7 +296,7 @@ def test_only_one_version_of_a_key_is_skipped(bare, log, elsewhere, tmp_path, ki
 
 
 @pytest.mark.all
-def test_a_skipped_deletion_does_not_hide_the_next_and_a_private_key_is_not_stored(bare, log, elsewhere, tmp_path):
+def test_skip_covers_one_deletion_and_hides_its_key(bare, log, elsewhere, tmp_path):
     keyed = Keyed.made(bare, Place.of("table", elsewhere, tmp_path), log)
     keyed = replace(keyed, spec=keyed.spec.model_copy(update={"private": True}))
     keyed.run("a", {0: row("canary")})

@@ -13,7 +13,7 @@ FORMULAS = ["=1+1", "@SUM(A1)", "+1", "-1", "\t=1", "\r=1", "\n=1", "  =1", "\uf
 HARMLESS = ["a=1", 'a",=1', "'quoted", "é", " ", "", None]
 
 
-def test_only_text_that_starts_a_formula_is_escaped_and_only_on_request(bare, tmp_path):
+def test_formulas_are_escaped_only_on_request(bare, tmp_path):
     values = [{"t": text, "y": b"\xf8", "i": -1, "d": -0.5, "j": "-2"} for text in FORMULAS + HARMLESS]
     rows = Candidates(bare, "t string, y binary, i int, d double, j json", values)
     for name, options, prefix in (("exact", {}, ""), ("safe", {"spreadsheet_safe": True}, "'")):

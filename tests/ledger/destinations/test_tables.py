@@ -1,4 +1,4 @@
-"""What a table in another database is, takes and refuses; values are there what they are here."""
+"""The values and tables that a destination in another PostgreSQL database accepts and refuses."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from ratchet.protocol.delivery.deliver import follow
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks.lookup import sink_of
 
+from ..sinks.test_value_round_trip import ROWS, SPEC_OF_ALL, cells
 from ..staging import a_try, appended, start, state, vote_of, write_all
-from ..test_sent_rows import ROWS, SPEC_OF_ALL, cells
 from .elsewhere import SENT, TO, Elsewhere, places, sent
 from .typed import commit_rows
 
@@ -40,6 +40,7 @@ def test_two_pipelines_do_not_share_a_table(ledger, log, elsewhere):
     assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("there", "said"),
     [
@@ -51,13 +52,14 @@ def test_two_pipelines_do_not_share_a_table(ledger, log, elsewhere):
         ("create view copied as select 1 as a", "already exists and is not a table"),
     ],
 )
-def test_a_table_that_does_not_fit_is_refused(ledger, log, elsewhere, there, said):
+def test_incompatible_table_is_refused(ledger, log, elsewhere, there, said):
     elsewhere.ask(there)
     with pytest.raises(DestinationRefused, match=said):
         sent(ledger, elsewhere, log, "a")
     assert state(ledger, 1) == State.COMMITTED
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("there", "said"),
     [
@@ -71,7 +73,7 @@ def test_a_table_that_does_not_fit_is_refused(ledger, log, elsewhere, there, sai
     ],
 )
 @pytest.mark.invariant("I1")
-def test_what_a_table_does_not_take_waits_until_somebody_has_mended_it(ledger, log, elsewhere, there, said):
+def test_refused_rows_wait_for_a_table_fix(ledger, log, elsewhere, there, said):
     sent(ledger, elsewhere, log, "a")
     before = elsewhere.rows()
     elsewhere.ask(there)
@@ -91,8 +93,9 @@ def test_what_a_table_does_not_take_waits_until_somebody_has_mended_it(ledger, l
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_column_that_the_spec_gains_is_added_there(ledger, log, elsewhere):
+def test_added_column_reaches_the_table(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     wider = Append("rows", columns="a bigint, b string", to=TO)
     spec = SENT.model_copy(update={"sinks": [wider, *SENT.sinks[1:]]})
@@ -114,8 +117,9 @@ def test_a_column_that_the_spec_gains_is_added_there(ledger, log, elsewhere):
     assert elsewhere.step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_values_of_every_type_are_there_what_they_are_here(ledger_url, log, elsewhere):
+def test_every_type_round_trips(ledger_url, log, elsewhere):
     all_types = SPEC_OF_ALL.sinks[0].model_copy(update={"to": (Table("all_types", database="warehouse"),)})
     spec = SPEC_OF_ALL.model_copy(update={"sinks": [all_types], "max_records": ROWS, "slice_records": ROWS})
     log.beginning, log.stable = {0: 0}, {0: ROWS}
@@ -131,8 +135,9 @@ def test_values_of_every_type_are_there_what_they_are_here(ledger_url, log, else
     assert found == expected and len(found) == ROWS
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_two_sinks_do_not_share_a_table_by_two_connections(ledger, log, elsewhere):
+def test_shared_table_is_found_across_connections(ledger, log, elsewhere):
     """Both connections lead to one database."""
     sinks = [
         Append("rows", columns="a bigint", to=TO),
@@ -152,8 +157,9 @@ def test_two_sinks_do_not_share_a_table_by_two_connections(ledger, log, elsewher
         assert [of.step for of in steps.destinations_of(conn, "line")] == [1, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_process_with_an_older_spec_sends_the_columns_that_were_written(ledger, log, elsewhere):
+def test_older_spec_delivers_all_written_columns(ledger, log, elsewhere):
     wider = SENT.model_copy(update={"sinks": [Append("rows", columns="a bigint, b string", to=TO), *SENT.sinks[1:]]})
     sent(ledger, elsewhere, log, "a")
     migrate(ledger.url, [wider])
@@ -169,8 +175,9 @@ def test_a_process_with_an_older_spec_sends_the_columns_that_were_written(ledger
     assert elsewhere.ask("select b = 'b' || a from copied where _txid = 2 group by 1") == [(True,)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_texts_are_what_they_were_where_another_database_has_another_encoding(ledger_url, log, postgres):
+def test_strings_survive_another_encoding(ledger_url, log, postgres):
     text = Append("rows", columns="a bigint, b string", to=TO)
     spec = SENT.model_copy(update={"sinks": [text]})
     migrate(ledger_url, [spec])

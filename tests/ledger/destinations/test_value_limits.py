@@ -25,7 +25,7 @@ from .icebergs import IcebergOf, on_postgresql
 from .lakes import Where
 from .row_checks import DAY, EDGES, EVERY_TYPE, LAST_DAY, Candidates, random_rows
 
-slow = partial(pytest.param, marks=pytest.mark.all)
+only_in_all = partial(pytest.param, marks=pytest.mark.all)
 NULL_NAME = "__HIVE_DEFAULT_PARTITION__"
 
 
@@ -45,7 +45,7 @@ def read(to: Files | DeltaLake) -> pa.Table:
     return ds.dataset(f"{to.name}/data", format=to.format, partitioning="hive").to_table().sort_by("_offset")
 
 
-@pytest.mark.parametrize("form", [slow("parquet"), "csv", slow("json")])
+@pytest.mark.parametrize("form", [only_in_all("parquet"), "csv", only_in_all("json")])
 def test_files_hold_exactly_the_rows_that_pass(candidates, tmp_path, form):
     to = Files(str(tmp_path), format=form)
     rejected = candidates.rejected(to)
@@ -72,7 +72,7 @@ def test_delta_lake_holds_exactly_the_rows_that_pass(candidates, tmp_path):
 
 
 @pytest.mark.all
-def test_a_rejected_timestamp_would_hide_its_delta_file_from_filters(bare, tmp_path):
+def test_rejected_timestamp_would_break_filters(bare, tmp_path):
     end, to = (LAST_DAY + 1) * DAY, DeltaLake(str(tmp_path))
     rows = Candidates(bare, "ts timestamp, d double", [{"ts": 0, "d": 1}, {"ts": end - 1, "d": math.inf}, {"ts": end}])
     assert rows.rejected(to) == {2}
@@ -92,7 +92,7 @@ def test_iceberg_holds_exactly_the_rows_that_pass(candidates, catalog):
     candidates.assert_read_back(catalog.table().sort_by("_offset"), candidates.others(rejected))
 
 
-@pytest.mark.parametrize("kind", [Files, slow(partial(Files, format="csv")), DeltaLake])
+@pytest.mark.parametrize("kind", [Files, only_in_all(partial(Files, format="csv")), DeltaLake])
 def test_partition_values_are_checked_to_the_byte(bare, tmp_path, kind):
     bad, good = ["", NULL_NAME, "x" * 254, "é" * 42 + "xx"], [None, "x" * 253, "é" * 42 + "x", "..", "a/b=%20", " "]
     rows = Candidates(bare, "p string, a int", [{"p": text, "a": 1} for text in bad + good])
@@ -114,7 +114,7 @@ def test_the_whole_path_is_limited(bare, tmp_path, kind, margin):
 
 
 @pytest.mark.all
-def test_the_longest_accepted_key_in_an_object_store_has_1024_bytes(bare, bucket):
+def test_object_key_limit_is_1024_bytes(bare, bucket):
     where, names = Where.within(bucket), ("p", "q", "r", "s")
     values = [dict.fromkeys(names, "x" * 240) | {"s": "x" * length} for length in range(200, 240)]
     rows = Candidates(bare, "p string, q string, r string, s string, a int", values)
@@ -127,7 +127,7 @@ def test_the_longest_accepted_key_in_an_object_store_has_1024_bytes(bare, bucket
 
 @pytest.mark.all
 @pytest.mark.parametrize(("mapping", "expected"), [("none", {0, 1, 2}), ("name", {0, 1})])
-def test_an_existing_delta_table_decides_partitioning_and_required_columns(bare, tmp_path, mapping, expected):
+def test_existing_delta_table_defines_the_checks(bare, tmp_path, mapping, expected):
     values = [{"p": "x"}, {"p": "", "a": 1}, {"p": "x" * 300, "a": 1}, {"p": "x", "q": "", "a": 1}]
     rows, to = Candidates(bare, "p string, q string, a int", values), DeltaLake(str(tmp_path), partition_by="q")
     fields = [field.with_nullable(field.name != "a") for field in rows.rows.schema]
@@ -140,7 +140,7 @@ def test_an_existing_delta_table_decides_partitioning_and_required_columns(bare,
 
 
 @pytest.mark.all
-def test_nested_values_reach_parquet_up_to_the_depth_limit(bare, tmp_path):
+def test_parquet_nesting_up_to_the_depth_limit(bare, tmp_path):
     columns = "nested string, unfit string, s struct<j: json, n: int not null, at: timestamp(millis)>"
     documents = ["[" * 498 + "]" * 498, json.dumps("[" * 2000), "[" * 499 + "]" * 499]
     rows = Candidates(bare, columns, [{"nested": "a", "unfit": "b", "s": {"j": j, "at": 1}} for j in documents])
@@ -154,7 +154,7 @@ def test_nested_values_reach_parquet_up_to_the_depth_limit(bare, tmp_path):
     ("kind", "width", "lowest"),
     [("int", 10, 8 - 2**31), ("bigint", 10, 8 - 2**63), ("decimal(2,0)", 70, Decimal(-70))],
 )
-def test_a_number_that_truncate_overflows_is_rejected(bare, catalog, kind, width, lowest):
+def test_truncate_overflow_is_rejected(bare, catalog, kind, width, lowest):
     rows, by = Candidates(bare, f"a {kind}", [{"a": lowest}, {"a": lowest - 1}]), json.dumps(catalog.properties)
     to = Iceberg(catalog.name, catalog="lakehouse", partition_by=f"truncate({width}, a)")
     assert rows.rejected(to, by) == {1}
@@ -163,7 +163,7 @@ def test_a_number_that_truncate_overflows_is_rejected(bare, catalog, kind, width
 
 
 @pytest.mark.all
-def test_iceberg_filters_find_strings_that_have_no_valid_bounds(bare, catalog):
+def test_iceberg_finds_strings_without_bounds(bare, catalog):
     texts, by = ["\ud7ff" * 20, "a", "z" * 5000], json.dumps(catalog.properties)
     rows = Candidates(bare, "t string", [{"t": text} for text in texts])
     rows.deliver(catalog.to, [0], by)
@@ -184,11 +184,11 @@ def test_a_date_in_an_array_is_traced_to_its_row():
     [
         {"positive": "n > 0"},
         {"named": "`Name` <> '' or `Name` is null", "ratio": "10 / (n + 1) < 5 or n is null"},
-        slow({"exact": "m > 0", "recent": "day > '2020-01-01'"}),
+        only_in_all({"exact": "m > 0", "recent": "day > '2020-01-01'"}),
     ],
     ids=["null", "two", "decimal"],
 )
-def test_delta_lake_accepts_exactly_the_rows_that_pass_its_constraints(bare, tmp_path, constraints):
+def test_checks_match_delta_constraints(bare, tmp_path, constraints):
     amounts = [Decimal(0), Decimal("1.000000000000000002")]
     rows = [
         {"n": n, "Name": name, "m": amounts[at % 2], "day": 18_000 + 100 * at}
@@ -201,7 +201,7 @@ def test_delta_lake_accepts_exactly_the_rows_that_pass_its_constraints(bare, tmp
     assert set() != candidates.rejected(to) == candidates.refused(to, range(len(rows))) != set(range(len(rows)))
 
 
-def test_a_delta_lake_constraint_that_reads_the_clock_is_left_to_the_table():
+def test_clock_constraint_is_left_to_the_table():
     columns = parse_columns("t timestamp, current_stock int")
     expressions = {"recent": "t > current_timestamp() - interval '1 day'", "stocked": "current_stock > 0"}
     properties = {f"delta.constraints.{name}": expression for name, expression in expressions.items()}

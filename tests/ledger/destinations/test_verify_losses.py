@@ -14,7 +14,7 @@ pytestmark = pytest.mark.parametrize("home", ["delta"], indirect=True)
 
 
 @pytest.mark.parametrize("lost", ["release", pytest.param("replay", marks=pytest.mark.all)])
-def test_the_rows_published_before_a_lost_revision_are_verified(pipeline: DirectPipeline, lost):
+def test_rows_before_a_lost_revision_are_verified(pipeline: DirectPipeline, lost):
     pipeline.log.stable = {0: 10, 1: 10}
     pipeline.run(lambda partition, offset: None if offset % 4 == 1 else first(partition, offset))
     if lost == "release":
@@ -32,7 +32,7 @@ def test_the_rows_published_before_a_lost_revision_are_verified(pipeline: Direct
 
 
 @pytest.mark.all
-def test_the_loss_of_a_replay_covers_the_unpublished_commit_that_it_superseded(pipeline: DirectPipeline):
+def test_lost_replay_covers_the_superseded_commit(pipeline: DirectPipeline):
     pipeline.run()
     pipeline.decide(pipeline.prepare())
     pipeline.detach()

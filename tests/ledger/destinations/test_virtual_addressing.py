@@ -39,12 +39,12 @@ def test_an_object_url_names_the_bucket_once(monkeypatch, endpoint, expected):
 
 
 @pytest.mark.all
-def test_virtual_addressing_at_an_ip_address_writes_to_the_declared_bucket(in_store, bucket):
+def test_ip_endpoint_uses_the_declared_bucket(in_store, bucket):
     replace(in_store, where=replace(in_store.where, options=virtual(bucket.endpoint))).run("a")
     assert in_store.rows() == appended(in_store.ledger) != []
 
 
-def test_an_endpoint_declared_as_the_buckets_own_is_used_unchanged(monkeypatch):
+def test_bucket_endpoint_is_used_unchanged(monkeypatch):
     options = options_of("store", "http://data.localhost", LOGIN, PASSWORD, {"bucket_endpoint": True})
     monkeypatch.setattr(os, "environ", {})
     store = ObjectStore.at("s3://bucket/orders", json.dumps(options))

@@ -1,4 +1,4 @@
-"""Whatever a line does, and whatever is lost on the way, each destination has what readers see in the ledger."""
+"""Every destination matches its sink after random operations and faults."""
 
 from __future__ import annotations
 
@@ -95,9 +95,8 @@ def without_own(made: Made) -> Made:
     return {name: rows for name, rows in made.items() if name != "own"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(n, marks=pytest.mark.all) for n in range(2, 20))])
 @pytest.mark.invariant("I1", "I2", "I3")
-def test_all_destinations_have_what_readers_see_after_whatever_a_line_does(
-    bare, elsewhere, log, where, tmp_path, monkeypatch, seed
-):
+def test_rows_match_after_random_operations(bare, elsewhere, log, where, tmp_path, monkeypatch, seed):
     walked(Walk(seed, bare, elsewhere, log, [Where(str(tmp_path / "one")), where], tmp_path, monkeypatch))

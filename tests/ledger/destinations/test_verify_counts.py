@@ -1,4 +1,4 @@
-"""`ratchet verify --destinations`: rows are counted where they were sent, and held against what was committed."""
+"""`ratchet verify --destinations` compares the rows in destinations with the ledger."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .trees import FilesOf
 ALL = f"{ADDRESS}: rows of transactions 1 to 2"
 
 
-def test_rows_that_somebody_took_away_or_added_are_told(ledger, log, elsewhere):
+def test_extra_and_missing_rows_are_reported(ledger, log, elsewhere):
     for run in ("a", "b"):
         sent(ledger, elsewhere, log, run)
     assert counted(ledger, SENT, elsewhere.opens) == {ALL: (40, [])}
@@ -42,14 +42,15 @@ def test_rows_that_somebody_took_away_or_added_are_told(ledger, log, elsewhere):
     assert counted(ledger, SENT, elsewhere.opens, since=2) == {left_out: (20, faults[1:])}
 
 
-def test_a_revision_counts_in_place_of_what_it_has_replaced(ledger, log, elsewhere):
+def test_replay_replaces_the_expected_count(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     revise(ledger, elsewhere, log, "a", 1, drop=2)
     (found,) = counted(ledger, SENT, elsewhere.opens).values()
     assert found[0] < 20 and found[1] == []
 
 
-def test_what_came_otherwise_is_left_out(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_rows_from_other_sources_are_ignored(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "moved", "me")
     assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: it is detached": (0, [])}
@@ -60,7 +61,8 @@ def test_what_came_otherwise_is_left_out(ledger, log, elsewhere):
     assert counted(ledger, SENT, elsewhere.opens) == {only: (20, [])}
 
 
-def test_a_destination_that_is_new_is_counted_from_its_first_step(bare, log, elsewhere):
+@pytest.mark.slow
+def test_new_destination_counts_from_its_start(bare, log, elsewhere):
     plain = SENT.model_copy(update={"sinks": [SENT.sinks[0].model_copy(update={"to": ()}), *SENT.sinks[1:]]})
     migrate(bare.url, [plain])
     sent(bare, elsewhere, log, "a", plain)
@@ -71,7 +73,8 @@ def test_a_destination_that_is_new_is_counted_from_its_first_step(bare, log, els
     assert counted(bare, SENT, elsewhere.opens) == {only: (20, [])}
 
 
-def test_an_unreachable_destination_is_a_fault_and_a_lagging_one_is_counted(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_outage_is_a_fault_but_lag_is_not(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     away = Elsewhere(f"{elsewhere.url}_that_is_away")
     ((_, (rows, faults)),) = counted(ledger, SENT, away.opens).items()
@@ -86,7 +89,8 @@ def only_counts(monkeypatch):
     monkeypatch.delattr(Outside, "open_reader")
 
 
-def test_what_is_sent_meanwhile_is_counted_with_the_rest(ledger, log, elsewhere, monkeypatch, only_counts):
+@pytest.mark.slow
+def test_concurrent_delivery_is_counted(ledger, log, elsewhere, monkeypatch, only_counts):
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bc")
 
@@ -101,7 +105,8 @@ def test_what_is_sent_meanwhile_is_counted_with_the_rest(ledger, log, elsewhere,
     assert counted(ledger, SENT, elsewhere.opens) == {f"{ADDRESS}: rows of transactions 1 to 3": (60, [])}
 
 
-def test_one_that_never_rests_is_said_not_to_be_counted(ledger, log, elsewhere, monkeypatch, only_counts):
+@pytest.mark.slow
+def test_busy_destination_is_reported_unchecked(ledger, log, elsewhere, monkeypatch, only_counts):
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bcdefgh")
     monkeypatch.setattr(Outside, "counted", lambda self: (count(self), sent(ledger, elsewhere, log, next(runs)))[0])
@@ -124,7 +129,8 @@ def kept(request, bare, log, tmp_path) -> LakeOf | FilesOf | IcebergOf:
             return request.getfixturevalue("in_postgresql")
 
 
-def test_files_of_each_kind_are_counted(kept):
+@pytest.mark.slow
+def test_every_file_format_is_counted(kept):
     for run in ("a", "b"):
         kept.run(run)
     kept.run("a", 1, drop=1)
@@ -143,7 +149,8 @@ def test_files_of_each_kind_are_counted(kept):
     ]
 
 
-def test_the_command_counts_where_it_is_asked_to(ledger: Ledger, log, elsewhere: Elsewhere):
+@pytest.mark.slow
+def test_command_counts_only_on_request(ledger: Ledger, log, elsewhere: Elsewhere):
     sent(ledger, elsewhere, log, "a")
     env = {
         "RATCHET_LEDGER_URL": ledger.url,

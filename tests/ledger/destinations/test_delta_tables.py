@@ -1,4 +1,4 @@
-"""What a Delta Lake table takes and refuses; other readers find values there as they were."""
+"""The values and tables that a Delta Lake destination accepts and refuses."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ ROWS = 200
 
 
 @pytest.mark.invariant("I1")
-def test_a_column_that_is_added_is_added_there(lake):
+def test_added_column_reaches_the_table(lake):
     lake.run("a")
     lake.columns = "a bigint, b string"
     migrate(lake.ledger.url, [lake.spec])
@@ -46,7 +46,7 @@ def test_a_column_that_is_added_is_added_there(lake):
 
 
 @pytest.mark.invariant("I1")
-def test_values_of_every_type_are_read_back_as_they_were(lake):
+def test_every_type_round_trips(lake):
     typed = lake.where.beside("typed")
     lake.columns, lake.log.beginning, lake.log.stable = COLUMNS, {0: 0}, {0: ROWS}
     spec = lake.spec.model_copy(update={"name": "typed", "max_records": ROWS, "slice_records": ROWS})
@@ -91,7 +91,8 @@ def prepared(lake: LakeOf, columns: str, row: dict) -> tuple[Pipeline, Begun]:
     return spec, begun
 
 
-def test_what_an_array_cannot_hold_is_refused(lake):
+@pytest.mark.slow
+def test_unsupported_array_value_is_refused(lake):
     spec, begun = prepared(lake, "l array<double>", {"l": [1.0, math.nan]})
     said = "other: delta:.*: column l contains a date outside .*, or NaN or infinity in an array"
     with pytest.raises(DestinationRefused, match=said):
@@ -99,8 +100,9 @@ def test_what_an_array_cannot_hold_is_refused(lake):
     assert lake.where.beside("other").delta().to_pyarrow_table().num_rows == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cell", ["0001-12-31 BC", "10000-01-01"])
-def test_a_day_that_readers_of_a_lake_do_not_know_is_refused(lake, cell):
+def test_out_of_range_date_is_refused(lake, cell):
     spec, begun = prepared(lake, "d date", {"d": date(2026, 1, 1)})
     # Python has no such day.
     with psycopg.connect(lake.ledger.url) as conn:
@@ -111,7 +113,7 @@ def test_a_day_that_readers_of_a_lake_do_not_know_is_refused(lake, cell):
 
 
 @pytest.mark.invariant("I1")
-def test_texts_are_what_they_were_wherever_they_stand(bare, log, where):
+def test_strings_round_trip_in_any_position(bare, log, where):
     lake = LakeOf(bare, where, log, "b string", {"partition_by": ()})
     migrate(lake.ledger.url, [lake.spec])
     texts = ["\ufeffabc", "\ufeff", "", "\\.", 'a"b', "a,b", "a\r\nb", "\n", "NULL", "\\N", " ", "0"]
@@ -120,7 +122,8 @@ def test_texts_are_what_they_were_wherever_they_stand(bare, log, where):
     assert all(row["b"] == texts[row["_offset"] % len(texts)] for row in found) and len(found) > len(texts)
 
 
-def test_a_version_that_the_table_does_not_take_is_no_matter_of_waiting(lake):
+@pytest.mark.slow
+def test_rejected_version_is_not_an_outage(lake):
     lake.run("a")
     before = lake.rows()
     lake.delta().alter.set_table_properties({"delta.appendOnly": "true"})
@@ -129,14 +132,16 @@ def test_a_version_that_the_table_does_not_take_is_no_matter_of_waiting(lake):
     assert lake.rows() == before and lake.mark().step == 1
 
 
-def test_a_column_that_differs_in_case_alone_is_refused(lake):
+@pytest.mark.slow
+def test_case_only_column_difference_is_refused(lake):
     lake.where.create(("A", pa.int64()))
     with pytest.raises(DestinationRefused, match="has a column A, which differs from a only in case"):
         lake.run("a")
     assert lake.delta().version() == 0
 
 
-def test_a_table_that_is_divided_by_what_no_name_holds_is_refused(lake):
+@pytest.mark.slow
+def test_unsupported_partition_type_is_refused(lake):
     kinds = [("_txid", pa.int64()), ("a", pa.int64()), ("mine", pa.decimal128(5, 2))]
     lake.where.create(*kinds, partition_by=["mine"])
     with pytest.raises(DestinationRefused, match="is partitioned by mine of type decimal"):
@@ -144,8 +149,9 @@ def test_a_table_that_is_divided_by_what_no_name_holds_is_refused(lake):
     assert lake.table().num_rows == 0
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_the_texts_by_which_a_table_is_divided_are_kept_or_refused(bare, log, where):
+def test_partition_strings_are_kept_or_refused(bare, log, where):
     lake = LakeOf(bare, where, log, "a int, b string, d date", {"partition_by": ("b", "d")})
     migrate(lake.ledger.url, [lake.spec])
     texts = ["a/b", "a=b", "100%", "é\n", "..", " ", None]
@@ -160,7 +166,8 @@ def test_the_texts_by_which_a_table_is_divided_are_kept_or_refused(bare, log, wh
     assert lake.mark().step == 1
 
 
-def test_a_table_that_has_rows_of_somebody_else_is_refused(lake):
+@pytest.mark.slow
+def test_table_with_foreign_rows_is_refused(lake):
     lake.where.write(pa.table({"a": pa.array([1], pa.int64())}))
     with pytest.raises(DestinationRefused, match="already contains rows that this pipeline did not write"):
         lake.run("a")
@@ -172,6 +179,7 @@ def test_a_table_that_has_rows_of_somebody_else_is_refused(lake):
     assert lake.table().num_rows == 1
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("made", [True, False])
 def test_a_table_of_another_pipeline_is_refused(lake, made):
     if made:
@@ -183,8 +191,9 @@ def test_a_table_of_another_pipeline_is_refused(lake, made):
     assert lake.table().num_rows == 0
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_an_empty_table_that_was_made_by_hand_is_taken_as_it_is(lake):
+def test_existing_empty_table_is_accepted(lake):
     kinds = [("_txid", pa.int64()), ("a", pa.int64()), ("mine", pa.string())]
     lake.where.create(*kinds, partition_by=["_txid"])
     lake.run("a")
@@ -194,6 +203,7 @@ def test_an_empty_table_that_was_made_by_hand_is_taken_as_it_is(lake):
     assert lake.delta().metadata().partition_columns == ["_txid"]
 
 
+@pytest.mark.slow
 def test_a_column_of_another_type_is_refused(lake):
     lake.where.create(("a", pa.string()))
     with pytest.raises(DestinationRefused, match="column a is string, but the sink writes int64"):
@@ -211,7 +221,7 @@ def test_a_column_of_another_type_is_refused(lake):
         ({"name": "/lake/a\\b"}, "must not contain .*backslashes"),
     ],
 )
-def test_what_is_no_directory_is_refused(given, error):
+def test_invalid_directory_is_refused(given, error):
     with pytest.raises(SpecError, match=error):
         DeltaLake(**given)
 
@@ -228,7 +238,7 @@ def test_what_is_no_directory_is_refused(given, error):
         ("a bigint", "a", "names every column"),
     ],
 )
-def test_columns_that_a_lake_cannot_be_given_are_refused(columns, by, error):
+def test_unsupported_columns_are_refused(columns, by, error):
     with pytest.raises(SpecError, match=error):
         Append("rows", columns=columns, to=DeltaLake("/lake/orders", partition_by=by))
 
@@ -254,11 +264,11 @@ def test_columns_that_a_lake_cannot_be_given_are_refused(columns, by, error):
         ({"name": "s3://lake/" + "a" * 701, "store": "a"}, "has 701 characters, but the limit is 700"),
     ],
 )
-def test_what_is_no_place_in_an_object_store_is_refused(given, error):
+def test_invalid_object_store_url_is_refused(given, error):
     with pytest.raises(SpecError, match=error):
         DeltaLake(**given)
 
 
-def test_one_table_has_one_address():
+def test_table_has_one_canonical_address():
     assert DeltaLake("//lake//orders/").address == DeltaLake("/lake/orders").address == "delta:/lake/orders"
     assert DeltaLake("s3://lake/Orders/", store="a").address == "delta:s3://lake/Orders"

@@ -1,4 +1,4 @@
-"""A Delta Lake table has each row once, whatever is killed, repeated or late."""
+"""A Delta Lake table gets each row once, despite kills, retries and late deliveries."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from .lakes import LakeOf
 
 
 @pytest.mark.invariant("I1", "I3")
-def test_a_table_has_the_rows_of_its_sink_a_commit_a_version(lake):
+def test_each_commit_is_one_table_version(lake):
     for number, run in enumerate("abc", 1):
         txid = lake.run(run)
         assert lake.rows() == appended(lake.ledger) and lake.mark().step == number
@@ -42,7 +42,8 @@ def test_a_table_has_the_rows_of_its_sink_a_commit_a_version(lake):
     assert [a for a in lake.table()["a"].to_pylist() if a > 0] == []
 
 
-def test_rows_are_handed_over_many_at_once(lake, monkeypatch):
+@pytest.mark.slow
+def test_rows_are_written_in_batches(lake, monkeypatch):
     sizes, whole = [], arrow_rows
 
     def counted(*given):
@@ -56,7 +57,7 @@ def test_rows_are_handed_over_many_at_once(lake, monkeypatch):
 
 
 @pytest.mark.invariant("I1", "I3", "I7")
-def test_a_revision_takes_the_place_of_its_rows_also_with_none(lake):
+def test_replay_replaces_or_removes_its_rows(lake):
     lake.run("a")
     second = lake.run("b")
     before = [row for row in lake.rows() if row[3] != second]
@@ -68,7 +69,7 @@ def test_a_revision_takes_the_place_of_its_rows_also_with_none(lake):
 
 
 @pytest.mark.invariant("I1")
-def test_a_step_without_rows_moves_the_mark(lake):
+def test_empty_commit_advances_the_marker(lake):
     lake.run("a", drop=10_000)
     assert lake.rows() == [] and lake.mark().step == 1
     lake.run("b")
@@ -76,7 +77,7 @@ def test_a_step_without_rows_moves_the_mark(lake):
 
 
 @pytest.mark.invariant("I1", "I2")
-def test_of_several_that_send_the_same_step_one_succeeds(lake):
+def test_one_concurrent_delivery_succeeds(lake):
     spec = lake.spec
     for number, run in enumerate("abcd", 1):
         begun = start(lake.ledger, spec, lake.log, run)
@@ -101,9 +102,10 @@ def test_of_several_that_send_the_same_step_one_succeeds(lake):
         assert lake.rows() == appended(lake.ledger) and lake.mark().step == number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replaces", [False, True])
 @pytest.mark.invariant("I1", "I2")
-def test_who_finds_another_mark_while_it_writes_changes_nothing(lake, monkeypatch, replaces):
+def test_changed_marker_cancels_the_delivery(lake, monkeypatch, replaces):
     lake.run("a")
     if replaces:
         lake.run("a", clear_number=1, drop=1)
@@ -126,9 +128,10 @@ def test_who_finds_another_mark_while_it_writes_changes_nothing(lake, monkeypatc
     assert lake.rows() == before and lake.mark() == Mark(at.step + 1, 77)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("times", [1, pytest.param(4, marks=pytest.mark.all), 5])
 @pytest.mark.invariant("I1")
-def test_a_step_is_written_once_more_behind_what_somebody_else_has_changed(lake, monkeypatch, times):
+def test_conflicting_change_causes_a_retry(lake, monkeypatch, times):
     lake.run("a")
     write, changed = DeltaLakeClient._write, []
 
@@ -175,9 +178,10 @@ with Ledger(url) as ledger:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("moment", "comes"), [("before", 1), ("after", 2)])
 @pytest.mark.invariant("I1", "I2")
-def test_a_process_that_is_killed_while_it_sends_leaves_all_or_nothing(lake, moment, comes):
+def test_killed_delivery_is_atomic(lake, moment, comes):
     lake.run("a")
     spec = lake.spec
     begun = start(lake.ledger, spec, lake.log, "b")
@@ -194,8 +198,9 @@ def test_a_process_that_is_killed_while_it_sends_leaves_all_or_nothing(lake, mom
     assert lake.rows() == appended(lake.ledger) and lake.steps() == [(2, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_rows_that_are_missing_in_the_ledger_send_nothing(lake):
+def test_missing_ledger_rows_stop_the_delivery(lake):
     lake.run("a")
     spec, before = lake.spec, lake.rows()
     begun = start(lake.ledger, spec, lake.log, "b")
@@ -212,8 +217,9 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(lake):
     assert lake.rows() == before and lake.mark().step == 1
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_others_may_compact_the_table_between_two_steps(lake):
+def test_delivery_survives_compaction(lake):
     for run in "abc":
         lake.run(run)
     table = lake.delta()
@@ -225,8 +231,9 @@ def test_others_may_compact_the_table_between_two_steps(lake):
     assert lake.rows() == appended(lake.ledger) and lake.mark().step == 5
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(60)
-def test_a_table_that_refuses_a_large_step_holds_up_nobody(bare, log, where):
+def test_refused_large_commit_does_not_hang(bare, log, where):
     lake = LakeOf(bare, where, log, "a bigint, b string")
     where.create(("a", pa.int64()), ("b", pa.string())).alter.add_constraint({"negative": "a <= 0"})
     migrate(lake.ledger.url, [lake.spec])
@@ -236,8 +243,9 @@ def test_a_table_that_refuses_a_large_step_holds_up_nobody(bare, log, where):
     assert lake.table().num_rows == 0 and lake.mark().step == 0
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_step_of_many_batches_arrives_wholly(bare, log, where):
+def test_large_commit_arrives_completely(bare, log, where):
     lake = LakeOf(bare, where, log, "a bigint, b string")
     migrate(lake.ledger.url, [lake.spec])
     lake.run("a", of=lambda at: {"a": 1, "b": f"{at['_offset']}" * 60_000})
@@ -245,8 +253,9 @@ def test_a_step_of_many_batches_arrives_wholly(bare, log, where):
     assert all(row["b"] == f"{row['_offset']}" * 60_000 for row in lake.table().to_pylist())
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_table_that_is_gone_is_told_and_made_anew(lake):
+def test_deleted_table_can_be_rebuilt(lake):
     lake.run("a")
     lake.where.move_to(lake.where.beside("old"))
     with pytest.raises(MarkMoved, match="the table does not exist here .*an unmounted disk"):
@@ -258,8 +267,9 @@ def test_a_table_that_is_gone_is_told_and_made_anew(lake):
     assert lake.rows() == appended(lake.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_an_attached_table_goes_on_or_leaves_what_it_has(lake):
+def test_attach_catches_up_or_keeps_existing_rows(lake):
     lake.run("a")
     detach(lake.ledger, "line", lake.address, "for the test", "me")
     lake.run("b")
@@ -273,7 +283,8 @@ def test_an_attached_table_goes_on_or_leaves_what_it_has(lake):
     assert lake.rows() == [row for row in appended(lake.ledger) if row[3] != 3]
 
 
-def test_an_older_copy_in_its_place_is_told(lake):
+@pytest.mark.slow
+def test_restored_older_copy_is_detected(lake):
     lake.run("a")
     lake.where.copy_to(lake.where.beside("copy"))
     lake.run("b")
@@ -283,7 +294,8 @@ def test_an_older_copy_in_its_place_is_told(lake):
         lake.run("c")
 
 
-def test_a_directory_that_cannot_be_written_is_waited_for(on_disk):
+@pytest.mark.slow
+def test_unwritable_directory_is_an_outage(on_disk):
     above = Path(on_disk.where.name).parent
     above.write_text("a file")
     with pytest.raises(DestinationUnreachable, match=f"rows: {on_disk.address}: "):

@@ -1,4 +1,4 @@
-"""An Iceberg table has each row once, whatever is killed, repeated or late."""
+"""An Iceberg table gets each row once, despite kills, retries and late deliveries."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def other(iceberg: IcebergOf, where: str, how: str) -> subprocess.Popen[str]:
 
 
 @pytest.mark.invariant("I1", "I3")
-def test_a_table_has_the_rows_of_its_sink_a_commit_a_snapshot(iceberg):
+def test_each_commit_is_one_snapshot(iceberg):
     for number, run in enumerate("ab", 1):
         txid = iceberg.run(run)
         assert iceberg.rows() == appended(iceberg.ledger) and iceberg.mark().step == number
@@ -94,7 +94,7 @@ def test_a_table_has_the_rows_of_its_sink_a_commit_a_snapshot(iceberg):
 
 
 @pytest.mark.invariant("I1", "I3", "I7")
-def test_a_revision_takes_the_place_of_its_rows_also_with_none(iceberg):
+def test_replay_replaces_or_removes_its_rows(iceberg):
     iceberg.run("a")
     second = iceberg.run("b")
     before = [row for row in iceberg.rows() if row[3] != second]
@@ -106,22 +106,25 @@ def test_a_revision_takes_the_place_of_its_rows_also_with_none(iceberg):
     assert len(iceberg.loaded().snapshots()) == 5
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_step_without_rows_moves_the_mark(iceberg):
+def test_empty_commit_advances_the_marker(iceberg):
     iceberg.run("a", drop=10_000)
     assert iceberg.rows() == [] and iceberg.mark().step == 1
     iceberg.run("b")
     assert iceberg.rows() == appended(iceberg.ledger) != []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
-def test_of_several_that_send_the_same_step_one_succeeds(iceberg):
+def test_one_concurrent_delivery_succeeds(iceberg):
     for number, run in enumerate("ab", 1):
         iceberg.decided(run)
         assert at_once(iceberg.ledger, iceberg.spec, iceberg.opens, 3) == []
         assert iceberg.rows() == appended(iceberg.ledger) and iceberg.mark().step == number
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "where"),
     [
@@ -131,10 +134,11 @@ def test_of_several_that_send_the_same_step_one_succeeds(iceberg):
     ],
 )
 @pytest.mark.invariant("I1", "I2")
-def test_a_process_that_is_stopped_before_its_commit_changes_nothing_when_it_wakes(iceberg, step, where):
+def test_stalled_delivery_changes_nothing(iceberg, step, where):
     late(iceberg, step, where)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("step", "where"),
     [
@@ -145,9 +149,7 @@ def test_a_process_that_is_stopped_before_its_commit_changes_nothing_when_it_wak
     ],
 )
 @pytest.mark.invariant("I1", "I2")
-def test_a_process_that_is_stopped_in_the_catalogs_database_holds_up_nobody_and_changes_nothing(
-    in_postgresql, step, where
-):
+def test_stall_in_the_catalog_blocks_nobody(in_postgresql, step, where):
     late(in_postgresql, step, where)
 
 
@@ -184,7 +186,7 @@ def late(iceberg: IcebergOf, step: str, where: str) -> None:
     ],
 )
 @pytest.mark.invariant("I1", "I2")
-def test_a_process_that_is_killed_while_it_sends_leaves_all_or_nothing(iceberg, where, comes):
+def test_killed_delivery_is_atomic(iceberg, where, comes):
     iceberg.run("a")
     iceberg.decided("b")
     with other(iceberg, where, "SIGKILL") as killed:
@@ -194,9 +196,10 @@ def test_a_process_that_is_killed_while_it_sends_leaves_all_or_nothing(iceberg, 
     assert iceberg.rows() == appended(iceberg.ledger) and iceberg.steps() == [(2, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("how", "comes"), [(Loss.UNANSWERED, 2), later(Loss.BEFORE, 1)])
 @pytest.mark.invariant("I1", "I2")
-def test_an_answer_of_the_catalog_that_is_lost_is_told_by_the_mark(in_postgresql, how, comes):
+def test_marker_resolves_a_lost_catalog_response(in_postgresql, how, comes):
     in_postgresql.run("a")
     in_postgresql.decided("b")
     straight = in_postgresql.properties["uri"]
@@ -212,8 +215,9 @@ def test_an_answer_of_the_catalog_that_is_lost_is_told_by_the_mark(in_postgresql
     assert in_postgresql.rows() == appended(in_postgresql.ledger) and in_postgresql.steps() == [(2, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_rows_that_are_missing_in_the_ledger_send_nothing(iceberg):
+def test_missing_ledger_rows_stop_the_delivery(iceberg):
     iceberg.run("a")
     before = iceberg.rows()
     iceberg.decided("b")
@@ -229,7 +233,7 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(iceberg):
 
 @pytest.mark.all
 @pytest.mark.invariant("I1")
-def test_memory_does_not_grow_with_a_step(in_postgresql, monkeypatch):
+def test_memory_does_not_grow_with_commit_size(in_postgresql, monkeypatch):
     monkeypatch.setattr(iceberg_files, "BYTES", 1 << 20)
     monkeypatch.setattr(iceberg_files, "PARTITION_BYTES", 1 << 18)
     in_postgresql.columns, in_postgresql.more = "a bigint, b string", {"partition_by": "bucket(2, a)"}

@@ -1,4 +1,4 @@
-"""What steps have touched is put by key: what is there is the state after a step, never something between two."""
+"""A keyed destination always holds the state as of one commit."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def in_table(bare, elsewhere, log, tmp_path) -> Keyed:
 
 
 @pytest.mark.invariant("I1", "I2")
-def test_a_group_is_one_change_and_a_key_is_there_as_the_last_of_it_has_left_it(keyed):
+def test_group_delivers_the_last_state_of_each_key(keyed):
     begun = [keyed.prepared(run, {0: row("x", n), 1: row(run, n)}) for n, run in enumerate("abc", 1)]
     changes: list[tuple[int, int]] = []
 
@@ -51,8 +51,9 @@ def test_a_group_is_one_change_and_a_key_is_there_as_the_last_of_it_has_left_it(
     assert keyed.there() == [("a", 1, 1), ("b", 2, 2), ("c", 3, 3), ("x", 3, 3)] == keyed.state()
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I1")
-def test_a_key_that_a_revision_has_no_more_goes_and_one_that_a_record_deletes(keyed):
+def test_replays_and_tombstones_delete_keys(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 2), 2: row("z", 3)})
     keyed.run("b", {0: row("y", 4, gone=True), 1: row("z", 5)})
     keyed.is_whole()
@@ -67,8 +68,9 @@ def test_a_key_that_a_revision_has_no_more_goes_and_one_that_a_record_deletes(ke
     keyed.is_whole()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_what_comes_back_lacks_no_key_that_was_taken_away_meanwhile(keyed):
+def test_attach_delivers_missed_deletions(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 2)})
     detach(keyed.ledger, "line", keyed.address, "for the test", "me")
     keyed.run("a", {0: row("v", 1)}, 1)
@@ -79,8 +81,9 @@ def test_what_comes_back_lacks_no_key_that_was_taken_away_meanwhile(keyed):
     assert keyed.there() == [("w", 1, 1), ("y", 2, 2)] == keyed.state()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_late_follower_changes_nothing_and_of_many_one_puts_the_rows(keyed):
+def test_late_and_concurrent_deliveries_apply_once(keyed):
     keyed.run("a", {0: row("x", 1)})
     keyed.decided("b", {0: row("x", 2), 1: row("y", 2)})
     late = Late(keyed.ledger, keyed.spec, keyed.opens)
@@ -91,8 +94,9 @@ def test_a_late_follower_changes_nothing_and_of_many_one_puts_the_rows(keyed):
     assert keyed.there() == [("x", 3, 3)] == keyed.state()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_deltas_that_a_destination_has_to_hear_of_are_not_compacted(in_table):
+def test_undelivered_deltas_are_not_compacted(in_table):
     in_table.spec = in_table.spec.model_copy(update={"keep_deltas": timedelta(0)})
     in_table.decided("a", {0: row("x", 1)})
     assert compact(in_table.ledger, in_table.spec) is None
@@ -101,8 +105,9 @@ def test_deltas_that_a_destination_has_to_hear_of_are_not_compacted(in_table):
     assert compact(in_table.ledger, in_table.spec) is not None
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_of_deltas_that_are_compacted_no_key_is_guessed_and_anew_brings_the_state(keyed):
+def test_compacted_deltas_require_a_rebuild(keyed):
     keyed.run("a", {0: row("x", 1), 1: row("y", 1)})
     detach(keyed.ledger, "line", keyed.address, "for the test", "me")
     keyed.run("a", {0: row("x", 2)}, 1)
@@ -120,8 +125,9 @@ def test_of_deltas_that_are_compacted_no_key_is_guessed_and_anew_brings_the_stat
     keyed.is_whole()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_where_rows_of_a_delta_are_missing_nothing_is_put(in_table):
+def test_missing_delta_rows_stop_the_delivery(in_table):
     in_table.run("a", {0: row("x", 1)})
     in_table.decided("b", {0: row("x", 2), 1: row("y", 2)})
     with in_table.ledger.begin() as conn:
@@ -131,8 +137,9 @@ def test_where_rows_of_a_delta_are_missing_nothing_is_put(in_table):
     assert in_table.there() == [("x", 1, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_where_a_step_is_gone_nothing_is_put(in_table):
+def test_missing_commit_stops_the_delivery(in_table):
     in_table.run("a", {0: row("x", 1)})
     detach(in_table.ledger, "line", in_table.address, "for the test", "me")
     for run in "bcd":
@@ -149,10 +156,9 @@ def test_where_a_step_is_gone_nothing_is_put(in_table):
     assert in_table.there() == [("x", 1, 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_first_destination_that_comes_while_a_revision_exchanges_rows_hears_of_its_keys(
-    bare, elsewhere, log, tmp_path, monkeypatch
-):
+def test_destination_added_mid_replay_gets_its_keys(bare, elsewhere, log, tmp_path, monkeypatch):
     place = Place.of("table", elsewhere, tmp_path)
     spec = spec_of(place.to)
     latest = Upsert("latest", key=KEY, columns="a bigint", order="a")

@@ -1,4 +1,4 @@
-"""A Delta Lake table in an object store has each row once, whatever is lost on the way there."""
+"""A Delta Lake table in an object store gets each row once, despite lost requests and responses."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def by_proxy(in_store: LakeOf, bucket: Bucket, between: Between, monkeypatch: py
     return LakeOf(in_store.ledger, Where.within(bucket, between.url), in_store.log)
 
 
-def test_of_conditional_puts_at_once_the_store_does_one(bucket):
+def test_one_concurrent_conditional_put_succeeds(bucket):
     """What all that follows rests on; a store that looks first and writes then fails here."""
     for number in range(20):
         gate, done = threading.Barrier(5), []
@@ -69,7 +69,7 @@ def test_of_conditional_puts_at_once_the_store_does_one(bucket):
 
 
 @pytest.mark.invariant("I1", "I3", "I7")
-def test_a_table_in_a_store_has_the_rows_of_its_sink_and_of_revisions_those_of_the_last(in_store, bucket):
+def test_table_matches_after_commits_and_replays(in_store, bucket):
     in_store.run("a")
     in_store.run("b")
     assert in_store.rows() == appended(in_store.ledger) and in_store.mark().step == 2
@@ -143,8 +143,9 @@ def senders(lake: LakeOf, count: int) -> Iterator[list[Sender]]:
             each.kill()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
-def test_of_processes_that_commit_the_same_step_at_once_one_succeeds_and_a_late_one_changes_nothing(in_store):
+def test_late_and_concurrent_deliveries_apply_once(in_store):
     in_store.run("a")
     with senders(in_store, 2) as both:
         for number, run in enumerate("bc", 2):
@@ -169,9 +170,10 @@ def test_of_processes_that_commit_the_same_step_at_once_one_succeeds_and_a_late_
         assert before == appended(in_store.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", LOSSES)
 @pytest.mark.invariant("I1", "I2")
-def test_a_commit_whose_answer_is_lost_neither_doubles_nor_loses_a_step(in_store, by_proxy, between, how):
+def test_commit_with_a_lost_response_applies_once(in_store, by_proxy, between, how):
     in_store.run("a")
     for number, revised in ((2, False), (3, True)):
         if not revised:
@@ -203,9 +205,10 @@ def test_a_commit_whose_answer_is_lost_neither_doubles_nor_loses_a_step(in_store
         assert in_store.mark().step == number and in_store.steps() == [(number, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", LOSSES)
 @pytest.mark.invariant("I1")
-def test_a_table_is_made_once_whichever_answer_is_lost(in_store, by_proxy, between, how):
+def test_creation_survives_a_lost_response(in_store, by_proxy, between, how):
     by_proxy.decide("a")
     for version in (0, 1):
         between.lose(how, rf"/_delta_log/{version:020}\.json$").go_on.set()
@@ -217,8 +220,9 @@ def test_a_table_is_made_once_whichever_answer_is_lost(in_store, by_proxy, betwe
     assert in_store.rows() == appended(in_store.ledger) != [] and in_store.mark().step == 1
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
-def test_a_commit_that_reaches_the_store_late_is_the_step_or_nothing(in_store, by_proxy, between):
+def test_delayed_commit_applies_at_most_once(in_store, by_proxy, between):
     in_store.run("a")
     for run, other_is_first in (("b", False), ("c", True)):
         by_proxy.decide(run)
@@ -237,7 +241,7 @@ def test_a_commit_that_reaches_the_store_late_is_the_step_or_nothing(in_store, b
 @pytest.mark.all
 @pytest.mark.parametrize("how", [Loss.CLOSED, Loss.RESET])
 @pytest.mark.invariant("I1")
-def test_a_table_that_is_made_anew_has_its_rows_once_though_the_answer_is_lost(in_store, by_proxy, between, how):
+def test_rebuild_survives_a_lost_response(in_store, by_proxy, between, how):
     in_store.run("a")
     detach(in_store.ledger, "line", in_store.address, "for the test", "me")
     in_store.run("b")
@@ -253,7 +257,7 @@ def test_a_table_that_is_made_anew_has_its_rows_once_though_the_answer_is_lost(i
 @pytest.mark.all
 @pytest.mark.parametrize("how", [Loss.FORBIDDEN, Loss.CLOSED, Loss.RESET])
 @pytest.mark.invariant("I1")
-def test_a_checkpoint_that_fails_after_its_commit_costs_a_try_and_no_row(bare, log, bucket, between, how):
+def test_failed_checkpoint_loses_no_rows(bare, log, bucket, between, how):
     lake = LakeOf(bare, Where.within(bucket), log)
     lake.where.create(("a", pa.int64()), configuration={"delta.checkpointInterval": "1"})
     migrate(bare.url, [lake.spec])
@@ -269,6 +273,7 @@ def test_a_checkpoint_that_fails_after_its_commit_costs_a_try_and_no_row(bare, l
     assert lake.rows() == appended(bare) and lake.steps() == [(3, True)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "value"),
     [
@@ -285,9 +290,7 @@ def test_a_checkpoint_that_fails_after_its_commit_costs_a_try_and_no_row(bare, l
     ],
 )
 @pytest.mark.invariant("I1")
-def test_what_the_environment_says_of_stores_does_not_change_how_a_step_goes_there(
-    in_store, by_proxy, between, monkeypatch, name, value
-):
+def test_environment_does_not_alter_delivery(in_store, by_proxy, between, monkeypatch, name, value):
     in_store.run("a")
     monkeypatch.setenv(name, value)
     by_proxy.decide("b")
@@ -314,7 +317,7 @@ with Ledger(url) as ledger:
 
 @pytest.mark.all
 @pytest.mark.invariant("I1", "I2")
-def test_an_upload_that_a_killed_process_has_begun_is_seen_by_nobody_and_stays(bare, log, bucket):
+def test_abandoned_upload_stays_invisible(bare, log, bucket):
     lake = LakeOf(bare, Where.within(bucket), log, "a bigint, b string")
     migrate(bare.url, [lake.spec])
     lake.run("a", of=lambda at: {"a": 1, "b": "x"})

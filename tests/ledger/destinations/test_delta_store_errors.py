@@ -1,4 +1,4 @@
-"""What is said where an object store, or the way to it, is not as it should be; and nothing is lost by it."""
+"""Object store failures are reported without secrets and lose no rows."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def elsewhere(lake: LakeOf, **options: str) -> LakeOf:
         ),
     ],
 )
-def test_a_login_that_is_refused_is_told_without_it_and_the_step_comes_when_it_is_right(in_store, options, said):
+def test_refused_login_is_redacted_and_retried(in_store, options, said):
     in_store.run("a")
     in_store.decide("b")
     wrong = elsewhere(in_store, **options)
@@ -61,7 +61,8 @@ def test_a_login_that_is_refused_is_told_without_it_and_the_step_comes_when_it_i
     assert in_store.rows() == appended(in_store.ledger)
 
 
-def test_a_bucket_that_is_missing_is_told_and_the_table_is_made_when_it_is_there(bare, log, bucket, object_store):
+@pytest.mark.slow
+def test_missing_bucket_is_reported_and_retried(bare, log, bucket, object_store):
     missing = Bucket(bucket.endpoint, "not-there-yet")
     lake = LakeOf(bare, Where.within(missing), log)
     migrate(bare.url, [lake.spec])
@@ -74,6 +75,7 @@ def test_a_bucket_that_is_missing_is_told_and_the_table_is_made_when_it_is_there
     assert lake.rows() == appended(lake.ledger) != []
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(
     ("how", "error", "said"),
     [
@@ -88,7 +90,7 @@ def test_a_bucket_that_is_missing_is_told_and_the_table_is_made_when_it_is_there
 )
 @pytest.mark.parametrize("path", [r"\.parquet$", r"/_delta_log/\d{20}\.json$"])
 @pytest.mark.invariant("I1")
-def test_a_store_that_cannot_be_written_has_nothing_of_the_step(in_store, bucket, how, error, said, path):
+def test_unwritable_store_gets_no_partial_commit(in_store, bucket, how, error, said, path):
     in_store.run("a")
     before = in_store.rows()
     in_store.decide("b")
@@ -103,7 +105,7 @@ def test_a_store_that_cannot_be_written_has_nothing_of_the_step(in_store, bucket
 
 
 @pytest.mark.all
-def test_a_store_that_is_away_is_waited_for(in_store):
+def test_unreachable_store_is_an_outage(in_store):
     in_store.run("a")
     in_store.decide("b")
     away = elsewhere(in_store, aws_endpoint="http://127.0.0.1:1", aws_endpoint_url_s3="http://127.0.0.1:1")
@@ -117,7 +119,7 @@ def test_a_store_that_is_away_is_waited_for(in_store):
 
 
 @pytest.mark.all
-def test_a_store_that_says_nothing_holds_nobody_up_for_long(in_store, silent, monkeypatch):
+def test_silent_store_times_out(in_store, silent, monkeypatch):
     limits = {"timeout": "1s", "retry_timeout": "2s"}
     assert limits.keys() < lake_storage._LIMITS.keys()
     monkeypatch.setattr(lake_storage, "_LIMITS", lake_storage._LIMITS | limits)
@@ -131,7 +133,7 @@ def test_a_store_that_says_nothing_holds_nobody_up_for_long(in_store, silent, mo
 
 
 @pytest.mark.all
-def test_of_a_private_pipeline_a_store_says_no_place_and_no_message(in_store):
+def test_private_pipeline_hides_store_details(in_store):
     in_store.run("a")
     (to,) = in_store.spec.sinks[0].destinations
     wrong = elsewhere(in_store, aws_secret_access_key="wrong")
@@ -148,8 +150,9 @@ def test_of_a_private_pipeline_a_store_says_no_place_and_no_message(in_store):
             outside.mark()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["AWS_SESSION_TOKEN", "TOKEN"])
-def test_a_token_of_the_environment_that_would_be_added_to_a_login_is_refused(in_store, monkeypatch, name):
+def test_stray_session_token_is_refused(in_store, monkeypatch, name):
     monkeypatch.setenv(name, "canary-token")
     with pytest.raises(SettingsError, match=f"environment variable {name} would be used with it") as raised:
         in_store.run("a")
@@ -157,7 +160,7 @@ def test_a_token_of_the_environment_that_would_be_added_to_a_login_is_refused(in
 
 
 @pytest.mark.all
-def test_where_neither_the_connection_nor_the_machine_has_keys_that_is_said(in_store):
+def test_missing_credentials_are_reported(in_store):
     in_store.run("a")
     assert in_store.where.options
     options = {name: value for name, value in in_store.where.options.items() if "key" not in name}
@@ -168,8 +171,9 @@ def test_where_neither_the_connection_nor_the_machine_has_keys_that_is_said(in_s
         nobody.mark()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_store_that_does_not_ask_whether_an_object_is_there_is_refused(in_store, bucket):
+def test_store_without_conditional_puts_is_refused(in_store, bucket):
     in_store.decide("a")
     with Between(bucket.endpoint) as between:
         between.forgets = lambda path: bucket.ask("DELETE", path.split("/", 2)[2])
@@ -182,14 +186,14 @@ def test_a_store_that_does_not_ask_whether_an_object_is_there_is_refused(in_stor
     assert all(key.startswith("lake/rows/") and "_ratchet" not in key for key in bucket.keys())
 
 
-def test_no_repr_shows_how_a_store_is_reached(bucket):
+def test_repr_hides_the_store_connection(bucket):
     store = ObjectStore("lake", "orders", bucket.options())
     shown = repr(store), repr(lake_storage.Storage.of(store.url, store))
     assert LOGIN not in str(shown) and PASSWORD not in str(shown) and "s3://lake/orders" in shown[1]
 
 
 @pytest.mark.all
-def test_the_doctor_looks_at_it_and_says_what_it_finds(in_store):
+def test_doctor_checks_the_store(in_store):
     def one(lake: LakeOf):
         (finding,) = examine(destinations.checks(lake.ledger, [lake.spec], lambda _: lake.opens))
         return finding.severity, finding.error, finding.what
@@ -212,7 +216,8 @@ def test_the_doctor_looks_at_it_and_says_what_it_finds(in_store):
     assert (severity, error) == (Severity.FAULT, "RAT-601") and "Connection refused" in what
 
 
-def test_the_command_finds_a_store_by_its_connection_and_says_what_that_lacks(in_store, monkeypatch, bucket):
+@pytest.mark.slow
+def test_command_reports_an_incomplete_connection(in_store, monkeypatch, bucket):
     in_store.run("a")
     monkeypatch.setenv("TESTED_LAKE", in_store.where.name)
     env = {

@@ -1,4 +1,4 @@
-"""What is committed goes to destinations too, each row once, whatever is killed, lost, repeated or late."""
+"""Destinations get each committed row once, despite kills, lost responses, retries and late deliveries."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from .following import Late, at_once
 
 
 @pytest.mark.invariant("I1", "I3")
-def test_a_destination_has_the_rows_of_its_sink_and_says_up_to_which_step(ledger, log, elsewhere):
+def test_destination_gets_rows_and_a_marker(ledger, log, elsewhere):
     for number, run in enumerate("abc", 1):
         sent(ledger, elsewhere, log, run)
         assert elsewhere.rows() == appended(ledger) and elsewhere.step == number
@@ -40,7 +40,7 @@ def test_a_destination_has_the_rows_of_its_sink_and_says_up_to_which_step(ledger
 
 
 @pytest.mark.invariant("I1", "I2")
-def test_a_group_is_sent_in_the_order_of_the_line_and_voids_are_no_steps(ledger, log, elsewhere):
+def test_group_is_delivered_in_order_without_voids(ledger, log, elsewhere):
     begun = [start(ledger, SENT, log, run) for run in "abcd"]
     void(ledger, SENT, 2, "for the test", "me")
     for each in (begun[3], begun[2], begun[0]):
@@ -55,7 +55,7 @@ def test_a_group_is_sent_in_the_order_of_the_line_and_voids_are_no_steps(ledger,
 
 
 @pytest.mark.invariant("I1")
-def test_a_revision_takes_the_place_of_the_rows_and_one_of_a_void_comes_beside_them(ledger, log, elsewhere):
+def test_replay_replaces_rows_or_fills_a_void(ledger, log, elsewhere):
     for run in "abc":
         if run == "b":
             prepare(ledger, SENT, start(ledger, SENT, log, run))
@@ -70,8 +70,9 @@ def test_a_revision_takes_the_place_of_the_rows_and_one_of_a_void_comes_beside_t
     assert elsewhere.step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2", "I3")
-def test_while_a_destination_does_not_answer_one_group_is_committed_and_no_more(ledger, log, elsewhere):
+def test_outage_lets_only_one_group_commit(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     with Proxy(elsewhere.url) as proxy:
         away = Elsewhere(proxy.url)
@@ -99,8 +100,9 @@ def test_while_a_destination_does_not_answer_one_group_is_committed_and_no_more(
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_revision_waits_for_a_destination_too(ledger, log, elsewhere):
+def test_replay_waits_for_the_destination(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     settle(ledger, SENT, Run("dag", "a"), succeeded=True)
     second = start(ledger, SENT, log, "b")
@@ -112,10 +114,11 @@ def test_a_revision_waits_for_a_destination_too(ledger, log, elsewhere):
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", [Loss.BEFORE, Loss.UNANSWERED])
 @pytest.mark.parametrize("number", range(1, 6))
 @pytest.mark.invariant("I1", "I6")
-def test_whatever_commit_is_lost_there_the_mark_tells_and_the_same_call_goes_on(ledger, log, elsewhere, how, number):
+def test_marker_resolves_a_lost_commit(ledger, log, elsewhere, how, number):
     with Proxy(elsewhere.url) as proxy:
         away = Elsewhere(proxy.url)
         plan = proxy.lose_commit(number, how)
@@ -133,9 +136,10 @@ def test_whatever_commit_is_lost_there_the_mark_tells_and_the_same_call_goes_on(
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["again", "revised"])
 @pytest.mark.invariant("I1", "I6")
-def test_a_follower_that_was_stopped_changes_nothing_when_others_have_gone_on(ledger, log, elsewhere, then):
+def test_stalled_delivery_changes_nothing(ledger, log, elsewhere, then):
     begun = start(ledger, SENT, log, "a")
     prepare(ledger, SENT, begun)
     with pytest.raises(SettingsError):
@@ -153,8 +157,9 @@ def test_a_follower_that_was_stopped_changes_nothing_when_others_have_gone_on(le
     assert elsewhere.rows() == appended(ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_many_that_go_on_at_once_send_each_row_once(ledger, log, elsewhere):
+def test_concurrent_deliveries_send_each_row_once(ledger, log, elsewhere):
     begun = [start(ledger, SENT, log, run) for run in "abcd"]
     for each in begun:
         prepare(ledger, SENT, each)
@@ -164,6 +169,7 @@ def test_many_that_go_on_at_once_send_each_row_once(ledger, log, elsewhere):
     assert failed == [] and elsewhere.rows() == appended(ledger) and elsewhere.step == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("moved", "said"),
     [
@@ -178,7 +184,7 @@ def test_many_that_go_on_at_once_send_each_row_once(ledger, log, elsewhere):
     ],
 )
 @pytest.mark.invariant("I1")
-def test_nothing_is_sent_where_somebody_has_moved_the_mark(ledger, log, elsewhere, moved, said):
+def test_moved_marker_stops_the_delivery(ledger, log, elsewhere, moved, said):
     for run in "ab":
         sent(ledger, elsewhere, log, run)
     before = elsewhere.rows()
@@ -191,7 +197,8 @@ def test_nothing_is_sent_where_somebody_has_moved_the_mark(ledger, log, elsewher
     assert state(ledger, 4) == State.PREPARED and elsewhere.rows() == before
 
 
-def test_an_older_copy_of_a_destination_is_told(ledger, log, elsewhere):
+@pytest.mark.slow
+def test_restored_older_copy_is_detected(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     mark = elsewhere.ask("select step, token from ratchet_marks.marks")[0]
     sent(ledger, elsewhere, log, "b")
@@ -201,8 +208,9 @@ def test_an_older_copy_of_a_destination_is_told(ledger, log, elsewhere):
         sent(ledger, elsewhere, log, "c")
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_process_with_an_older_spec_commits_and_the_rows_are_sent_all_the_same(ledger, log, elsewhere):
+def test_commit_by_an_older_spec_is_delivered(ledger, log, elsewhere):
     assert SPEC.code_hash == SENT.code_hash
     begun = start(ledger, SPEC, log, "a")
     prepare(ledger, SPEC, begun)
@@ -217,8 +225,9 @@ def test_a_process_with_an_older_spec_commits_and_the_rows_are_sent_all_the_same
     assert elsewhere.rows() == appended(ledger) and elsewhere.rows()
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_destination_that_comes_later_gets_what_is_committed_from_then_on(ledger_url, log, elsewhere):
+def test_new_destination_gets_only_later_commits(ledger_url, log, elsewhere):
     migrate(ledger_url, [SPEC])
     with Ledger(ledger_url) as ledger:
         begun = start(ledger, SPEC, log, "a")

@@ -1,4 +1,4 @@
-"""A directory of files has each row once, whatever is killed, repeated or late."""
+"""A directory of files gets each row once, despite kills, retries and late deliveries."""
 
 from __future__ import annotations
 
@@ -49,8 +49,9 @@ def decided(files: FilesOf, run: str, clear_number: int = 0) -> None:
         commit(files.ledger, files.spec, begun.claim)
 
 
+@pytest.mark.slow(except_first=True)
 @pytest.mark.invariant("I1", "I3")
-def test_files_have_the_rows_of_their_sink_a_commit_a_directory(bare, log, tmp_path, form):
+def test_each_commit_gets_a_directory(bare, log, tmp_path, form):
     files = FilesOf(bare, Where(str(tmp_path / "rows")), log, more={"format": form})
     migrate(bare.url, [files.spec])
     for number, run in enumerate("abc", 1):
@@ -69,7 +70,7 @@ def test_files_have_the_rows_of_their_sink_a_commit_a_directory(bare, log, tmp_p
 
 
 @pytest.mark.invariant("I1", "I3", "I7")
-def test_a_revision_takes_the_place_of_its_rows_also_with_none(files):
+def test_replay_replaces_or_removes_its_rows(files):
     files.run("a")
     second = files.run("b")
     before = [row for row in files.rows() if row[3] != second]
@@ -84,7 +85,7 @@ def test_a_revision_takes_the_place_of_its_rows_also_with_none(files):
 
 
 @pytest.mark.invariant("I1")
-def test_a_step_without_rows_moves_the_mark(files):
+def test_empty_commit_advances_the_marker(files):
     files.run("a", drop=10_000)
     assert files.rows() == [] and files.mark().step == 1
     files.run("b")
@@ -92,7 +93,7 @@ def test_a_step_without_rows_moves_the_mark(files):
 
 
 @pytest.mark.invariant("I1", "I2")
-def test_of_several_that_send_the_same_step_one_succeeds(files):
+def test_one_concurrent_delivery_succeeds(files):
     for number, run in enumerate("abcd", 1):
         decided(files, run)
         assert at_once(files.ledger, files.spec, files.opens) == []
@@ -100,9 +101,10 @@ def test_of_several_that_send_the_same_step_one_succeeds(files):
         assert files.hidden("incoming") == files.hidden("removed") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replaces", [False, True])
 @pytest.mark.invariant("I1", "I2")
-def test_who_finds_another_mark_when_it_has_written_changes_nothing(files, monkeypatch, replaces):
+def test_changed_marker_cancels_the_delivery(files, monkeypatch, replaces):
     files.run("a")
     if replaces:
         files.run("a", clear_number=1, drop=1)
@@ -125,9 +127,10 @@ def test_who_finds_another_mark_when_it_has_written_changes_nothing(files, monke
     assert files.hidden("incoming") == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["again", "revised"])
 @pytest.mark.invariant("I1", "I2")
-def test_a_follower_that_was_stopped_changes_nothing_when_others_have_gone_on(files, then):
+def test_stalled_delivery_changes_nothing(files, then):
     decided(files, "a")
     late = Late(files.ledger, files.spec, files.opens)
     follow(files.ledger, files.spec, files.opens)
@@ -139,9 +142,10 @@ def test_a_follower_that_was_stopped_changes_nothing_when_others_have_gone_on(fi
     assert files.rows() == appended(files.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stops", ["before the first", "after the first"])
 @pytest.mark.invariant("I1", "I2", "I7")
-def test_who_was_stopped_while_it_shows_a_version_shows_nothing_of_later_ones(files, monkeypatch, stops):
+def test_stalled_publisher_shows_no_later_version(files, monkeypatch, stops):
     files.run("a")
     files.run("b")
     decided(files, "a", clear_number=1)
@@ -204,6 +208,7 @@ with Ledger(url) as ledger:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "number", "comes", "seen"),
     [
@@ -217,7 +222,7 @@ with Ledger(url) as ledger:
     ],
 )
 @pytest.mark.invariant("I1", "I2")
-def test_a_process_that_is_killed_leaves_all_or_nothing(files, where, number, comes, seen):
+def test_killed_delivery_is_atomic(files, where, number, comes, seen):
     files.run("a")
     files.run("b")
     decided(files, "a", clear_number=1)
@@ -241,8 +246,9 @@ def test_a_process_that_is_killed_leaves_all_or_nothing(files, where, number, co
     assert files.hidden("incoming") == files.hidden("removed") == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_rows_that_are_missing_in_the_ledger_send_nothing(files):
+def test_missing_ledger_rows_stop_the_delivery(files):
     files.run("a")
     before = files.rows()
     decided(files, "b")
@@ -256,8 +262,9 @@ def test_rows_that_are_missing_in_the_ledger_send_nothing(files):
     assert files.rows() == before and files.mark().step == 1 and files.hidden("incoming") == []
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_directory_that_is_gone_is_told_and_made_anew(files):
+def test_deleted_directory_can_be_rebuilt(files):
     files.run("a")
     files.path.rename(files.path.parent / "old")
     with pytest.raises(MarkMoved, match="the directory does not exist here .*an unmounted disk"):
@@ -271,8 +278,9 @@ def test_a_directory_that_is_gone_is_told_and_made_anew(files):
     assert files.rows() == appended(files.ledger)
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_one_whose_log_is_gone_is_made_anew_in_its_place(files):
+def test_directory_without_a_log_can_be_rebuilt(files):
     files.run("a")
     files.run("b")
     shutil.rmtree(files.path / "_ratchet")
@@ -282,8 +290,9 @@ def test_one_whose_log_is_gone_is_made_anew_in_its_place(files):
     assert {seen.partition("/")[0] for seen in files.seen()} == {"ratchet_version=3"}
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_an_attached_directory_goes_on_or_leaves_what_it_has(files):
+def test_attach_catches_up_or_keeps_existing_rows(files):
     files.run("a")
     detach(files.ledger, "line", files.address, "for the test", "me")
     files.run("b")
@@ -297,7 +306,8 @@ def test_an_attached_directory_goes_on_or_leaves_what_it_has(files):
     assert files.rows() == [row for row in appended(files.ledger) if row[3] != 3]
 
 
-def test_an_older_copy_in_its_place_is_told(files, tmp_path):
+@pytest.mark.slow
+def test_restored_older_copy_is_detected(files, tmp_path):
     files.run("a")
     copy = tmp_path / "copy"
     shutil.copytree(files.path, copy)
@@ -308,7 +318,8 @@ def test_an_older_copy_in_its_place_is_told(files, tmp_path):
         files.run("c")
 
 
-def test_a_directory_that_cannot_be_written_is_waited_for(files):
+@pytest.mark.slow
+def test_unwritable_directory_is_an_outage(files):
     files.path.parent.write_text("a file")
     with pytest.raises(DestinationUnreachable, match=f"rows: {files.address}: Not a directory"):
         files.run("a")
@@ -317,7 +328,8 @@ def test_a_directory_that_cannot_be_written_is_waited_for(files):
     assert files.rows() == appended(files.ledger) != []
 
 
-def test_a_file_system_without_links_is_refused(files, monkeypatch):
+@pytest.mark.slow
+def test_file_system_without_links_is_refused(files, monkeypatch):
     def refuses(*_):
         raise OSError(1, "Operation not permitted")
 
@@ -328,8 +340,9 @@ def test_a_file_system_without_links_is_refused(files, monkeypatch):
         files.run("a")
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_a_link_of_which_no_answer_came_is_found_to_be_ones_own(files, monkeypatch):
+def test_link_with_a_lost_response_is_recognized(files, monkeypatch):
     link = os.link
 
     def twice(*given):
@@ -342,8 +355,9 @@ def test_a_link_of_which_no_answer_came_is_found_to_be_ones_own(files, monkeypat
     assert files.rows() == appended(files.ledger) and files.mark().step == 2
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_names_of_others_in_the_hidden_places_are_left_alone(files):
+def test_foreign_hidden_files_are_left_alone(files):
     files.run("a")
     for name in ("incoming", "removed"):
         (files.path / "_ratchet" / name).mkdir(exist_ok=True)
@@ -353,16 +367,18 @@ def test_names_of_others_in_the_hidden_places_are_left_alone(files):
     assert files.hidden("incoming") == files.hidden("removed") == [".nfs0001"]
 
 
-def test_a_record_that_is_none_is_told(files):
+@pytest.mark.slow
+def test_corrupt_log_record_is_reported(files):
     files.run("a")
     files.place(1).write_text("{}")
     with pytest.raises(DestinationRefused, match="0000000001 is not a valid version record. Restore it"):
         files.run("b")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("does", ["apply", "restart"])
 @pytest.mark.invariant("I1")
-def test_whoever_changes_files_shows_first_what_another_has_left(files, monkeypatch, does):
+def test_pending_publication_is_finished_first(files, monkeypatch, does):
     files.run("a")
     show = FilesClient._publish
 
@@ -387,8 +403,9 @@ def test_whoever_changes_files_shows_first_what_another_has_left(files, monkeypa
     assert files.mark() == to
 
 
+@pytest.mark.slow
 @pytest.mark.invariant("I1", "I2")
-def test_a_deploy_and_an_attach_in_another_format_leave_a_late_step_of_before_without_effect(files):
+def test_format_change_fences_a_late_delivery(files):
     files.run("a")
     decided(files, "b")
     of_before = Late(files.ledger, files.spec, files.opens)
