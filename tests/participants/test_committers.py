@@ -244,7 +244,7 @@ def test_a_failure_names_its_line_and_leaves_nothing(sandbox):
     assert tuples(box, "select * from audit") == [(1, "first")] and tuples(box, "select n from totals") == [(1,)]
     assert LATE == ["A batch can be used only during the call that received it."]
     ACTIONS.append(raises)
-    with pytest.raises(Refused, match="the old result stays"):
+    with pytest.raises(Refused, match="the previous result remains"):
         box.replay(1, records(("b", 1)))
     assert tuples(box, "select k, note from totals, audit") == [("a", "first")] and box.verify() == []
 

@@ -46,7 +46,7 @@ def test_deliveries_replays_and_reattachment(sandbox, tmp_path, monkeypatch):
     assert recorded(tmp_path)[1]["rows"] == [
         {"note": "a", "tags": ["x", None], "_source": 1, "_partition": 0, "_offset": 0, "_n": 0, "_txid": 1}
     ]
-    with pytest.raises(NotRevisable, match="cannot take back"):
+    with pytest.raises(NotRevisable, match="cannot replace rows"):
         box.replay(1)
     box.deploy(spec_of(Recording.at(tmp_path, revisable=True)))
     box.commit(["bad"])

@@ -102,7 +102,7 @@ def test_work_lost_after_the_decision_is_reported(postgres, tmp_path, monkeypatc
     with Operated(two_phase_case(tmp_path, name, revisable), postgres.ledger_url, "into") as box:
         box.load(1)
         with monkeypatch.context() as patch, pytest.raises(DestinationUnreachable):
-            patch.setattr(delivery, "_take", raising(DestinationUnreachable("the task died")))
+            patch.setattr(delivery, "_deliver_next", raising(DestinationUnreachable("the task died")))
             box.load(2)
         next(tmp_path.glob("*.tmp")).unlink()
         for _ in range(2):

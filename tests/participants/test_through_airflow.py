@@ -32,7 +32,7 @@ CALLBACKS = {
     "global_count": ["fold"],
     "deduplicated": ["fold"],
 }
-REFUSALS = {"overdrafts": "is not revisable", "routed_topics": "cannot take back"}
+REFUSALS = {"overdrafts": "is not revisable", "routed_topics": "cannot replace rows"}
 
 
 @dataclass

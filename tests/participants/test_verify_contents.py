@@ -387,7 +387,7 @@ def test_a_delivery_that_finishes_during_verification_is_no_fault(store, deploy)
     box = deploy(appended(store))
     with undelivered():
         box.commit(orders(1))
-    assert "has step 0 of 1" in box.verify()[0]
+    assert "is at sequence number 0 of 1" in box.verify()[0]
     assert damaged(verify(box._ledger, box.spec, say=lambda _: box.maintain())) == []
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Iterable
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 
@@ -87,6 +89,11 @@ def revise(ledger: Ledger, there: Elsewhere, log: Log, run: str, clear_number: i
         cast_vote(ledger, SENT, work.token, vote_of(SENT, work, votes))
     assert isinstance(commit(ledger, SENT, begun.claim, there.opens), Committed)
     settle(ledger, SENT, Run("dag", run, clear_number), succeeded=True)
+
+
+def untimed(messages: Iterable[str]) -> list[str]:
+    """Remove the durations from delivery messages."""
+    return [re.sub(r" (in|after) [\d.]+ s\b", "", message) for message in messages]
 
 
 def places(work) -> list[dict[str, int]]:

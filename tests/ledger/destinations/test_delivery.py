@@ -23,7 +23,7 @@ from ratchet.protocol.delivery.deliver import follow
 
 from ..proxy import Loss, Proxy
 from ..staging import SPEC, always_active, appended, prepare, start, state
-from .elsewhere import SENT, TO, Elsewhere, revise, sent
+from .elsewhere import SENT, TO, Elsewhere, revise, sent, untimed
 from .following import Late, at_once
 
 
@@ -47,7 +47,9 @@ def test_group_is_delivered_in_order_without_voids(ledger, log, elsewhere):
         prepare(ledger, SENT, each)
     outcome = commit(ledger, SENT, begun[0].claim, elsewhere.opens)
     assert isinstance(outcome, Committed) and outcome.txids == (1, 3, 4)
-    assert outcome.message.endswith("; warehouse:copied advanced by 3 to commit sequence number 3")
+    assert untimed([outcome.message]) == [
+        "transaction 1: committed together with transactions 3, 4; delivered 60 rows to warehouse:copied (3 commits)"
+    ]
     assert elsewhere.rows() == appended(ledger) and {row[3] for row in elsewhere.rows()} == {1, 3, 4}
     with ledger.begin() as conn:
         found = [steps.step_of(conn, "line", number) for number in (1, 2, 3, 4)]
@@ -219,9 +221,7 @@ def test_commit_by_an_older_spec_is_delivered(ledger, log, elsewhere):
     ):
         commit(ledger, SPEC, begun.claim, elsewhere.opens)
     assert state(ledger, 1) == State.COMMITTED
-    assert "warehouse:copied advanced by 1 to commit sequence number 1" in [
-        *upkeep(ledger, SENT, always_active, elsewhere.opens)
-    ]
+    assert "delivered 20 rows to warehouse:copied" in untimed(upkeep(ledger, SENT, always_active, elsewhere.opens))
     assert elsewhere.rows() == appended(ledger) and elsewhere.rows()
 
 
@@ -235,7 +235,7 @@ def test_new_destination_gets_only_later_commits(ledger_url, log, elsewhere):
         with pytest.raises(NotMigrated, match="destination warehouse:copied is not registered in the ledger"):
             begin(ledger, SENT, Run("dag", "b"), log.offsets, always_active)
         made = [str(made) for made in migrate(ledger_url, [SENT]).sinks]
-        assert "line: rows: warehouse:copied gets what is committed from now on" in made
+        assert "line: rows: added destination warehouse:copied for future commits" in made
         commit(ledger, SENT, begun.claim, elsewhere.opens)
         assert {row[3] for row in elsewhere.rows()} == {1}
         later = Append("rows", columns="a bigint", to=[TO, Table("more.copied", database="warehouse")])

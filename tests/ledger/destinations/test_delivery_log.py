@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from unittest.mock import patch
 
 import pytest
@@ -17,12 +16,8 @@ from ratchet.protocol.delivery.deliver import follow
 
 from .conformance import Source
 from .direct import DeltaHome, IcebergHome, second
-from .elsewhere import SENT, sent, without
+from .elsewhere import SENT, sent, untimed, without
 from .keyed_places import Keyed, Place, row
-
-
-def untimed(messages: list[str]) -> list[str]:
-    return [re.sub(r" (in|after) [\d.]+ s\b", "", message) for message in messages]
 
 
 def test_summary_has_delta_version(on_disk):

@@ -28,7 +28,7 @@ from ratchet.protocol.delivery.deliver import follow
 
 from ..cleanup.test_prune import age
 from ..staging import appended, prepare, start, state
-from .elsewhere import SENT, Elsewhere, revise, sent, without
+from .elsewhere import SENT, Elsewhere, revise, sent, untimed, without
 
 ADDRESS = "warehouse:copied"
 
@@ -55,8 +55,9 @@ def test_attached_destination_catches_up(ledger, log, elsewhere):
     assert "  warehouse:copied (sink rows): BEHIND, at sequence number 1 of 2, since " in "\n".join(
         status_lines(status(ledger, "line"))
     )
-    assert faults(ledger) == ["warehouse:copied has step 1 of 2; the maintenance sends it the rest"]
+    assert faults(ledger) == ["warehouse:copied is at sequence number 1 of 2; the maintenance DAG delivers the rest"]
     tried = detach(ledger, "line", ADDRESS, "moved house", "me", dry_run=True)
+    assert tried.said.startswith("would be detached at sequence number 1")
     assert lines_of(tried)[1] == "this was a dry run: nothing was changed"
     done = detach(ledger, "line", ADDRESS, "moved house", "me")
     assert (done.attached, done.step, done.last) == (False, 1, 2) and "with 1 undelivered commit" in done.said
@@ -67,17 +68,17 @@ def test_attached_destination_catches_up(ledger, log, elsewhere):
         detach(ledger, "line", ADDRESS, "again", "me")
     without(ledger, log, "c")
     assert state(ledger, 3) == State.COMMITTED and elsewhere.step == 1 and faults(ledger) == []
-    assert (
-        back(ledger, elsewhere).said == "attached at sequence number 1 (resumed); 2 commits to deliver; "
-        "warehouse:copied advanced by 2 to commit sequence number 3"
-    )
+    assert untimed([back(ledger, elsewhere).said]) == [
+        "attached at sequence number 1 (resumed); 2 commits to deliver; "
+        "delivered 40 rows to warehouse:copied (2 commits)"
+    ]
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3
     sent(ledger, elsewhere, log, "d")
     assert elsewhere.rows() == appended(ledger)
     assert "warehouse:copied (sink rows): up to date at sequence number 4" in said(ledger)
     with ledger.begin() as conn:
         conn.execute(delete(steps).where(steps.c.step == 3))
-    assert faults(ledger) == ["transaction 3 is committed, and no step of destinations"]
+    assert faults(ledger) == ["transaction 3 is committed, but was never queued for delivery"]
 
 
 @pytest.mark.invariant("I1")

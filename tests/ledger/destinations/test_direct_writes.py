@@ -94,7 +94,9 @@ def test_maintenance_publishes_for_a_dead_task(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     pipeline.decide(begun)
     assert pipeline.line.head == 1 and pipeline.rows() == []
-    assert pipeline.faults() == [f"{pipeline.address} has step 0 of 1; the maintenance sends it the rest"]
+    assert pipeline.faults() == [
+        f"{pipeline.address} is at sequence number 0 of 1; the maintenance DAG delivers the rest"
+    ]
     list(upkeep(pipeline.ledger, pipeline.spec, always_active, pipeline.opens))
     pipeline.expect(begun)
     pipeline.assert_exact()

@@ -21,7 +21,7 @@ from ratchet.sinks.lookup import sink_of
 
 from ..sinks.test_value_round_trip import ROWS, SPEC_OF_ALL, cells
 from ..staging import a_try, appended, start, state, vote_of, write_all
-from .elsewhere import SENT, TO, Elsewhere, places, sent
+from .elsewhere import SENT, TO, Elsewhere, places, sent, untimed
 from .typed import commit_rows
 
 
@@ -171,7 +171,7 @@ def test_older_spec_delivers_all_written_columns(ledger, log, elsewhere):
         cast_vote(ledger, wider, work.token, vote_of(wider, work, votes))
     with pytest.raises(SettingsError):
         commit(ledger, wider, begun.claim)
-    assert follow(ledger, SENT, elsewhere.opens) == ["warehouse:copied advanced by 1 to commit sequence number 2"]
+    assert untimed(follow(ledger, SENT, elsewhere.opens)) == ["delivered 20 rows to warehouse:copied"]
     assert elsewhere.ask("select b = 'b' || a from copied where _txid = 2 group by 1") == [(True,)]
 
 
