@@ -50,6 +50,8 @@ def test_records_start_the_runs_that_take_them_and_no_other(arriving: Line):
     rows = lake.to_pyarrow_table().select(["k", "v", "_txid", "_partition", "_offset", "_n"]).to_pylist()
     assert sorted((row["k"], row["v"]) for row in rows) == sorted((k, v) for k, v, *_ in here)
     assert lake.metadata().partition_columns == ["k"] and {row["k"] for row in rows} == {f"key {n}" for n in range(7)}
+    logs = "".join(arriving.log(run, "commit") for run in found)
+    assert re.search(r"delivered \d+ rows to kafka:arriving-out in \d+\.\d+ s", logs)
     said = arriving.command("status", "arriving")
     assert f"delta:{arriving.holds}/lake (sink arriving_rows): up to date" in said
     assert "kafka:arriving-out (sink arriving_rows): up to date" in said

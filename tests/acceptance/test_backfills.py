@@ -70,7 +70,7 @@ def test_a_run_without_an_interval_plans_nothing_and_finishes_what_is_abandoned(
     publish(quiet, range(7, 8))
     run = quiet.trigger()
     assert quiet.ended(run) == "success" and quiet.transaction(run) is None
-    assert "a run without a data interval plans nothing" in quiet.log(run, "begin")
+    assert "a run without a data interval loads no new records" in quiet.log(run, "begin")
     quiet.fail(True)
     quiet.backfill(month(7), month(7))
     (lost,) = quiet.runs("backfill")[-1:]

@@ -37,8 +37,11 @@ def test_clearing_a_committed_run_puts_a_new_result_in_place_of_the_old_and_hold
     assert warm.ended(run) == "success"
     assert warm.rows(txid) == times(records, 10)
     said = warm.last_log(run, "begin")
-    assert f"revision 1 of transaction {txid}: the result committed at" in said and "is revised with code" in said
-    assert f"revision 1 of transaction {txid}: committed, in place of the older result" in warm.last_log(run, "commit")
+    assert (
+        f"revision 1 of transaction {txid}: replaying with code version" in said
+        and "to replace the result committed at" in said
+    )
+    assert f"revision 1 of transaction {txid}: committed, replacing the previous result" in warm.last_log(run, "commit")
     # And once more: the second revision replaces the first.
     warm.multiply(3)
     warm.clear(run)
@@ -95,7 +98,7 @@ def test_clearing_some_tasks_of_a_committed_run_leaves_the_old_result(warm: Line
     warm.clear_task(run, task, downstream)
     assert warm.ended(run) == "failed"
     said = warm.last_log(run, "commit" if task == "commit" or downstream else "settle")
-    assert "only some tasks of a committed run were cleared; clear the whole run" in said
+    assert "only some tasks of a committed run were cleared; the previous result remains. Clear the whole run" in said
     assert warm.rows(txid) == before and warm.states_of(txid) == ["COMMITTED", "ABORTED"]
     # Nobody goes on with it: the next run takes what is new.
     warm.publish(10)

@@ -51,7 +51,7 @@ def test_every_later_run_of_a_halted_line_says_why_and_after_a_retry_it_goes_on_
         said = strict.log(refused, "begin")
         for part in (
             f"strict is halted at transaction {txid} since ",
-            f"after 2 failures: failed: process[0]: transaction {txid}, slice 0",
+            f"after 2 failures: failed tasks: process[0]: transaction {txid}, slice 0",
             "raised ValueError: the test wants this transform to fail (tests/acceptance/transforms.py, line ",
             " (RAT-501; ratchet explain RAT-501). To recover, correct the cause",
             f"clear run {failed_last}",
@@ -79,7 +79,7 @@ def test_after_a_void_what_waited_behind_the_halt_is_committed_and_woken(strict:
     assert f"the head is {txid + 1}; unblocked and committed: {txid + 1}" in said
     assert strict.states_of(txid) == ["VOIDED"]
     assert strict.ended(behind) == "success"
-    assert "was committed at" in strict.last_log(behind, "commit")
+    assert "already committed at" in strict.last_log(behind, "commit")
     strict.fail(False)
     strict.publish(10)
     run = strict.trigger()
@@ -110,13 +110,15 @@ def test_an_epoch_past_its_deadline_is_aborted_its_job_stopped_and_begun_anew(st
     assert strict.ended(first) == "failed" and strict.tried(first, "process") == [1]
     until("the job is stopped", lambda: not job.is_running() or job.status() == psutil.STATUS_ZOMBIE)
     tx = strict.transaction(first)
-    assert (tx.state, tx.epoch) == ("ABORTED", 1) and tx.reason.startswith("epoch 1 was not prepared by its deadline")
+    assert (tx.state, tx.epoch) == ("ABORTED", 1) and tx.reason.startswith("processing did not finish by its deadline")
     for task in ("process", "settle"):
         assert tx.reason in strict.last_log(first, task)
     second = strict.trigger()
     assert strict.ended(second) == "success"
     tx = strict.transaction(second)
-    assert (tx.state, tx.epoch) == ("COMMITTED", 2) and strict.why(tx.txid, "ABORTED")[0].startswith("epoch 1 was not")
+    assert (tx.state, tx.epoch) == ("COMMITTED", 2) and strict.why(tx.txid, "ABORTED")[0].startswith(
+        "processing did not finish"
+    )
     strict.is_whole()
 
 

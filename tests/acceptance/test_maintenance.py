@@ -92,7 +92,7 @@ def test_no_runs_pile_up_behind_a_paused_pipeline(warm: Line):
         warm.maintain()
         (queued,) = warm.active()
         for _ in range(2):
-            assert "no run is due" in warm.maintain()
+            assert "Not starting a run" in warm.maintain()
             assert warm.active() == [queued]
     warm.pause(False)
     until("the records are taken", lambda: warm.head() == before + 1)

@@ -18,7 +18,7 @@ def test_a_run_marked_success_while_it_processes_is_red_and_finished_by_the_next
     warm.held()
     warm.mark(first, "success")
     assert warm.ended(first) == "failed"
-    assert "the run ended without its commit" in warm.last_log(first, "settle")
+    assert "the run ended without committing" in warm.last_log(first, "settle")
     second = warm.trigger()
     assert warm.ended(second) == "success"
     assert warm.transaction(second).txid == warm.transaction(first).txid == warm.head()
@@ -35,7 +35,7 @@ def test_a_run_marked_success_while_it_waits_is_red_and_committed_by_the_one_bef
     warm.task(second, "commit", "deferred")
     warm.mark(second, "success")
     assert warm.ended(second) == "failed"
-    assert "is left PREPARED" in warm.last_log(second, "settle")
+    assert "is not committed (PREPARED)" in warm.last_log(second, "settle")
     warm.release()
     assert warm.ended(first) == "success"
     assert warm.transaction(second).state == "COMMITTED" and warm.transaction(second).txid == warm.head()
@@ -100,6 +100,8 @@ def test_a_run_that_is_deleted_and_made_again_under_its_id_says_that_it_does_not
     warm.make(run)
     assert warm.ended(run) == "success"
     assert {task["state"] for task in warm.tasks(run)} == {"skipped"}
-    assert f"transaction {txid} is committed, by this run or one of its id that was deleted" in warm.log(run, "begin")
+    assert f"transaction {txid} was already committed by this run or a deleted run with the same id" in warm.log(
+        run, "begin"
+    )
     assert warm.head() == txid and warm.ended(warm.trigger()) == "success" and warm.head() == txid + 1
     warm.is_whole()

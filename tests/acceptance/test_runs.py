@@ -43,9 +43,7 @@ def test_a_run_that_finds_nothing_skips_and_says_why(warm: Line):
     run = warm.trigger()
     assert warm.ended(run) == "success"
     assert set(warm.states(run).values()) == {"skipped"}
-    assert "no records are waiting" in warm.log(run, "begin") or "has nothing of this pipeline" in warm.log(
-        run, "begin"
-    )
+    assert "no records are waiting" in warm.log(run, "begin")
 
 
 @pytest.mark.invariant("I3")
@@ -55,7 +53,7 @@ def test_a_backlog_drains_by_itself_several_at_once_in_order(warm: Line):
     run = warm.trigger()
     until("six transactions are committed", lambda: warm.head() == before + 6, 180)
     # The next transaction begins only when all slices of this one have their slots.
-    assert "starts run" not in warm.log(run, "begin") and f"starts run process_{before + 1}_" in warm.log(
+    assert "Starting run" not in warm.log(run, "begin") and f"Starting run process_{before + 1}_" in warm.log(
         run, "process", 1
     )
     warm.is_whole()
@@ -71,7 +69,7 @@ def test_one_that_is_prepared_before_its_predecessor_waits_deferred(warm: Line):
     earlier, later = warm.transaction(first), warm.transaction(second)
     assert (earlier.state, later.state) == ("OPEN", "PREPARED") and later.txid == earlier.txid + 1
     assert warm.head() == earlier.txid - 1
-    assert f"waits for {earlier.txid}, which run {first} is processing" in warm.log(second, "commit")
+    assert f"waiting for transaction {earlier.txid}, which run {first} is processing" in warm.log(second, "commit")
     warm.release()
     assert (warm.ended(first), warm.ended(second)) == ("success", "success")
     warm.is_whole()
@@ -163,7 +161,7 @@ def test_clearing_a_failed_run_resumes_its_transaction(warm: Line):
     states = warm.states(run)
     assert states["settle"] == "failed" and states["commit"] == "upstream_failed"
     aborted = warm.transaction(run)
-    assert f"transaction {aborted.txid} is left OPEN; the next run of any kind finishes it" in warm.log(run, "settle")
+    assert f"transaction {aborted.txid} is not committed (OPEN); the next run will retry it" in warm.log(run, "settle")
     warm.fail(False)
     warm.clear(run)
     assert until("the cleared run succeeds", lambda: warm.ended(run) == "success")
@@ -213,7 +211,7 @@ def test_a_killed_driver_is_tried_again_and_one_whose_transform_is_wrong_is_not(
     cold.fail(False)
     assert cold.tries(cold.transaction(wrong).txid) == {0: 1}
     said = cold.log(wrong, "process", 0)
-    assert "the test wants this transform to fail" in said and "failed for good" in said
+    assert "the test wants this transform to fail" in said and "a retry cannot fix" in said
     # The driver's own words are in the ledger, so the run's end and a halt can name them.
     assert "the test wants this transform to fail" in cold.last_log(wrong, "settle")
     assert cold.ended(cold.trigger(), 150) == "success"

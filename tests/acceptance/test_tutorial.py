@@ -28,7 +28,7 @@ def test_the_tutorial_works_as_it_is_written(scratch: Path):
     ]
     assert '"state":"failed"' in said["7"] and "raised KeyError: 'GBP'" in said["7"]
     assert "HALTED: payments is halted at transaction 2" in said["7"] and "RAT-501 TransformError" in said["7"]
-    assert "transaction 2 is VOIDED, skipping up to 2 records in " in said["7"]
+    assert "transaction 2 would be VOIDED, skipping up to 2 records in " in said["7"]
     assert "nothing was changed" in said["7"]
     assert "transaction 2 is OPEN and can be retried" in said["8"]
     assert "no rate for GBP" in said["9"]

@@ -112,7 +112,7 @@ class Submitted:
         """Wait for the driver to have voted."""
         until("the driver has ended", lambda: self.driver.poll() is not None, seconds)
         said = self.log.read_text()
-        assert self.driver.returncode == 0 and "every slice has voted" in said, said[-4000:]
+        assert self.driver.returncode == 0 and "all slices are done" in said, said[-4000:]
 
     def held(self, partition: int, attempt_number: int = 0) -> Held:
         """Wait until this task waits."""

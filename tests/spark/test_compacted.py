@@ -115,7 +115,7 @@ def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_pe
         asked(topic, "second")
     offsets = partial(rig.client.offsets, topic.spec.source)
     said = lines_of(accept_loss(rig.ledger, topic.spec, offsets, "a stays", "somebody"))
-    assert "missing is accepted, and the time counts anew" in said[0]
+    assert "may be missing, and the deadline for reading tombstones restarts now" in said[0]
     topic.take("second")
     assert topic.rows() == {**topic.last, "a": "a"}
     # A slice that is read too late has no vote, and keeps that in mind.
@@ -124,7 +124,7 @@ def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_pe
     keep_tombstones(rig.kafka, topic.name, 0)
     vote = rig.run(topic.spec, work)
     keep_tombstones(rig.kafka, topic.name, DAY)
-    with pytest.raises(TombstonesLost, match="nothing was voted"):
+    with pytest.raises(TombstonesLost, match="nothing was committed"):
         cast_vote(rig.ledger, topic.spec, work.token, vote)
     with pytest.raises(TombstonesLost, match="had to be read before"):
         take_try(rig.ledger, topic.spec, rig.claim, 0)

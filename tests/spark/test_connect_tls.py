@@ -113,10 +113,10 @@ def test_the_connection_of_the_compose_file_reaches_it_and_is_no_reason_to_warn(
 
 def test_who_has_another_token_is_told_that_it_is_refused(ask):
     said = ask(token="another")[-1]
-    assert "Invalid authentication token; check that the server runs, and takes the connection's password" in said
+    assert "Invalid authentication token; check that the server is running, and that the connection's password" in said
     assert "another" not in said
 
 
 def test_who_does_not_know_its_certificate_or_speaks_without_tls_does_not_get_through(ask):
     assert "certificate" in ask(root=None)[-1].lower()
-    assert "no session of Spark Connect" in ask(token=None, use_ssl="false")[-1]
+    assert "could not open a Spark Connect session" in ask(token=None, use_ssl="false")[-1]

@@ -97,7 +97,9 @@ def test_a_line_is_exact_over_a_disk_that_is_restored(session, ledger_url, scrat
             send(*NEW, partition=1, keys=[b"1"] * len(NEW))
             send(*MORE, partition=0, keys=[b"0"] * len(MORE))
             offsets = partial(rig.client.offsets, spec.source.name)
-            with pytest.raises(RecordsLost, match="-1 was cut at offset 30 and has other records up to 100 now"):
+            with pytest.raises(
+                RecordsLost, match="-1 was truncated at offset 30 and now has different records up to 100"
+            ):
                 begin(ledger, spec, Run("dag", "second"), offsets, lambda *_: True)
             accept_loss(ledger, spec, offsets, "the disk was restored", "somebody")
             settle(ledger, spec, Run("dag", "left"), succeeded=False, reason="its records are gone")

@@ -93,7 +93,7 @@ def exhausts_its_worker(df):
 @pytest.mark.parametrize("transform", [kills_its_worker, exhausts_its_worker])
 def test_a_worker_that_dies_is_no_fault_of_the_transform(rig, transform):
     spec, work = prepared(rig, transform)
-    with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: Spark, one of its workers"):
+    with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: lost the Spark server, an executor"):
         rig.run(spec, work)
     assert not rig.written(work, SINK)
 
@@ -156,7 +156,9 @@ def test_a_session_whose_job_has_failed_is_released(spark_connect):
 
 def test_a_server_that_does_not_answer_is_named(monkeypatch):
     monkeypatch.setattr(engine, "_PATIENCE", {"max_retries": 2})
-    with pytest.raises(EngineUnreachable, match=f"p: no session of Spark Connect at sc://{HOST}:1: failed to connect"):
+    with pytest.raises(
+        EngineUnreachable, match=f"p: could not open a Spark Connect session at sc://{HOST}:1: failed to connect"
+    ):
         with connect_session(f"sc://{HOST}:1", "p", "code"):
             pass
 
@@ -198,7 +200,7 @@ def test_a_server_killed_in_mid_job_costs_a_try_and_nothing_else(bare, own_serve
             until("the job has begun", mark.exists, seconds=90)
             killed = own_server.pids()["connect"]
             os.kill(killed, signal.SIGKILL)
-            with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: Spark, one of its workers"):
+            with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: lost the Spark server, an executor"):
                 running.result(timeout=120)
     assert not bare.written(work, SINK)
     mark.unlink(missing_ok=True)
@@ -228,9 +230,9 @@ def test_a_server_that_is_silent_for_ever_is_given_up_and_holds_nobody_up(bare, 
             job.stop()
             assert time.monotonic() - began < SECONDS_TO_STOP + 2
             assert not running.done()
-            with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: Spark, one of its workers"):
+            with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: lost the Spark server, an executor"):
                 running.result(timeout=120)
-            with pytest.raises(EngineUnreachable, match="p: no session of Spark Connect"):
+            with pytest.raises(EngineUnreachable, match="p: could not open a Spark Connect session"):
                 with connect_session(own_server.spark, "p", "code"):
                     pass
         finally:
@@ -247,7 +249,7 @@ def exhausts_the_heap(df):
 def test_a_heap_that_is_exhausted_is_no_fault_of_the_transform(bare, own_server):
     spec, work = prepared(bare, exhausts_the_heap)
     with connect_session(own_server.spark, "exhausted", "code") as lost:
-        with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: Spark, one of its workers"):
+        with pytest.raises(EngineLost, match="^p: transaction 1, slice 0: lost the Spark server, an executor"):
             replace(bare, spark=lost).run(spec, work)
     assert not bare.written(work, SINK)
 
@@ -278,7 +280,7 @@ def test_where_kafka_does_not_answer_either_that_is_the_reason(bare, spark_conne
             try:
                 mark.unlink()
                 with pytest.raises(
-                    BrokerUnreachable, match="^p: transaction 1, slice 0: Kafka at .* is unreachable.*Spark said"
+                    BrokerUnreachable, match="^p: transaction 1, slice 0: Kafka at .* is unreachable.*Spark reported"
                 ):
                     running.result(timeout=120)
             finally:
@@ -288,7 +290,7 @@ def test_where_kafka_does_not_answer_either_that_is_the_reason(bare, spark_conne
 
 def test_a_ledger_that_the_workers_do_not_reach_is_worth_another_try(rig):
     spec, work = prepared(rig, every)
-    with pytest.raises(LedgerUnreachable, match="slice 0, try 1: the ledger at .* does not answer: .*refused"):
+    with pytest.raises(LedgerUnreachable, match="slice 0, attempt 1: the ledger at .* is unreachable: .*refused"):
         run_slice(rig.spark, spec, work, f"postgresql://nobody@{HOST}:1/none", rig.servers)
 
 
@@ -330,7 +332,7 @@ def interrupted(rig, spec, work, by: str):
 def test_a_ledger_that_is_lost_while_rows_are_staged_is_worth_another_try(rig):
     spec, work = prepared(rig, every)
     with interrupted(rig, spec, work, "pg_terminate_backend") as running:
-        with pytest.raises(LedgerUnreachable, match="slice 0, try 1: .* does not answer: terminating connection"):
+        with pytest.raises(LedgerUnreachable, match="slice 0, attempt 1: .* is unreachable: terminating connection"):
             running.result(timeout=60)
     assert not rig.written(work, SINK)
     rig.check(spec, work, rig.run(spec, work))
@@ -339,7 +341,7 @@ def test_a_ledger_that_is_lost_while_rows_are_staged_is_worth_another_try(rig):
 def test_a_statement_that_postgresql_gives_up_is_no_outage(rig):
     spec, work = prepared(rig, every)
     with interrupted(rig, spec, work, "pg_cancel_backend") as running:
-        said = f"slice 0, try 1: sink '{SINK}': .*canceling statement due to"
+        said = f"slice 0, attempt 1: sink '{SINK}': .*canceling statement due to"
         with pytest.raises(WritingFailed, match=said) as told:
             running.result(timeout=60)
     assert isinstance(told.value, WORTH_ANOTHER_TRY) and not isinstance(told.value, OUTAGES)

@@ -132,7 +132,7 @@ CASES = {
         records=[[b'{"m": {"%s": "x"}}' % TEXT.encode()]],
     ),
     "a header": Case("column h: found [private], wanted int", columns="a int, h int from _headers.trace"),
-    "a field's name": Case("is null everywhere", columns=f"{TEXT}a int", records=[[b'{"%sb": 1}' % TEXT.encode()]]),
+    "a field's name": Case("is null in every row", columns=f"{TEXT}a int", records=[[b'{"%sb": 1}' % TEXT.encode()]]),
     "a reason of the transform's": Case("given up by the transform", transform=gives_up),
     "a reason of a DataFrame's": Case("given up by the transform", transform=gives_up_in_spark),
     "an error of the transform's": Case(

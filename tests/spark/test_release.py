@@ -170,7 +170,7 @@ def test_a_job_of_a_release_that_was_begun_anew_writes_nothing(rig, topic):
     release.ask(rig.ledger, spec, None, None, "", "a table was corrected", "amy")
     (old,) = rig.begin(spec, "again")
     new = rig.retry(spec)
-    with pytest.raises(Fenced, match="try 2 has the slice"):
+    with pytest.raises(Fenced, match="attempt 2 has taken over the slice"):
         run_slice(rig.spark, spec, old, rig.ledger.url, Servers(NOWHERE))
     # A submitted driver finds by its token what it has to read.
     assert load_work(rig.ledger, spec, new.token).releases == ""

@@ -135,7 +135,9 @@ def test_records_that_have_come_in_place_of_the_planned_ones_are_not_read(rig):
     assert work.lineages == {0: ((0, 0),)}
     # As the plan's leader of epoch 7 is gone, with what it had from offset 4 on.
     planned = replace(work, lineages={0: ((0, 0), (7, 4))})
-    with pytest.raises(RecordsLost, match=rf"{topic}-0 was cut at offset 4, and \[4,10\) was planned"):
+    with pytest.raises(
+        RecordsLost, match=rf"{topic}-0 was truncated at offset 4, .* planned offsets \[4,10\) are gone"
+    ):
         rig.run(spec, planned)
     assert rig.run(spec, replace(work, lineages={0: ((0, 0), (7, 10))})).records == 10
 
@@ -211,7 +213,7 @@ def test_a_try_that_is_no_longer_current_stages_nothing(rig):
     spec = spec_of(topic)
     (old,) = rig.begin(spec)
     new = rig.retry(spec)
-    with pytest.raises(Fenced, match="slice 0, try 1: try 2 has the slice"):
+    with pytest.raises(Fenced, match="slice 0, attempt 1: attempt 2 has taken over the slice"):
         rig.run(spec, old)
     assert not rig.written(old, SINK)
     rig.check(spec, new, rig.run(spec, new))
@@ -227,11 +229,11 @@ def test_a_fenced_task_says_what_fenced_it(rig):
     spec = spec_of(topic, max_records=10, slice_records=5)
     voted, other = rig.begin(spec)
     rig.check(spec, voted, rig.run(spec, voted))
-    with pytest.raises(Fenced, match="slice 0, try 1: the slice has voted in try 1"):
+    with pytest.raises(Fenced, match="slice 0, attempt 1: attempt 1 already completed the slice"):
         rig.run(spec, voted)
     with psycopg.connect(rig.ledger.url) as conn:
         conn.execute(sql.SQL("drop table {} cascade").format(sql.Identifier(*other.relations[SINK])))
-    with pytest.raises(Fenced, match="slice 1, try 1: the table is gone, so its epoch is over"):
+    with pytest.raises(Fenced, match="slice 1, attempt 1: the table no longer exists, so this attempt is obsolete"):
         rig.run(spec, other)
 
 
@@ -243,7 +245,7 @@ def test_the_job_function_votes(rig):
     run = partial(run_slice, rig.spark, spec, work, rig.ledger.url, rig.servers)
     done = process_slice(rig.ledger, spec, work, run)
     assert done.cast.prepared and done.cast.prepared.records == done.vote.records == 5
-    assert "every slice has voted" in str(done)
+    assert "all slices are done" in str(done)
 
 
 # What is recomputed
@@ -355,7 +357,7 @@ def test_a_dry_run_of_a_replay_says_which_rows_and_keys_differ_and_changes_nothi
     assert "rows: 40 rows have a duplicate (_partition, _offset, _n)" in compared(multiplied).fails
     failing = compared(broken)
     assert failing.sinks == () and "no such rate" in failing.fails
-    assert lines_of(failing)[0].startswith("transaction 1: a revision would fail: ")
+    assert lines_of(failing)[0].startswith("transaction 1: a replay would fail: ")
     assert "transaction 1: rows: 2 added, 2 removed, 2 changed; 40 rows before, 40 after" in lines_of(
         compared(corrected)
     )

@@ -126,7 +126,7 @@ def test_a_submitted_driver_whose_transform_looks_at_a_record_first_votes_for_al
         ((records, sinks, dead),) = conn.execute("select records, sinks, dead_letters from ratchet.slices").fetchall()
     assert (sinks["peeking"]["rows"], dead) == (records - dead, records // 10)
     said = [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]
-    told = [(line["pipeline"], line["txid"], line["try"]) for line in said if "records read" in line["event"]]
+    told = [(line["pipeline"], line["txid"], line["try"]) for line in said if "rows written" in line["event"]]
     assert told == [("peeking", 1, 1)]
 
 
@@ -173,7 +173,7 @@ def test_a_submitted_driver_writes_what_statements_in_sql_give(work, ledger_url,
 def test_a_submitted_driver_whose_master_does_not_answer_says_so_in_the_history(work, ledger_url, kafka_properties):
     done = submit(work, ledger_url, kafka_properties, master=f"spark://{HOST}:1")
     assert done.returncode == 1, done.stdout + done.stderr[-3000:]
-    said = "EngineUnreachable: dropping 1.0.1.0.1: no session of Spark: "
+    said = "EngineUnreachable: dropping 1.0.1.0.1: could not start a Spark session: "
     assert [line for line in done.stdout.splitlines() if said in line], done.stdout
     with Ledger(ledger_url) as ledger, ledger.begin() as conn:
         assert met_outages_alone(conn, read_transaction(conn, "dropping", 1))

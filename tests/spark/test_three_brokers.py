@@ -77,7 +77,7 @@ def came_back(cluster: Stack, said: list[str], broker: int, before: int) -> bool
     """Whether the supervisor has started a broker again that was killed, and has said so."""
     name = BROKERS[broker]
     now = cluster.pids()[name]
-    return now != before and f"{name} was started again (process {now})" in said
+    return now != before and f"{name} was restarted (process {now})" in said
 
 
 @pytest.mark.invariant("I1")

@@ -118,8 +118,8 @@ def finish(rig: Rig, spec: Pipeline, work: SliceWork) -> None:
 
 ERRORS = {
     "records deleted": (RecordsLost, r"retention has deleted .*\[0,4\), which were planned"),
-    "made again": (TopicChanged, "deleted and made again"),
-    "deleted": (UnknownTopic, "there is no topic"),
+    "made again": (TopicChanged, "deleted and recreated"),
+    "deleted": (UnknownTopic, "Kafka no longer has topic"),
     "compacted": (CompactedTopic, "cleanup.policy=compact"),
 }
 
@@ -161,7 +161,7 @@ def test_a_fault_while_spark_reads_is_found_by_the_last_look(rig, what):
 def test_a_log_that_was_cut_below_the_plan_is_said_at_once(rig):
     topic, spec, work = started(rig)
     beyond = replace(work, ranges=(OffsetRange(topic, 0, 0, 12),))
-    with pytest.raises(RecordsLost, match=r"was cut at offset 10, and \[10,12\) was planned"):
+    with pytest.raises(RecordsLost, match=r"was truncated at offset 10, .* planned offsets \[10,12\) are gone"):
         rig.run(spec, beyond)
     assert not rig.written(work, SINK)
 
@@ -185,7 +185,7 @@ def test_what_retention_deletes_before_the_next_plan_stops_it_and_is_named(rig):
     finish(rig, spec, work)
     rig.send(topic, *numbered(range(10, 15)))
     rig.client.admin.delete_records({TopicPartition(topic, 0): 12})
-    with pytest.raises(RecordsLost, match=rf"{topic}-0\[10,12\), 2 offsets that no transaction has taken"):
+    with pytest.raises(RecordsLost, match=rf"{topic}-0\[10,12\), 2 offsets that were never loaded"):
         begin(rig.ledger, spec, Run("dag", "second"), partial(rig.client.offsets, topic), lambda *_: True)
 
 
@@ -237,8 +237,11 @@ def test_a_replay_whose_records_are_gone_with_their_topic_is_given_up_at_once_an
     accept_loss(rig.ledger, spec, partial(rig.client.offsets, spec.source), "it is over", "me")
     # A clear of the run.
     (again,) = rig.begin(spec, "run", 1)
-    error, said = {"deleted": (UnknownTopic, f"no topic {us} in"), "made again": (TopicChanged, f"{us} has id")}[what]
-    gone = pytest.raises(error, match=rf"{said} .*, and the planned records are gone$")
+    error, said = {
+        "deleted": (UnknownTopic, f"no longer has topic {us}"),
+        "made again": (TopicChanged, f"{us} has id .*"),
+    }[what]
+    gone = pytest.raises(error, match=rf"{said}, and the planned records are gone$")
     with gone as failed, errors_recorded(rig.ledger, again.token):
         rig.run(spec, again)
     left = settle(rig.ledger, spec, Run("dag", "run", 1), succeeded=False, reason=str(failed.value))

@@ -290,9 +290,9 @@ def of_nowhere(df):
 SUMS = Accumulate("totals", key="b string", count="n")
 LAST_ROWS = Upsert("totals", key="a int", columns="b string", order="b")
 FOREIGN = {
-    of_another_slice: "totals: partition 0, offset 4713 is not of this slice",
-    of_another_partition: "totals: partition 1, offset 0 is not of this slice",
-    of_nowhere: "totals: a row without a position is not of this slice",
+    of_another_slice: "totals: partition 0, offset 4713 does not belong to this slice",
+    of_another_partition: "totals: partition 1, offset 0 does not belong to this slice",
+    of_nowhere: "totals: a row without a position does not belong to this slice",
 }
 
 

@@ -206,7 +206,9 @@ def test_a_field_that_no_message_has_is_said_when_it_is_in_none_of_the_slices(ri
     first, last = [cast_vote(rig.ledger, spec, work.token, vote) for work, vote in zip(works, votes, strict=True)]
     assert first.prepared is None and last.prepared is not None
     assert [a.column for a in last.prepared.absent] == ["order_id", "b"]
-    assert "column order_id is null everywhere, as no message has a field order_id; there is orderId" in str(last)
+    assert "column order_id is null in every row, because no message has a field order_id; there is orderId" in str(
+        last
+    )
     with rig.ledger.begin() as conn:
         stored = conn.exec_driver_sql("select absent, cut from ratchet.slices order by slice").all()
     assert [json.loads(json.dumps(row[0])) for row in stored] == [

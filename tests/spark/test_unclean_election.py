@@ -80,7 +80,7 @@ def without(cluster: Stack, frozen: int) -> dict[str, str]:
 
 def refused(rig: Rig, spec, run: str, said: str) -> None:
     offsets = partial(rig.client.offsets, spec.source.name)
-    with pytest.raises(RecordsLost, match=f"-0 was cut at offset 30{said}, though the ledger has planned it up to 64"):
+    with pytest.raises(RecordsLost, match=f"-0 was truncated at offset 30{said}, but it was planned up to 64"):
         begin(rig.ledger, spec, Run("dag", run), offsets, lambda *_: True)
 
 
@@ -114,14 +114,16 @@ def test_an_unclean_election_is_told_by_begin_and_by_each_slice_and_every_new_re
             refused(rig, spec, "second", "")
             rig.send(spec.source.name, *NEW, keys=[b"0"] * len(NEW))
             rig.send(spec.source.name, *MORE, partition=1, keys=[b"1"] * len(MORE))
-            refused(rig, spec, "second", " and has other records up to 100 now")
-            with pytest.raises(RecordsLost, match=r"-0 was cut at offset 30, and \[55,64\) was planned"):
+            refused(rig, spec, "second", " and now has different records up to 100")
+            with pytest.raises(
+                RecordsLost, match=r"-0 was truncated at offset 30, .* planned offsets \[55,64\) are gone"
+            ):
                 rig.run(spec, planned)
             # The leader of before comes back, and follows.
             freeze(LEADER, False)
             both = {LEADER, FOLLOWER}
             until("both have it", partial(is_led, client, spec.source.name, FOLLOWER, both), PATIENCE)
-            refused(rig, spec, "third", " and has other records up to 100 now")
+            refused(rig, spec, "third", " and now has different records up to 100")
             offsets = partial(client.offsets, spec.source.name)
             said = accept_loss(ledger, spec, offsets, "an unclean election", "somebody")
             assert said.opened is not None and (said.opened.source, said.opened.cause) == (2, "cut")

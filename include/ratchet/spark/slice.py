@@ -283,7 +283,7 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
         absent = sorted({*names} - client.ids(names).keys())
         if not absent:
             raise
-        said = f"Kafka no longer has {titled(absent)}, so the planned records are gone"
+        said = f"Kafka no longer has {titled(absent)}, and the planned records are gone"
         raise UnknownTopic(f"{where}: {said}") from None
     for name in names:
         now, planned = offsets.topics.ids[name], work.topics.ids[name]
