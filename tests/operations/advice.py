@@ -75,7 +75,7 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
             partial(operator.revert_columns, match[2], int(match[1]))
         ],
         # The next run processes an aborted transaction again, and passes over a revision that was given up.
-        r" is aborted: |the old result stays|the dead letters stay": lambda _: [],
+        r" is aborted: |the previous result remains|no dead letters were released": lambda _: [],
     }
     matches = [match for phrase in phrases if (match := re.search(phrase, message, re.IGNORECASE))]
     assert matches, f"the error has no remedy that advice.py knows: {error.code}: {message}"

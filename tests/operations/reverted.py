@@ -37,8 +37,9 @@ FAULTS = {
         plant(
             "a replay restores the erased rows of a sink that was replaced",
             "protocol/revise.py",
-            "erasures.among(conn, spec.name, first, last)",
-            "{txid for sink in sinks_of(spec) for txid in erasures.of(conn, spec.name, sink.table, first, last)}",
+            "erasures.affected_txids(conn, spec.name, first, last)",
+            "{txid for sink in sinks_of(spec) "
+            "for txid in erasures.sums_by_txid(conn, spec.name, sink.table, first, last)}",
         ),
         seed=21,
     ),
@@ -64,7 +65,7 @@ FAULTS = {
         plant(
             "an erasure or a participant rules out the replay that rewrites lost files",
             "operate/erase.py",
-            "    check_published(conn, spec.name, gone.keys())\n",
+            "    check_published(conn, spec.name, erased.keys())\n",
             "",
             ("protocol/revise.py", "if sinks := repair.repairable(conn, spec, txid):", "if sinks := ():"),
         ),

@@ -40,7 +40,7 @@ def test_a_new_sink_gets_no_expired_rows(sandbox):
     box.clean()
     box.deploy(spec_of(NEW))
     for revise in (box.replay, box.release):
-        with pytest.raises(NotRevisable, match="would come back"):
+        with pytest.raises(NotRevisable, match="a replay would restore them"):
             revise(1)
 
 

@@ -93,7 +93,7 @@ def test_dates_select_preview_and_cancel(open_shop):
     assert "nothing is stale" in shop.run(f"{day} --stale --reason x") and shop.queued() == []
     assert "no committed transaction" in shop.run("replay shop --from-time 2024-04 --reason x", 1)
     shop.run(MARCH)
-    assert "dry run" in shop.run(f"{day} --cancel --dry-run") and shop.queued() == [1, 2, 3]
+    assert "replay would be cancelled" in shop.run(f"{day} --cancel --dry-run") and shop.queued() == [1, 2, 3]
     assert "Europe/Berlin" in shop.run(f"{day} --cancel --reason x") and shop.queued() == [1, 3]
     assert "no replay of 2024-03-03" in shop.run(f"{day} --cancel --reason x", 1)
 
@@ -249,7 +249,10 @@ def test_migrate_suggests_the_replay_command(open_shop, tmp_path, direct):
     shop = open_shop(sink("same", COLUMNS), sink("wider", "id bigint not null"))
     shop.edit(sinks=[sink(name, COLUMNS) for name in ("same", "wider", "added")])
     result = shop.run("migrate shop --json")
-    assert result["incomplete"] == [["shop", "wider"], ["shop", "added"]] and "shop: wider: fits" not in result["said"]
+    assert result["incomplete"] == [["shop", "wider"], ["shop", "added"]]
+    change = "the next commit adds column note" if direct else "added note"
+    assert "shop: same: up to date" in result["said"]
+    assert any(line.startswith(f"shop: wider: {change}") for line in result["said"])
     shop.wait(STALE, shop.box.commit)
     assert (ids_in(shop.box.spec.sinks[2].into) if direct else shop.box.ids("added")) == [1, 2, 3]
     assert shop.run("migrate shop --json")["incomplete"] == []
