@@ -67,6 +67,11 @@ def _print(checks: list[Check]) -> None:
         typer.echo(f"{result:5} {check.what}: {check.checked:,} checked")
         for fault in check.faults:
             typer.echo(f"      {fault}")
+    if any(check.faults for check in checks):
+        typer.echo(
+            "If a sink's rows were modified, stop the other writer and run `ratchet replay` for the affected "
+            "transactions. docs/reference/checks.md explains each check."
+        )
     typer.echo("Not checked:")
     for note in dict.fromkeys(note for check in checks for note in check.unchecked) or ["nothing"]:
         typer.echo(f"      {note}")
