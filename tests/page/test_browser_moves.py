@@ -196,7 +196,7 @@ def test_dead_letters_are_released_by_their_button_and_their_revision_commits(op
         page.reload()
         expect(page.get_by_text("Release running for transaction 1.")).to_be_visible()
         expect(settled(open_("/ratchet/#/line")).get_by_text("and 1 release", exact=True)).to_be_visible()
-        assert "ada has asked for a release of dead letters: the number is read now" in release.message
+        assert "release of dead letters requested by ada: the number is read now" in release.message
         do(ledger, SPEC, release, lambda *_: {"rows": [{"a": 7}]})
         assert isinstance(commit(ledger, SPEC, release.claim), Committed)
         assert status(ledger, "line").replays == 0 and appended(ledger) == [(0, 0, 0, 1)]

@@ -47,7 +47,7 @@ def test_a_void_is_tried_confirmed_and_made_by_the_user_and_the_line_goes_on(as_
     prepare(ledger, SPEC, behind)
     status_, tried = post(client, "void", txid=1)
     assert status_ == 200 and tried["dry_run"] and tried["committed"] == [2] and tried["head"] == 2
-    assert tried["said"][0].startswith("transaction 1 is VOIDED, skipping up to 20 records in ")
+    assert tried["said"][0].startswith("transaction 1 would be VOIDED, skipping up to 20 records in ")
     assert tried["said"][-1] == "this was a dry run: nothing was changed"
     assert tried["summary"][0].startswith("Voided: transaction 1, skipping up to 20 records in t-0")
     assert tried["summary"][1:] == ["Unblocked and committed: transaction 2", "Visible to readers: up to transaction 2"]
@@ -141,7 +141,10 @@ def test_before_a_replay_what_it_replaces_is_said_and_the_command_that_shows_the
     assert "`ratchet replay line --from 1 --to 2 --voided --dry-run`" in tried["said"][2]
     confirmed = {"dry_run": False, "reason": "x", "confirm": tried["confirm"]}
     _, done = post(as_("ulf"), "replay", first=1, last=2, voided=True, **confirmed)
-    assert done["said"] == tried["said"][3:-1]
+    assert tried["said"][3:-1] == [
+        line.replace("queued a replay", "would queue a replay").replace("are queued", "would be queued")
+        for line in done["said"]
+    ]
     assert done["summary"] == tried["summary"][:-3] and done["summary"][0] == "Queued: transactions 1 to 2"
     assert tried["summary"][-3].endswith("from 40 records")
 
@@ -226,7 +229,7 @@ def test_a_destination_is_detached_and_the_line_goes_on_without_it(as_: As, ledg
     status_, tried = post(client, "detach", destination="warehouse:copied")
     assert status_ == 200 and (tried["step"], tried["last"], tried["attached"]) == (0, 1, False)
     assert tried["said"][0].startswith(
-        "line: warehouse:copied: detached at sequence number 0, with 1 undelivered commit"
+        "line: warehouse:copied: would be detached at sequence number 0, with 1 undelivered commit"
     )
     said = {"destination": "warehouse:copied", "dry_run": False, "reason": "it is gone"}
     status_, refused = post(client, "detach", **said, confirm="0" * 16)

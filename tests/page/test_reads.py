@@ -50,7 +50,7 @@ def test_all_pipelines_are_shown_with_what_each_waits_for(as_: As, ledger, log):
     )
     assert line["rate"]["transactions"] == 1 and line["rate"]["records"] == 20
     assert [(t["txid"], t["waits"], t["before"]) for t in line["unfinished"]] == [(2, "votes", None), (3, "turn", 2)]
-    assert line["unfinished"][1]["why"].startswith("prepared; waits for 2, which run b is processing")
+    assert line["unfinished"][1]["why"].startswith("prepared; waiting for transaction 2, which run b is processing")
     moment = datetime.fromisoformat(line["committed_at"])
     assert moment.utcoffset().total_seconds() == 0 and line["committed_at"].endswith("+00:00")
     assert (secret["is_private"], secret["last_txid"], secret["sinks"]) == (True, 0, ["secret_rows"])

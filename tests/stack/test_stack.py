@@ -133,8 +133,8 @@ def test_a_killed_server_is_restarted_with_its_data_and_it_is_said(three, said, 
     until("the server is started again", lambda: three.pids()[name] != before)
     until("the servers answer", lambda: answers(three), 60)
     mine = [line for line in said if line.startswith(f"{name} ")]
-    assert mine[0].startswith(f"{name} ended (exit status -9); starting it again in 1 s; its log is ")
-    assert mine[1] == f"{name} was started again (process {three.pids()[name]})"
+    assert mine[0].startswith(f"{name} exited (exit status -9); restarting it in 1 s; its log is ")
+    assert mine[1] == f"{name} was restarted (process {three.pids()[name]})"
     assert mine[0] in (three.home / "supervisor.log").read_text()
 
 
@@ -197,9 +197,9 @@ def elsewhere(scratch, request):
 
 def test_down_from_another_terminal_ends_every_process(elsewhere):
     home, process, servers = elsewhere
-    assert down(home) == f"ended (process {process.pid} and all it had started)"
+    assert down(home) == f"stopped (process {process.pid} and its children)"
     assert alive(servers) == []
-    assert running(home) is None and down(home) == "nothing runs"
+    assert running(home) is None and down(home) == "the servers are not running"
 
 
 def test_servers_do_not_outlive_a_killed_supervisor_and_the_next_start_goes_well(elsewhere):
@@ -214,7 +214,7 @@ def test_servers_do_not_outlive_a_killed_supervisor_and_the_next_start_goes_well
 def test_a_taken_port_that_the_user_has_set_stops_the_start_in_one_line(scratch, monkeypatch):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         monkeypatch.setenv("RATCHET_PORT_KAFKA", str(taken.getsockname()[1]))
-        with pytest.raises(StackError, match="taken by another program") as raised:
+        with pytest.raises(StackError, match="in use by another program") as raised:
             Stack(scratch / "taken", {"kafka"}).__enter__()
     assert "\n" not in str(raised.value)
     assert running(scratch / "taken") is None

@@ -68,7 +68,7 @@ def test_a_file_that_takes_anothers_name_is_another(package):
 @pytest.mark.parametrize("name", ["absent", "absent.orders", "PACKAGE.absent", "PACKAGE.deep", "PACKAGE.orders.absent"])
 def test_a_module_that_is_not_there_is_named(package, name):
     name = name.replace("PACKAGE", package.name)
-    with pytest.raises(SpecError, match=f"there is no module '{name}'"):
+    with pytest.raises(SpecError, match=f"module '{name}' was not found"):
         hash_of(name)
 
 

@@ -135,7 +135,7 @@ def test_the_page_of_a_spark_application_is_named_by_the_connection(monkeypatch)
     assert connections.spark_page("c") is None
     for wrong in (5, "javascript:alert('{application_id}')", "https://spark.example/history/"):
         connection(monkeypatch, conn_type="spark", host="spark://h", extra=json.dumps({"ui": wrong}))
-        with pytest.raises(SettingsError, match="'ui' in its extra is no address of a page"):
+        with pytest.raises(SettingsError, match="'ui' in its extra must be an HTTP or HTTPS URL"):
             connections.spark_page("c")
 
     def missing(_):

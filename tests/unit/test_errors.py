@@ -54,4 +54,4 @@ def test_a_code_that_is_none_is_refused_with_all_there_are(capsys):
         main(lambda: app(["explain", "RAT-999"]))
     said = capsys.readouterr().err
     assert ended.value.code == 1
-    assert said.startswith("error RAT-102: there is no error code RAT-999; there are RAT-101, ")
+    assert said.startswith("error RAT-102: unknown error code RAT-999. Known codes: RAT-101, ")

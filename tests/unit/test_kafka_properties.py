@@ -43,9 +43,9 @@ def test_pem_files_and_the_check_of_the_host_name():
     [
         ({"bootstrap.servers": ""}, "bootstrap.servers"),
         ({**AT, "ssl.truststore.type": "JKS"}, "ssl.truststore.type=JKS"),
-        ({**AT, "ssl.truststore.location": "/trust.jks"}, "needs ssl.truststore.type=PEM"),
+        ({**AT, "ssl.truststore.location": "/trust.jks"}, "requires ssl.truststore.type=PEM"),
         ({**AT, "ssl.cipher.suites": "x"}, "ssl.cipher.suites is not supported"),
-        ({**AT, "sasl.jaas.config": 'Krb5LoginModule required password="secret";'}, "is not understood"),
+        ({**AT, "sasl.jaas.config": 'Krb5LoginModule required password="secret";'}, "is invalid"),
     ],
 )
 def test_what_cannot_be_honoured_is_refused(properties, said):
@@ -57,8 +57,11 @@ def test_what_cannot_be_honoured_is_refused(properties, said):
 @pytest.mark.parametrize(
     ("properties", "said"),
     [
-        ({"security.protocol": "SASL_SSL", "sasl.mechanism": "GSSAPI"}, "sasl.mechanism=GSSAPI takes its login from"),
-        ({"security.protocol": "SASL_PLAINTEXT"}, "sasl.mechanism=GSSAPI takes its login"),
+        (
+            {"security.protocol": "SASL_SSL", "sasl.mechanism": "GSSAPI"},
+            "sasl.mechanism=GSSAPI uses the host's credentials",
+        ),
+        ({"security.protocol": "SASL_PLAINTEXT"}, "sasl.mechanism=GSSAPI uses the host's credentials"),
         ({"client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}, "client.dns.lookup=resolve_canonical"),
     ],
 )
@@ -100,5 +103,5 @@ def test_spark_s_source_is_not_asked_to_log_in_by_tokens():
     assert spark_source_reason(topic, tokens) is None
     canonical = {**tokens, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only"}
     for asked, properties in ((topic.model_copy(update={"reader": "spark"}), tokens), (topic, canonical)):
-        with pytest.raises(SettingsError, match="Spark's Kafka source does not log in by OAUTHBEARER"):
+        with pytest.raises(SettingsError, match="Spark's Kafka source cannot use OAUTHBEARER"):
             spark_source_reason(asked, properties)

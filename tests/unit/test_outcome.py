@@ -50,9 +50,9 @@ def test_losses_are_said_range_by_range_and_a_dry_run_at_the_end():
     part = Change(1, 0, 0, State.OPEN, State.OPEN, LOST[1:], "deleted")
     whole = replace(VOID, from_state=None)
     assert lines_of(Outcome(Move.ACCEPT_LOSS, "line", (part, whole), 0, dry_run=True)) == [
-        "line: transaction 1, slice 0: t-1[0,4), 4 offsets, are accepted as lost",
-        "transaction 2 is VOIDED: t-0[10,15), 5 offsets, are accepted as lost",
-        "transaction 2 is VOIDED: t-1[0,4), 4 offsets, are accepted as lost",
-        "the head is 0",
+        "line: transaction 1, slice 0: t-1[0,4), 4 offsets, would be accepted as lost",
+        "transaction 2 would be VOIDED: t-0[10,15), 5 offsets, would be accepted as lost",
+        "transaction 2 would be VOIDED: t-1[0,4), 4 offsets, would be accepted as lost",
+        "the head would be 0",
         "this was a dry run: nothing was changed",
     ]

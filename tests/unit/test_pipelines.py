@@ -82,13 +82,13 @@ def test_a_valid_spec_needs_only_four_fields():
         ({**DATED, "max_future": timedelta.max}, "Pipeline.max_future: Input should be less than or equal to 365000"),
         ({"foreign_keys_within": timedelta(0)}, "Pipeline.foreign_keys_within: Input should be greater than 0"),
         ({"foreign_keys_within": timedelta.max}, "Pipeline.foreign_keys_within: Input should be less than or equal"),
-        ({"max_future": timedelta(days=2)}, 'max_future: only plan="interval" goes by the times of records'),
-        ({"schedule": "@daily", "runs": Arrivals()}, "runs: either a schedule decides when runs start, or records do"),
+        ({"max_future": timedelta(days=2)}, 'max_future: applies only to plan="interval"'),
+        ({"schedule": "@daily", "runs": Arrivals()}, "runs: cannot be combined with schedule"),
         ({"runs": "records"}, "Pipeline.runs"),
-        ({"runs": Arrivals(min_records=1_000_001)}, "runs: min_records is more than max_records"),
-        ({"name": "maintenance"}, "maintenance is the name of a DAG"),
+        ({"runs": Arrivals(min_records=1_000_001)}, "runs: min_records must not exceed max_records"),
+        ({"name": "maintenance"}, "maintenance is reserved for ratchet's maintenance DAG"),
         ({"gates": [MaxChange("ordres", 2)]}, "gates: MaxChange names 'ordres'"),
-        ({"gates": [MaxDeadLetters(0.1), MaxDeadLetters(0.1)]}, "gates: two gates have one name"),
+        ({"gates": [MaxDeadLetters(0.1), MaxDeadLetters(0.1)]}, "gates: two gates have the same name"),
         ({"schedule": 5}, "Pipeline.schedule"),
         ({"slice_records": 0}, "Pipeline.slice_records"),
         ({"max_in_flight": 33}, "Pipeline.max_in_flight"),
@@ -114,70 +114,85 @@ def test_an_error_names_the_field(changes, field):
     [
         (lambda: Topic("no spaces", value=VALUE), "Topic.name"),
         (lambda: Topic("t\n", value=VALUE), "Topic.name"),
-        (lambda: Topic(["t", "no spaces"], value=VALUE), "Topic.name: 'no spaces' is no name of a topic"),
+        (lambda: Topic(["t", "no spaces"], value=VALUE), "Topic.name: 'no spaces' is not a valid topic name"),
         (lambda: Topic(["t", "u", "t"], value=VALUE), "Topic.name: 't' is named twice"),
-        (lambda: Topic([], value=VALUE), "Topic.name: the list is empty; name a topic, or give a pattern"),
-        (lambda: Topic(5, value=VALUE), "Topic.name: it is a int; give the name of a topic, or a list of names"),
+        (lambda: Topic([], value=VALUE), "Topic.name: the list is empty. Name a topic, or set pattern"),
+        (lambda: Topic(5, value=VALUE), "Topic.name: expected a topic name or a list of names, got int"),
         (lambda: Topic([f"t{n}" for n in range(2001)], value=VALUE), "Topic.name: 2,001 topics are too many"),
-        (lambda: Topic(value=VALUE), "give either the name of a topic, or a list of names, or pattern"),
+        (lambda: Topic(value=VALUE), "specify either a topic name, a list of names, or pattern"),
         (
             lambda: Topic("t", pattern="t.*", value=VALUE),
-            "give either the name of a topic, or a list of names, or pattern",
+            "specify either a topic name, a list of names, or pattern",
         ),
-        (lambda: Topic(pattern="t(", value=VALUE), r"Topic.pattern: 't\(' is no regular expression: missing \)"),
-        (lambda: Topic(pattern="", value=VALUE), "Topic.pattern: it is empty; give a regular expression"),
+        (
+            lambda: Topic(pattern="t(", value=VALUE),
+            r"Topic.pattern: 't\(' is not a valid regular expression: missing \)",
+        ),
+        (lambda: Topic(pattern="", value=VALUE), "Topic.pattern: the pattern is empty. Use a regular expression"),
         (lambda: Topic("t", join="newest", value=VALUE), "Topic.join"),
         (
             lambda: Topic(["t", "u"], value=VALUE, begin={0: 5}),
-            "begin: of several topics it is {topic: {partition: offset}}",
+            "begin: for several topics, use {topic: {partition: offset}}",
         ),
-        (lambda: Topic(["t", "u"], value=VALUE, begin={"t": {0: 5}}), "which names each of them"),
-        (lambda: Topic("t", value=VALUE, begin={"t": {0: 5}}), "begin: of one topic it is {partition: offset}"),
+        (lambda: Topic(["t", "u"], value=VALUE, begin={"t": {0: 5}}), "and list every topic"),
+        (lambda: Topic("t", value=VALUE, begin={"t": {0: 5}}), "begin: for one topic, use {partition: offset}"),
         (
             lambda: Topic(["t", "u"], value=VALUE, begin={"t": {0: 5}, "u": 3}),
-            "'u': 3 is not {partition: offset} of a topic",
+            "invalid entry 'u': 3; for several topics",
         ),
-        (lambda: Topic(["t", "u"], value=VALUE, begin={"t": {0: 5}, "u": {0: -3}}), "-3 is no offset of partition 0"),
-        (lambda: Topic("t", value="id int"), r"Topic.value: it is a str; give a format such as Json\(…\)"),
+        (
+            lambda: Topic(["t", "u"], value=VALUE, begin={"t": {0: 5}, "u": {0: -3}}),
+            "-3 is not a valid offset for partition 0",
+        ),
+        (lambda: Topic("t", value="id int"), r"Topic.value: expected a format such as Json\(…\), got str"),
         (lambda: Topic("t"), "Topic.value"),
         (lambda: Topic("t", value=VALUE, key="a int, b int"), "Topic.key"),
         (lambda: Topic("t", value=VALUE, key="name string"), "declared in value too"),
         (lambda: Topic("t", value=VALUE, tombstones="delete"), "needs key"),
         (lambda: Topic("t", value=VALUE, tombstones="ignore"), "Topic.tombstones"),
-        (lambda: Topic("t", value=VALUE, begin="now"), 'Topic.begin: it is \'now\'; give "earliest", "latest", a date'),
+        (
+            lambda: Topic("t", value=VALUE, begin="now"),
+            'Topic.begin: invalid value \'now\'; use "earliest", "latest", a date',
+        ),
         (
             lambda: Topic("t", value=VALUE, begin="2024-05-01T10:00:00Z"),
-            "Topic.begin: it is '2024-05-01T10:00:00Z'; give",
+            "Topic.begin: invalid value '2024-05-01T10:00:00Z'; use",
         ),
-        (lambda: Topic("t", value=VALUE, begin=None), "Topic.begin: it is None; give"),
+        (lambda: Topic("t", value=VALUE, begin=None), "Topic.begin: invalid value None; use"),
         (
             lambda: Topic("t", value=VALUE, begin=datetime(2024, 5, 1)),
             "Topic.begin: 2024-05-01 00:00:00 has no time zone",
         ),
-        (lambda: Topic("t", value=VALUE, begin=datetime(1, 1, 1, tzinfo=AHEAD)), "Topic.begin: .* is no time in UTC"),
+        (
+            lambda: Topic("t", value=VALUE, begin=datetime(1, 1, 1, tzinfo=AHEAD)),
+            "Topic.begin: .* is outside the years 1 to 9999 in UTC",
+        ),
         (lambda: Topic("t", value=VALUE, begin={}), "Topic.begin: no partition is named"),
-        (lambda: Topic("t", value=VALUE, begin={"0": 5}), "Topic.begin: '0' is no number of a partition"),
-        (lambda: Topic("t", value=VALUE, begin={True: 5}), "Topic.begin: True is no number of a partition"),
-        (lambda: Topic("t", value=VALUE, begin={2**31: 5}), "Topic.begin: 2147483648 is no number of a partition"),
-        (lambda: Topic("t", value=VALUE, begin={0: -1}), "Topic.begin: -1 is no offset of partition 0"),
-        (lambda: Topic("t", value=VALUE, begin={0: 5.0}), "Topic.begin: 5.0 is no offset of partition 0"),
-        (lambda: Topic("t", value=VALUE, begin={0: 2**63}), "Topic.begin: 9223372036854775808 is no offset of"),
+        (lambda: Topic("t", value=VALUE, begin={"0": 5}), "Topic.begin: '0' is not a valid partition number"),
+        (lambda: Topic("t", value=VALUE, begin={True: 5}), "Topic.begin: True is not a valid partition number"),
+        (lambda: Topic("t", value=VALUE, begin={2**31: 5}), "Topic.begin: 2147483648 is not a valid partition number"),
+        (lambda: Topic("t", value=VALUE, begin={0: -1}), "Topic.begin: -1 is not a valid offset for partition 0"),
+        (lambda: Topic("t", value=VALUE, begin={0: 5.0}), "Topic.begin: 5.0 is not a valid offset for partition 0"),
+        (
+            lambda: Topic("t", value=VALUE, begin={0: 2**63}),
+            "Topic.begin: 9223372036854775808 is not a valid offset for",
+        ),
         (lambda: Json("id bigint, id int"), "'id' is declared twice"),
         (lambda: Json("id serial"), "unknown type 'serial'"),
         (lambda: Json("id decimal(40,2)"), r"unknown type 'decimal\(40,2\)'.* p ≤ 38, .*\(seconds\|millis\|"),
         (lambda: Json("_offset bigint"), "not a legal column name"),
-        (lambda: Append("t", columns="id int,"), "an empty column"),
+        (lambda: Append("t", columns="id int,"), "empty column in"),
         (lambda: Append("t"), "Append.columns"),
         (lambda: Append("T", columns="id int"), "not a legal table name"),
         (lambda: Append("a.b.c", columns="id int"), "not a legal table name"),
-        (lambda: Table("public.t", database="d"), "'public.t' is the table 't'; leave public out"),
+        (lambda: Table("public.t", database="d"), "'public.t' names the default schema. Write 't' instead"),
         (lambda: Append('x"; drop table y; --', columns="id int"), "not a legal table name"),
         (lambda: Append("t", columns='id int, "x" int'), "not a legal column name"),
-        (lambda: Append("t" * 52, columns="id int"), "has 59 characters and may have 58, because"),
-        (lambda: Upsert("t" * 52, key="k int", columns="v int"), "has 59 characters and may have 58, because"),
-        (lambda: Accumulate(f"s.{'t' * 57}", key="k int", count="n"), "has 59 characters and may have 58, because"),
-        (lambda: Accumulate("t", key="k int", sum=f"{'x' * 60} int"), "is too long: PostgreSQL's names end at 63"),
-        (lambda: Accumulate("t", key=f"k{'y' * 63} int", count="n"), "not a legal column name; use up to 63"),
+        (lambda: Append("t" * 52, columns="id int"), "has 59 characters, and the maximum is 58"),
+        (lambda: Upsert("t" * 52, key="k int", columns="v int"), "has 59 characters, and the maximum is 58"),
+        (lambda: Accumulate(f"s.{'t' * 57}", key="k int", count="n"), "has 59 characters, and the maximum is 58"),
+        (lambda: Accumulate("t", key="k int", sum=f"{'x' * 60} int"), "is too long: PostgreSQL allows 63"),
+        (lambda: Accumulate("t", key=f"k{'y' * 63} int", count="n"), "not a legal column name. Use up to 63"),
         (lambda: Accumulate("t", key="k string", sum="x double"), "cast it in the transform"),
         (lambda: Accumulate("t", key="k float", count="n"), "not exact"),
         (lambda: Accumulate("t", key="k string", sum="x string"), "integers or decimals"),
@@ -202,53 +217,74 @@ def test_an_error_names_the_field(changes, field):
         (lambda: Topic("t", value=Json("a int"), key="k int from b"), "Topic.key: column 'k' is the whole key"),
         (
             lambda: Topic("t", value=Json("a int"), key=Json("k int", rows="array")),
-            r"Topic.key: a key gives one row, and this Json\(…\) may give",
+            r"Topic.key: a key must produce exactly one row, but this Json\(…\) can produce",
         ),
-        (lambda: Topic("t", value=VALUE, key=5), r"Topic.key: it is a int; give one column, or a format such as Json"),
+        (lambda: Topic("t", value=VALUE, key=5), r"Topic.key: expected one column or a format such as Json.*, got int"),
         (
             lambda: Topic("t", value=Json("a int"), key=Json("k timestamp from _timestamp")),
-            "Topic.key: column 'k' comes",
+            "Topic.key: column 'k' must come from the key",
         ),
         (lambda: Topic("t", value=Json("a int"), key=Json("A int")), "key: column 'A' is declared in value too"),
-        (lambda: Append("t", columns="a int from b"), "Append.columns: column 'a': from belongs to"),
-        (lambda: Accumulate("t", key="k json", count="n"), "key: 'k' is a json, whose values have no order"),
-        (lambda: Accumulate("t", key="k int", max="u uuid"), "max: 'u' is a uuid, of which PostgreSQL has no max"),
+        (
+            lambda: Append("t", columns="a int from b"),
+            "Append.columns: column 'a': from is allowed only in source columns",
+        ),
+        (lambda: Accumulate("t", key="k json", count="n"), "key: 'k' is a json, which cannot be sorted"),
+        (lambda: Accumulate("t", key="k int", max="u uuid"), "max: 'u' is a uuid, for which PostgreSQL has no max"),
         (lambda: Upsert("t", key="k array<int>", columns="a int"), "key: 'k' is a array<int>"),
         (lambda: Upsert("t", key="k int", columns="a json", order="a"), "order: 'a' is a json"),
         (lambda: Accumulate("t", key="k string", count="n-1"), "count: 'n-1'"),
-        (lambda: Accumulate("t", key="x_sum int", sum="x int"), "two columns have one name"),
+        (lambda: Accumulate("t", key="x_sum int", sum="x int"), "duplicate column name"),
         (lambda: Accumulate("t", key="k string", min="x double"), "min: 'x' is a double"),
         (lambda: Accumulate("t", key="k string", max="x float"), "max: 'x' is a float"),
-        (lambda: Accumulate("t", key="k string", min="x boolean"), "min: 'x' is a boolean, of which PostgreSQL has no"),
-        (lambda: Accumulate("t", key="k string", max="x boolean"), "max: 'x' is a boolean, of which PostgreSQL has no"),
-        (lambda: Upsert("t", key="k int", columns="k int, v int"), "is in key too"),
+        (
+            lambda: Accumulate("t", key="k string", min="x boolean"),
+            "min: 'x' is a boolean, for which PostgreSQL has no",
+        ),
+        (
+            lambda: Accumulate("t", key="k string", max="x boolean"),
+            "max: 'x' is a boolean, for which PostgreSQL has no",
+        ),
+        (lambda: Upsert("t", key="k int", columns="k int, v int"), "is also in key"),
         (lambda: Upsert("t", key="k serial", columns="v int"), "Upsert.key: column 'k' has the unknown type"),
         (lambda: Upsert("t", key="k int", columns="v serial"), "Upsert.columns: column 'v' has the unknown type"),
         (lambda: Upsert("t", key="k int", columns="v int", order="at"), "order: 'at'"),
         (lambda: Append("t", "id int"), "positional"),
-        (lambda: Append("t", columns="id int", indexes=["id, at"]), "indexes: 'at' is not one of columns: id"),
-        (lambda: Append("t", columns="id int", indexes=["id,"]), "indexes: '' is not one of columns"),
+        (lambda: Append("t", columns="id int", indexes=["id, at"]), "indexes: 'at' is not declared in columns: id"),
+        (lambda: Append("t", columns="id int", indexes=["id,"]), "indexes: '' is not declared in columns"),
         (lambda: Append("t", columns="id int", existing="perhaps"), "Append.existing: Input should be a valid boolean"),
         (lambda: Append("t", columns="id int", keep="soon"), "Append.keep: Input should be a valid timedelta"),
         (lambda: Append("t", columns="id int", keep=timedelta(0)), "Append.keep: Input should be greater than 0"),
-        (lambda: Append("t", columns="id int", keep=timedelta(1), existing=True), "keep: from a table of your own you"),
+        (
+            lambda: Append("t", columns="id int", keep=timedelta(1), existing=True),
+            "keep: ratchet does not expire the rows",
+        ),
         (
             lambda: Append("t", columns="id int", indexes=["id"], existing=True),
-            "indexes: a table of your own has those",
+            "indexes: ratchet does not index an existing table",
         ),
         (lambda: Append("t", columns="a int", renamed="a"), "Append.renamed: Input should be a valid tuple"),
         (lambda: Append("t", columns="a int", renamed={"x": "b"}), "renamed: 'x' is not one of its columns: a"),
         (
             lambda: Append("t", columns="a int, b int", renamed={"a": "b", "b": "a"}),
-            "renamed: 'b' is a column of the s",
+            "renamed: 'b' is still a column of the sink",
         ),
-        (lambda: Append("t", columns="a int, b int", renamed={"a": "c", "b": "c"}), "renamed: two columns were 'c'"),
+        (
+            lambda: Append("t", columns="a int, b int", renamed={"a": "c", "b": "c"}),
+            "renamed: two columns have the old name 'c'",
+        ),
         (lambda: Append("t", columns="a int", renamed={"a": "_txid"}), "renamed: '_txid' is not a legal column name"),
-        (lambda: Upsert("t", key="k int", columns="v int", renamed={"v": "k"}), "renamed: 'k' is a column of the spec"),
-        (lambda: Accumulate("t", key="k int", count="n", renamed={"n": "k"}), "renamed: 'k' is a column of the spec"),
+        (
+            lambda: Upsert("t", key="k int", columns="v int", renamed={"v": "k"}),
+            "renamed: 'k' is still a column of the sink",
+        ),
+        (
+            lambda: Accumulate("t", key="k int", count="n", renamed={"n": "k"}),
+            "renamed: 'k' is still a column of the sink",
+        ),
         (
             lambda: Accumulate("t", key="k int", sum="x int", count="a_sum", renamed={"x": "a"}),
-            "renamed: 'a_sum' is a column of the table still",
+            "renamed: the old name 'a_sum' is still a column",
         ),
     ],
 )
@@ -278,8 +314,12 @@ def test_postgresql_can_hold_every_name_that_comes_from_a_spec(kind, schema, tab
     try:
         sink = sinks[kind](f"{schema}.{table}" if schema else table, column)
     except SpecError as error:
-        assume("too long" not in str(error) and "two columns" not in str(error) and "declared twice" not in str(error))
-        assume("is in key too" not in str(error))
+        assume(
+            "too long" not in str(error)
+            and "duplicate column name" not in str(error)
+            and "declared twice" not in str(error)
+        )
+        assume("is also in key" not in str(error))
         raise
     for part in sink.tables:
         derived = [part.schema, part.name, *(c.name for c in part.columns)]
@@ -298,13 +338,13 @@ def test_the_longest_names_that_fit_are_legal(kind):
 
 
 def test_an_unknown_kind_of_sink_is_refused():
-    with pytest.raises(SpecError, match=r"Pipeline\.sinks: number 1 is a dict; give an object such as Append"):
+    with pytest.raises(SpecError, match=r"Pipeline\.sinks: item 1 has type dict. Use an object such as Append"):
         pipeline(sinks=[{"kind": "mirror", "name": "orders"}])
 
 
 @pytest.mark.parametrize("name", ["ratchet.orders", "ratchet_stage.orders", "pg_catalog.orders", "dead_letters"])
 def test_a_sink_cannot_take_a_name_that_is_kept(name):
-    with pytest.raises(SpecError, match="keeps for itself"):
+    with pytest.raises(SpecError, match="is reserved by ratchet or PostgreSQL"):
         pipeline(sinks=[Append(name, columns="id int")])
 
 
@@ -320,7 +360,7 @@ def test_what_is_no_destination_is_refused():
             SpecError, match=r"Append.to: expected a destination, got \w+\. Use an object such as Table\(…\)"
         ):
             Append("orders", columns="id int", to=none)
-    with pytest.raises(SpecError, match="to: a table of your own keeps no copy of what goes elsewhere"):
+    with pytest.raises(SpecError, match="to: an existing table cannot have destinations"):
         Append("orders", columns="id int", existing=True, to=to)
     assert Append("orders", columns="id int", to=to).destinations == (to,) and to.address == "warehouse:sales.orders"
     for sinks in (
@@ -343,7 +383,7 @@ def test_several_topics_and_a_sink_that_goes_by_places_are_refused():
     how = {"key": "id bigint", "value": Json("name string")}
     last = Upsert("last", key="id bigint", columns="name string")
     for topics in (Topic(["t", "u"], **how), Topic(pattern="t.*", **how)):
-        with pytest.raises(SpecError, match="'last' keeps the last record of a key by its place in its partition"):
+        with pytest.raises(SpecError, match="'last' finds the latest record of a key by offset"):
             pipeline(source=topics, sinks=[last], transform=None)
         ordered = Upsert("last", key="id bigint", columns="name string", order="name")
         assert pipeline(source=topics, sinks=[ordered], transform=None).sinks == [ordered]
@@ -358,22 +398,26 @@ OF_KEYS = {"key": "id bigint", "value": Json("name string"), "tombstones": "dele
     ("topic", "changes", "said"),
     [
         ({"compacted": "partly"}, {}, "Topic.compacted: Input should be a valid boolean"),
-        ({"tombstones": "dead_letter"}, {}, "Topic.spec: compacted: there a record without a value deletes its key"),
-        ({"reader": "spark"}, {}, "Topic.spec: compacted: Spark's own Kafka source"),
-        ({"name": ["t", "u"]}, {}, "Topic.spec: compacted: it is one topic"),
+        ({"tombstones": "dead_letter"}, {}, "Topic.spec: compacted: a tombstone deletes its key"),
+        ({"reader": "spark"}, {}, "Topic.spec: compacted: Spark's Kafka source"),
+        ({"name": ["t", "u"]}, {}, "Topic.spec: compacted: only one topic is supported"),
         (
             {"value": Json("name string", rows="array")},
             {},
-            "compacted: of a value this Json(\N{HORIZONTAL ELLIPSIS}) may give no row",
+            "compacted: this Json(\N{HORIZONTAL ELLIPSIS}) can produce no row",
         ),
         (
             {"value": Debezium("name string", unwrap="lines")},
             {},
-            "compacted: of a value this Debezium(\N{HORIZONTAL ELLIPSIS}) may give no row, or several",
+            "compacted: this Debezium(\N{HORIZONTAL ELLIPSIS}) can produce no row or several",
         ),
-        ({}, {"transform": "jobs.orders:transform"}, "Pipeline.spec: transform: topic is compacted"),
-        ({}, {"sinks": [LAST, Append("rows", columns="name string")]}, "sinks: 'rows' of a compacted topic"),
-        ({}, {"plan": "interval", "schedule": "@daily"}, "Pipeline.spec: plan: topic is compacted"),
+        ({}, {"transform": "jobs.orders:transform"}, "Pipeline.spec: transform: the topic is compacted"),
+        (
+            {},
+            {"sinks": [LAST, Append("rows", columns="name string")]},
+            "sinks: 'rows' would depend on when Kafka compacts",
+        ),
+        ({}, {"plan": "interval", "schedule": "@daily"}, "Pipeline.spec: plan: the topic is compacted"),
     ],
 )
 def test_what_may_depend_on_when_kafka_compacts_is_refused(topic, changes, said):
@@ -409,7 +453,7 @@ def test_a_transform_that_cannot_be_imported_is_named():
 
 def test_an_upsert_with_an_order_takes_no_tombstones():
     topic = Topic("t", key="k string", value=Json("at int"), tombstones="delete")
-    with pytest.raises(SpecError, match="tombstones have no order"):
+    with pytest.raises(SpecError, match="for which tombstones have no value"):
         pipeline(source=topic, sinks=[Upsert("rows", key="k string", columns="at int", order="at")])
 
 
@@ -417,7 +461,7 @@ def test_a_sink_without_deletions_takes_no_tombstones_but_by_a_transform():
     topic = Topic("t", key="k string", value=Json("a int"), tombstones="delete")
     last = Upsert("last", key="k string", columns="a int")
     for sink in (Append("seen", columns="a int"), Accumulate("sums", key="k string", sum="a int")):
-        with pytest.raises(SpecError, match=f"'{sink.name}' knows no deletions"):
+        with pytest.raises(SpecError, match=f"'{sink.name}' does not support deletions"):
             pipeline(source=topic, sinks=[last, sink], transform=None)
         assert pipeline(source=topic, sinks=[last, sink], transform="jobs.flights:transform").sinks[1] == sink
 

@@ -59,7 +59,7 @@ def test_any_login_that_is_not_understood_is_refused_without_showing_it(text):
     try:
         client_settings({"bootstrap.servers": "a:1", "sasl.jaas.config": text})
     except SettingsError as error:
-        assert "sasl.jaas.config is not understood" in str(error) and "hunter2" not in str(error)
+        assert "sasl.jaas.config is invalid" in str(error) and "hunter2" not in str(error)
 
 
 @pytest.mark.parametrize("none", [None, UUID(int=0), str(UUID(int=0))])

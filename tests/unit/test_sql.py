@@ -199,7 +199,10 @@ def test_statements_that_do_not_fit_their_pipeline_are_refused(changes, said):
             lambda: Sql({"rows": "select 1 from records"}, rows="select 2 from records"),
             "'rows' is given both in the dict and as a keyword",
         ),
-        (lambda: spec_of(print), "Pipeline.transform: it is a builtin_function_or_method; name a function"),
+        (
+            lambda: spec_of(print),
+            "Pipeline.transform: expected .module:function. or Sql.*, got builtin_function_or_method",
+        ),
         (lambda: spec_of("select 1 from records"), "Pipeline.transform: 'select 1 from records' is not"),
     ],
 )
@@ -231,7 +234,7 @@ def test_another_statement_is_another_version_of_the_code():
 
 def test_the_dag_s_page_shows_the_statements():
     said = describe(spec_of(Sql(rows="select id, amount from records where amount > 0")))
-    assert "What `rows` is given:\n\n```sql\nselect id, amount from records where amount > 0\n```" in said
+    assert "Query for `rows`:\n\n```sql\nselect id, amount from records where amount > 0\n```" in said
 
 
 def test_a_statement_for_sums_gives_what_is_added_up_and_the_key():

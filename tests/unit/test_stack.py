@@ -69,7 +69,7 @@ def test_another_java_is_one_line_that_says_what_to_install(tmp_path, monkeypatc
 def test_no_java_at_all_is_one_line_that_says_what_to_install(tmp_path, monkeypatch):
     monkeypatch.delenv("JAVA_HOME", raising=False)
     monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(StackError, match="PATH has none; install a Java 17 or 21"):
+    with pytest.raises(StackError, match="not found in PATH; install a Java 17 or 21"):
         prerequisites.java()
 
 
@@ -86,7 +86,7 @@ def test_java_is_found_behind_a_version_managers_script(tmp_path, monkeypatch):
 
 def test_a_full_disk_is_one_line_that_says_how_much_is_needed(tmp_path, monkeypatch):
     monkeypatch.setattr(prerequisites, "NEEDED_GIB", 10**9)
-    with pytest.raises(StackError, match=r"has [\d.]+ GiB left; the servers need 1000000000; make room"):
+    with pytest.raises(StackError, match=r"has [\d.]+ GiB left; the servers need 1000000000. Free some space"):
         Stack(tmp_path, set()).__enter__()
 
 
@@ -121,16 +121,16 @@ def test_a_remembered_port_that_is_taken_is_replaced_and_said(tmp_path, lines):
     with socket.create_server((HOST, port)):
         other = Ports(tmp_path / "ports.json", lines.append).get("kafka")
     assert other != port
-    assert lines == [f"port {port} of kafka is taken by another program now; choosing another"]
+    assert lines == [f"port {port} of kafka is now in use by another program; choosing another"]
 
 
 def test_a_port_that_the_user_has_set_is_never_replaced(tmp_path, lines, monkeypatch):
     with socket.create_server((HOST, 0)) as taken:
         monkeypatch.setenv("RATCHET_PORT_AIRFLOW", str(taken.getsockname()[1]))
-        with pytest.raises(StackError, match="taken by another program; end that, or set RATCHET_PORT_AIRFLOW"):
+        with pytest.raises(StackError, match="in use by another program. Stop that program, set RATCHET_PORT_AIRFLOW"):
             Ports(tmp_path / "ports.json", lines.append).get("airflow")
     monkeypatch.setenv("RATCHET_PORT_AIRFLOW", "eighty")
-    with pytest.raises(StackError, match="RATCHET_PORT_AIRFLOW=eighty is no port"):
+    with pytest.raises(StackError, match="RATCHET_PORT_AIRFLOW=eighty is not a valid port"):
         Ports(tmp_path / "ports.json", lines.append).get("airflow")
 
 
@@ -138,7 +138,7 @@ def test_a_port_that_the_user_has_set_is_never_replaced(tmp_path, lines, monkeyp
 
 
 def test_a_server_that_ends_at_once_shows_the_end_of_its_log(tmp_path, supervisor):
-    with pytest.raises(StackError, match=r"script ended while it was starting \(exit status 3\)(.|\n)*no such luck"):
+    with pytest.raises(StackError, match=r"script exited during startup \(exit status 3\)(.|\n)*no such luck"):
         supervisor.start([server(tmp_path, "echo no such luck; exit 3")])
 
 
@@ -158,12 +158,12 @@ def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, s
     supervisor.start([server(tmp_path, f"echo up; test -e {tmp_path}/bad || exec sleep 60; exit 7")])
     (tmp_path / "bad").touch()
     os.kill(supervisor.pids()["script"], signal.SIGKILL)
-    until("the script is to be started again", lambda: any("again in 0.4 s" in line for line in lines))
+    until("the script is to be started again", lambda: any("restarting it in 0.4 s" in line for line in lines))
     said = [line.partition(";")[0] + line[line.index(" in ") :].partition(";")[0] for line in lines if " in " in line]
     assert said == [
-        "script ended (exit status -9) in 0.1 s",
-        "script ended (exit status 7) in 0.2 s",
-        "script ended (exit status 7) in 0.4 s",
+        "script exited (exit status -9) in 0.1 s",
+        "script exited (exit status 7) in 0.2 s",
+        "script exited (exit status 7) in 0.4 s",
     ]
     (tmp_path / "bad").unlink()
     pid = until(
@@ -171,14 +171,14 @@ def test_a_server_that_keeps_ending_is_restarted_with_growing_pauses(tmp_path, s
         lambda: (p := supervisor.pids()["script"]) and psutil.pid_exists(p) and "sleep" in name(p) and p,
     )
     # The line is told after the process is there, so it may come a little later.
-    until("the script is started again", lambda: lines[-1] == f"script was started again (process {pid})")
+    until("the script is started again", lambda: lines[-1] == f"script was restarted (process {pid})")
 
 
 def test_what_a_killed_server_has_left_ends_before_it_is_restarted(tmp_path, supervisor, lines):
     supervisor.start([server(tmp_path, f"sleep 60 & echo $! > {tmp_path}/child; echo up; wait")])
     child = psutil.Process(int((tmp_path / "child").read_text()))
     os.kill(supervisor.pids()["script"], signal.SIGKILL)
-    until("the script is started again", lambda: any("started again" in line for line in lines))
+    until("the script is started again", lambda: any("was restarted" in line for line in lines))
     assert not alive(child)
 
 
@@ -233,7 +233,7 @@ time.sleep(60)
     assert alive(child)
     supervisor.end_leftovers()
     assert not alive(child)
-    assert lines == [f"ending what an earlier run has left of script (process {child.pid})"]
+    assert lines == [f"stopping script left over from an earlier run (process {child.pid})"]
 
 
 def test_a_stranger_that_has_a_recorded_number_is_left_alone(tmp_path, supervisor, lines):
@@ -242,7 +242,7 @@ def test_a_stranger_that_has_a_recorded_number_is_left_alone(tmp_path, superviso
     (tmp_path / "processes.json").write_text(json.dumps([["script", stranger.pid, started - 100]]))
     (tmp_path / "supervisor.pid").write_text(json.dumps([stranger.pid, started - 100]))
     supervisor.end_leftovers()
-    assert running(tmp_path) is None and down(tmp_path) == "nothing runs"
+    assert running(tmp_path) is None and down(tmp_path) == "the servers are not running"
     assert stranger.poll() is None and lines == []
     stranger.kill()
     stranger.wait()
@@ -250,7 +250,7 @@ def test_a_stranger_that_has_a_recorded_number_is_left_alone(tmp_path, superviso
 
 def test_a_second_stack_in_the_same_home_is_refused_and_the_first_goes_on(tmp_path):
     with Stack(tmp_path, set()):
-        with pytest.raises(StackError, match=f"run already \\(process {os.getpid()}\\)"):
+        with pytest.raises(StackError, match=f"are already running \\(process {os.getpid()}\\)"):
             Stack(tmp_path, set()).__enter__()
         assert running(tmp_path) is not None
     assert running(tmp_path) is None
@@ -267,7 +267,7 @@ def test_root_falls_back_to_another_user_where_no_namespace_is_allowed(tmp_path,
     home = tmp_path / "closed"
     home.mkdir(mode=0o700)
     tmp_path.chmod(0o700)
-    with pytest.raises(StackError, match="refuses to run as root.*run as an ordinary user"):
+    with pytest.raises(StackError, match="refuses to run as root.*Run as an ordinary user"):
         postgres._as_somebody(home)
 
 

@@ -31,7 +31,7 @@ def test_every_error_has_its_own_line(write, capsys):
         cli.main(cli.validate)
     output = capsys.readouterr()
     expected = [
-        ".a: Json.columns: column 'id' has the unknown type 'bigin'; known are",
+        ".a: Json.columns: column 'id' has the unknown type 'bigin'. Supported types:",
         ".a: Append('a').columns: '1d'",
         ".a: Append('a').columns: column 'b' has the unknown type 'flot'",
         ".a: Pipeline.max_records",
