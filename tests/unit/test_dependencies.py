@@ -107,7 +107,7 @@ def test_the_documented_table_has_the_supported_and_locked_versions():
     lines = (ROOT / "docs" / "reference" / "versions.md").read_text().splitlines()
     rows = {cells[0]: cells[1:] for line in lines if (cells := line.strip("| ").split(" | "))}
     assert {name: rows[name][0] for name in SUPPORTED} == {name: str(span) for name, span in SUPPORTED.items()}
-    assert rows["Kafka"][0] == "{}.{} or later".format(*topics.NEEDED)
+    assert rows["Kafka"][0] == "{}.{} or later".format(*topics.MIN_VERSION)
     oldest, newest = dict(locked("tests/oldest/requirements.txt")), dict(locked("requirements.txt"))
     for product, package in {"Airflow": "apache-airflow", "Spark": "pyspark", "SQLAlchemy": "sqlalchemy"}.items():
         assert rows[product][1:] == [oldest[package], newest[package]]
