@@ -81,7 +81,7 @@ OTHER = (
     "its {} in the spec, and the old definition has already discarded rows .* Restore the old definition, or give "
     "the sink a new table and fill it with `ratchet replay`"
 )
-NULLS = "has rows, which have no {}; declare it without not null"
+NULLS = "cannot add the NOT NULL column {} because .* has rows. Declare it without not null"
 TYPE = (
     "{} is BIGINT, but the spec declares {}; ratchet never changes a column's type, so restore the old type and cast "
     "in the transform"
@@ -104,7 +104,7 @@ CHANGES = [
     Change("append: columns in another order", _sink("every", columns="b string not null, a bigint"), begins=True),
     Change("append: index added", _sink("every", indexes=("a",)), begins=True),
     Change(
-        "append: a table of one's own", _sink("every", existing=True), "every is a view, and the sink needs a table"
+        "append: a table of one's own", _sink("every", existing=True), "every is a view, but the sink needs a table"
     ),
     Change("own: column added", _sink("mine", columns="a bigint, b string, c int"), begins=True, alters=ADDED),
     Change(
@@ -127,7 +127,7 @@ CHANGES = [
         "NOT",
         alters=f"{ADDED} not null default 0",
     ),
-    Change("own: a view", _sink("mine", existing=False), "mine is a table, and readers are given a view of that name"),
+    Change("own: a view", _sink("mine", existing=False), "mine is a table, but the sink needs that name for its view"),
     Change("accumulate: measure added", _sink("totals", sum="a bigint, c int")),
     Change("accumulate: count added", _sink("least", count="n")),
     Change("accumulate: measure dropped", _sink("totals", max=None), LOST.format("a_max")),

@@ -80,7 +80,7 @@ def test_a_run_takes_fewer_records_where_it_is_told_to(ledger, log):
     assert sum(len(r) for part in begun.slices for r in part.ranges) == 7
     assert start(ledger, SPEC, log, "b", max_records=20).claim.txid == 2
     for cap in (0, 21):
-        with pytest.raises(SpecError, match=f"max_records is {cap}; this pipeline takes 1 to 20"):
+        with pytest.raises(SpecError, match=f"max_records is {cap}; use a value from 1 to 20"):
             start(ledger, SPEC, log, "c", max_records=cap)
 
 
@@ -156,7 +156,7 @@ def test_what_another_run_has_planned_since_kafka_was_asked_is_not_lost(ledger, 
 def test_a_log_that_was_cut_is_named(ledger, log):
     start(ledger, SPEC, log, "a")
     log.stable = {0: 4, 1: 50}
-    said = "the log of t-0 was cut at offset 4, though the ledger has planned it up to 10"
+    said = "the log of t-0 was truncated at offset 4, but it was planned up to 10"
     with pytest.raises(RecordsLost, match=said):
         begin(ledger, SPEC, Run("dag", "b"), log.offsets, always_active)
 
@@ -166,7 +166,7 @@ def test_a_log_that_was_cut_and_has_grown_again_is_named(ledger, log):
     log.lineages = {0: ((3, 0),), 1: ((0, 0),)}
     start(ledger, SPEC, log, "a")
     log.stable, log.lineages, log.kept = {0: 90, 1: 90}, {0: ((3, 0), (5, 4)), 1: ((0, 0), (2, 40))}, {0: 4, 1: 40}
-    said = "t-0 was cut at offset 4 and has other records up to 90 now, though the ledger has planned it up to 10"
+    said = "t-0 was truncated at offset 4 and now has different records up to 90, but it was planned up to 10"
     with pytest.raises(RecordsLost, match=said):
         begin(ledger, SPEC, Run("dag", "b"), log.offsets, always_active)
     # A change of leaders by which nothing was lost.
@@ -252,7 +252,8 @@ def test_a_later_interval_takes_the_records_of_those_before_which_then_skip_and_
     skipped = begin(ledger, DATED, Run("dag", "noon"), dated.offsets, always_active, interval_end=NOON)
     assert isinstance(skipped, Skipped)
     assert (
-        "no records from before 2026-01-01 12:00:00 UTC are waiting in topic t: transaction 1 took" in skipped.message
+        "no records from before 2026-01-01 12:00:00 UTC are waiting in topic t: they belong to transactions up to 1,"
+        in skipped.message
     )
 
 
@@ -261,12 +262,12 @@ def test_a_run_that_comes_too_late_for_its_interval_is_told_who_took_its_records
     start(ledger, DATED, dated, "two", interval_end=TWO)
     for ends, txid in ((NOON, 1), (ONE, 2)):
         late = begin(ledger, DATED, Run("dag", f"late for {ends}"), dated.offsets, always_active, interval_end=ends)
-        assert isinstance(late, Skipped) and f"transaction {txid} took" in late.message
+        assert isinstance(late, Skipped) and f"they belong to transactions up to {txid}," in late.message
 
 
 def test_by_interval_a_run_without_one_finishes_what_is_abandoned_and_plans_nothing(ledger, dated):
     skipped = begin(ledger, DATED, Run("dag", "by hand"), dated.offsets, always_active)
-    assert skipped.reason == Skip.NO_INTERVAL and "without a data interval plans nothing" in skipped.message
+    assert skipped.reason == Skip.NO_INTERVAL and "without a data interval loads no new records" in skipped.message
     start(ledger, DATED, dated, "noon", interval_end=NOON)
     settle(ledger, DATED, Run("dag", "noon"), succeeded=False, reason="killed")
     assert start(ledger, DATED, dated, "by hand").how == "adopted"

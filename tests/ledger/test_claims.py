@@ -89,11 +89,11 @@ def test_an_adopted_transaction_keeps_its_votes_and_fences_its_old_run(ledger, l
     do_slice(ledger, SPEC, first, 0)
     late = take_try(ledger, SPEC, first.claim, 1)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
-    assert "abandoned" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
+    assert "Retry of transaction" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
     second = start(ledger, SPEC, log, "b")
     assert (second.how, second.slices) == ("adopted", first.slices)
-    assert "it has voted" in take_try(ledger, SPEC, second.claim, 0).message
-    with pytest.raises(Fenced, match="run b holds the transaction now"):
+    assert "already completed it" in take_try(ledger, SPEC, second.claim, 0).message
+    with pytest.raises(Fenced, match="run b has taken over the transaction"):
         take_try(ledger, SPEC, first.claim, 1)
     with pytest.raises(Fenced):
         renew(ledger, first.claim, 60)
@@ -136,8 +136,8 @@ def test_a_run_that_was_deleted_and_made_again_under_its_id_says_that_it_does_no
     log.stable[0] += 100
     made_again = begin(ledger, SPEC, Run("dag", "a"), log.offsets, always_active)
     assert made_again.reason == Skip.COMMITTED_BEFORE
-    assert "transaction 1 is committed, by this run or one of its id that was deleted" in made_again.message
-    assert "clear run a to revise it, or trigger a run with another id" in made_again.message
+    assert "transaction 1 was already committed by this run or a deleted run with the same id" in made_again.message
+    assert "clear run a to replay it, or trigger a run with another id" in made_again.message
     assert start(ledger, SPEC, log, "a", clear_number=1).how == "revised"
     assert start(ledger, SPEC, log, "b").claim.txid == 2
 
@@ -158,7 +158,7 @@ def test_a_begin_that_is_repeated_after_another_run_has_ended_its_work_says_so(l
         if is_voided
         else (
             Skip.COMMITTED_BY_ANOTHER,
-            f"{SPEC.name}: transaction 1 was adopted and committed by run b; clear that one to revise it",
+            f"{SPEC.name}: transaction 1 was adopted and committed by run b. Clear that run to replay it",
         )
     )
 
@@ -179,7 +179,7 @@ def test_changed_code_begins_a_new_epoch_and_votes_of_two_codes_do_not_mix(ledge
     begun = start(ledger, SPEC, log, "a")
     do_slice(ledger, SPEC, begun, 0)
     monkeypatch.setattr(Pipeline, "code_hash", property(lambda self: "other code"))
-    with pytest.raises(OtherCode, match="the code is other code"):
+    with pytest.raises(OtherCode, match="this process has code version other code"):
         take_try(ledger, SPEC, begun.claim, 1)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="other code")
     again = start(ledger, SPEC, log, "b")

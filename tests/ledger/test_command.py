@@ -96,8 +96,7 @@ def test_what_is_final_is_refused_with_the_way_on(ledger, log, ratchet):
     assert ratchet("void", "line", "1", "--reason", "x")[0] == 0
     err = ratchet("abort", "line", "1", "--reason", "x")[2]
     assert (
-        "is VOIDED, which is final; there is nothing to try again or to abort; `ratchet replay line --from 1 --voi"
-        in err
+        "is VOIDED, which is final; there is nothing to retry or abort. Run `ratchet replay line --from 1 --voi" in err
     )
 
 
@@ -107,7 +106,7 @@ def test_the_status_of_a_pipeline_whose_tables_were_never_made_says_so(ledger_ur
     assert (answered["has_tables"], answered["head"]) == (False, 0)
     assert "  its tables are missing; run `ratchet migrate line` to create them\n" in ratchet("status", "line")[1]
     assert ratchet("migrate", "line")[0] == 0
-    assert ratchet("status", "line")[1] == "line: the head is 0 of 0, the last commit was never\n"
+    assert ratchet("status", "line")[1] == "line: the head is 0 of 0, no commit is recorded\n"
 
 
 def test_a_move_that_is_not_possible_is_one_line_and_exit_status_1(ledger, log, ratchet):
@@ -117,7 +116,7 @@ def test_a_move_that_is_not_possible_is_one_line_and_exit_status_1(ledger, log, 
     status, out, err = ratchet("abort", "line", "7", "--reason", "x")
     assert (status, out, err) == (1, "", "error RAT-401: line: there is no transaction 7; the last transaction is 1\n")
     status, _, err = ratchet("void", "orders", "1", "--reason", "x")
-    assert status == 1 and "there is no pipeline 'orders'; known are line" in err
+    assert status == 1 and "there is no pipeline 'orders'. Known pipelines: line" in err
     status, _, err = ratchet("retry", "line")
     assert status == 1 and "line is not halted" in err
     assert ratchet("abort", "line", "0", "--reason", "x")[0] == 2
@@ -161,7 +160,7 @@ def test_a_line_is_paused_and_goes_on_and_every_command_that_looks_says_so(ledge
     paused, head = out.splitlines()
     assert status == 0 and head == "the head is 1"
     assert re.fullmatch(
-        r"line is paused after transaction 2 by \S+ by command since 20.+ UTC: audit; "
+        r"line is paused after transaction 2 by \S+ \(CLI\) since 20.+ UTC: audit; "
         "run `ratchet resume line --reason …` to continue",
         paused,
     )
@@ -244,23 +243,23 @@ def test_migrate_does_what_it_can_and_one_pipeline_alone_where_it_is_asked(ledge
     status, out, err = ratchet("migrate", "two", **where)
     assert (status, err) == (0, "") and "two: twos: created ratchet_delta.public.twos, created view twos" in out
     status, out, err = ratchet("migrate", "two", "line", "two", **where)
-    assert (status, out.splitlines()[1:]) == (1, ["two: twos: fits"])
+    assert (status, out.splitlines()[1:]) == (1, ["two: twos: up to date"])
     assert "line: sink 'totals': public.totals.n is NUMERIC" in err
     status, out, err = ratchet("migrate", "--json", **where)
     answer = json.loads(out)
     assert status == 1 and "misfits.three: cannot be imported: NameError" in err and "line: sink 'totals'" in err
     assert [refused["pipeline"] for refused in answer["refused"]] == ["line"]
-    assert "two: twos: fits" in answer["said"]
+    assert "two: twos: up to date" in answer["said"]
     status, out, err = ratchet("migrate", "two", "three", **where)
-    assert (status, out) == (1, "") and "there is no pipeline 'three'; known are line, two" in err
+    assert (status, out) == (1, "") and "there is no pipeline 'three'. Known pipelines: line, two" in err
 
 
 @pytest.mark.parametrize(
     ("url", "said"),
     [
         ("", "no ledger is configured. Set RATCHET_LEDGER_URL"),
-        ("postgresql://nobody:canary@127.0.0.1:1/none", "does not answer"),
-        ("nonsense", "the ledger's URL cannot be read"),
+        ("postgresql://nobody:canary@127.0.0.1:1/none", "is unreachable"),
+        ("nonsense", "the ledger's URL is invalid"),
     ],
 )
 def test_a_ledger_that_cannot_be_reached_is_one_line_without_its_password(ratchet, url, said):
@@ -274,7 +273,8 @@ def test_a_range_is_replayed_taken_back_and_refused_in_words(ledger, log, ratche
     for run in "abc":
         committed(ledger, log, run)
     assert ratchet("replay", "line", "--from", "1", "--to", "9", "--reason", "x")[2].startswith(
-        "error RAT-406: line: transaction 9 is not committed yet: the head is 3"
+        "error RAT-406: line: transaction 9 is not committed yet, so there is nothing to replay; "
+        "the pipeline has committed up to transaction 3"
     )
     assert (
         "--to 1 is before --from 2. Set --to, the last transaction of the range, to 2 or higher."
@@ -304,7 +304,7 @@ def test_dead_letters_are_released_taken_back_and_refused_in_words(whole, ratche
     said = json.loads(out)
     assert (status, said["letters"], said["waiting"], said["left_out"]) == (0, {"1": 2, "3": 2}, 2, [])
     status, out, _ = ratchet("release", "line", "--from", "1", "--reason", "corrected")
-    assert out.startswith("line: transactions 1, 3: a revision or release is already queued\n")
+    assert out.startswith("line: transactions 1, 3: a replay or release is already queued\n")
     assert "a release of dead letters was requested by " in ratchet("show", "line", "3")[1]
     status, out, _ = ratchet("replay", "line", "--from", "1", "--cancel", "--reason", "a mistake")
     assert (status, out) == (0, "line: transaction 1: replay cancelled; 1 still queued\n")

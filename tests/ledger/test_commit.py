@@ -45,11 +45,11 @@ def test_a_later_transaction_prepared_first_waits_and_is_committed_by_the_earlie
     first, second, third = (start(ledger, SPEC, log, r) for r in "abc")
     prepare(ledger, SPEC, second)
     waits = commit(ledger, SPEC, second.claim)
-    assert isinstance(waits, Waits) and "waits for 1, which run a is processing" in waits.message
+    assert isinstance(waits, Waits) and "waiting for transaction 1, which run a is processing" in waits.message
     assert appended(ledger) == []
     prepare(ledger, SPEC, first)
     assert commit(ledger, SPEC, first.claim) == Committed(
-        (1, 2), "transaction 1: committed and, waiting right behind it, 2"
+        (1, 2), "transaction 1: committed together with transaction 2"
     )
     assert appended(ledger) == planned(first, second)
     prepare(ledger, SPEC, third)
@@ -124,7 +124,11 @@ def test_what_the_server_cannot_do_now_fails_that_transaction_alone_and_is_tried
         )
         conn.execute(text("create trigger too_long before insert on totals for each row execute function too_long()"))
     done = commit(ledger, SPEC, first.claim)
-    assert done.txids == (1,) and "; 2 fails and is left to its own commit: statement timeout" in done.message
+    assert (
+        done.txids == (1,)
+        and "; transaction 2 could not be committed with it, and its own run will retry: statement timeout"
+        in done.message
+    )
     assert (2, 0, "commit failed") not in moves_of(ledger)
     with pytest.raises(CommitFailed, match="statement timeout"):
         commit(ledger, SPEC, second.claim)
@@ -187,11 +191,11 @@ def mirrored(ledger):
 def test_a_commit_before_the_last_vote_changes_nothing_and_says_who_goes_on(ledger, log):
     begun = start(ledger, SPEC, log, "a")
     do_slice(ledger, SPEC, begun, 0)
-    with pytest.raises(IllegalMove, match="a slice has not voted; clear the whole run"):
+    with pytest.raises(IllegalMove, match="not all slices have been processed. Clear the whole run"):
         commit(ledger, SPEC, begun.claim)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="too early")
     adopted = start(ledger, SPEC, log, "b")
-    with pytest.raises(Fenced, match="run b works on it now, in epoch 1"):
+    with pytest.raises(Fenced, match="run b has taken it over \\(epoch 1\\)"):
         commit(ledger, SPEC, begun.claim)
     assert appended(ledger) == []
     do_slice(ledger, SPEC, adopted, 1)
@@ -217,7 +221,7 @@ def test_after_a_thousand_transactions_the_line_goes_on_as_at_first(ledger, log)
     assert commit(ledger, SPEC, first.claim).txids == (1001, 1002)
     with ledger.begin() as conn:
         told = {e.txid: e.detail["why"] for e in history.read(conn, SPEC.name) if e.move == State.COMMITTED}
-    assert (told[1001], told[1002]) == ("its turn", "together with 1001")
+    assert (told[1001], told[1002]) == ("next in commit order", "together with transaction 1001")
     third = start(ledger, SPEC, log, "d")
     prepare(ledger, SPEC, third)
     with ledger.begin() as conn:
@@ -238,7 +242,7 @@ def test_a_move_from_where_the_transaction_no_longer_stands_is_fenced(ledger, lo
         row = read_transaction(conn, SPEC.name, 1)
         other = ({State.PREPARED, State.ABORTED} - {to}).pop()
         move(conn, row, other, who="another", why="for the test", reason="for the test")
-        with pytest.raises(Fenced, match="has moved on since epoch 1 was OPEN"):
+        with pytest.raises(Fenced, match="was changed by another process; it was OPEN in epoch 1"):
             move(conn, row, to, who="me", why="for the test", reason="for the test")
         assert read_transaction(conn, SPEC.name, 1).state == other
 
@@ -249,7 +253,7 @@ def test_a_move_of_who_read_before_another_run_took_the_transaction_is_fenced(le
         row = read_transaction(conn, SPEC.name, 1)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
     assert start(ledger, SPEC, log, "b").claim.number == row.claim + 1
-    with ledger.begin() as conn, pytest.raises(Fenced, match="has moved on since epoch 1 was OPEN"):
+    with ledger.begin() as conn, pytest.raises(Fenced, match="was changed by another process; it was OPEN in epoch 1"):
         move(conn, row, State.ABORTED, who="me", why="for the test", reason="for the test")
 
 

@@ -38,7 +38,7 @@ def test_an_epoch_that_is_open_after_its_deadline_is_aborted_and_a_prepared_one_
     set_deadline_behind(ledger)
     with ledger.begin() as conn:
         conn.execute(text("update ratchet.transactions set deadline = clock_timestamp() - interval '1 second'"))
-    with pytest.raises(Refused, match="epoch 1 was not prepared by its deadline"):
+    with pytest.raises(Refused, match="processing did not finish by its deadline"):
         renew(ledger, first.claim, 60)
     assert (state(ledger, 1), state(ledger, 2)) == (State.ABORTED, State.PREPARED)
     with pytest.raises(Refused, match="deadline"):
@@ -66,7 +66,7 @@ def test_a_deadline_that_passes_during_an_outage_is_no_failure_and_another_is(le
                 raise error
         take_try(ledger, SPEC, begun.claim, 0)
         set_deadline_behind(ledger)
-        with pytest.raises(Refused, match="was not prepared by its deadline"):
+        with pytest.raises(Refused, match="processing did not finish by its deadline"):
             renew(ledger, begun.claim, 30)
         settle(ledger, SPEC, Run("dag", run), succeeded=False, reason="failed")
         with ledger.begin() as conn:

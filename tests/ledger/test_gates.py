@@ -76,7 +76,8 @@ def test_a_change_in_rows_against_the_last_transactions_is_a_no(ledger, log):
     begun = start(ledger, spec, log, "d")
     do(ledger, spec, begun, few)
     with pytest.raises(
-        Refused, match=r"rows has 4 rows of 20 records, 0.2 each; the median of the last 3 .* is 1, so 0.5 to 2"
+        Refused,
+        match=r"rows has 4 rows from 20 records, 0.2 per record; the median of the last 3 .* is 1, so .* 0.5 to 2",
     ):
         commit(ledger, spec, begun.claim)
     assert head(ledger) == 3
@@ -160,7 +161,7 @@ def test_an_epoch_that_began_while_the_gates_were_asked_is_not_committed_unseen(
         do(ledger, spec, start(ledger, spec, log, "b"), few)
 
     monkeypatch.setattr(commit_module, "judge", interrupted)
-    with pytest.raises(Fenced, match="run b has it now, in epoch 2, which no gate has seen"):
+    with pytest.raises(Fenced, match="run b has restarted it as epoch 2, which has not passed the gates"):
         commit(ledger, spec, begun.claim)
     assert (head(ledger), appended(ledger)) == (0, [])
 

@@ -79,7 +79,7 @@ def test_what_a_try_had_staged_before_it_was_overtaken_is_not_part_of_the_delta(
         cast_vote(ledger, SPEC, new.token, stages(new, attempt=2))
 
     def by_old() -> None:
-        with pytest.raises(Fenced, match="try 2"):
+        with pytest.raises(Fenced, match="attempt 2"):
             cast_vote(ledger, SPEC, old.token, voted_by_old)
 
     for step in (by_new, by_old) if order == "the new one first" else (by_old, by_new):
@@ -98,7 +98,7 @@ def test_a_voted_slice_takes_no_new_try(ledger, log, stages):
     begun = start(ledger, SPEC, log, "a")
     voted_by_another(ledger, log, begun, stages)
     nothing = take_try(ledger, SPEC, begun.claim, 0)
-    assert nothing.reason == NoTry.VOTED and "it has voted in try 1" in nothing.message
+    assert nothing.reason == NoTry.VOTED and "attempt 1 already completed it" in nothing.message
 
 
 # A try whose epoch ends while it works. Each gives the transactions that are committed in the end.
@@ -264,7 +264,7 @@ def test_a_try_that_is_stopped_before_its_last_word_holds_up_an_abort_for_its_id
             pool.submit(abort, ledger, SPEC, 1, "for the test", "me").result(timeout=20)
         finally:
             goes_on.set()
-        with pytest.raises(LedgerUnreachable, match="slice 0, try 1: .*nothing was voted"):
+        with pytest.raises(LedgerUnreachable, match="slice 0, attempt 1: .*The slice can be retried"):
             staging.result()
     assert staged(ledger, late) == 0
     is_whole(ledger)

@@ -48,7 +48,8 @@ def test_lost_records_that_no_plan_has_taken_become_a_voided_transaction(ledger,
     with pytest.raises(RecordsLost, match="ratchet accept-loss line"):
         begin(ledger, SPEC, Run("dag", "b"), log.offsets, always_active)
     said = lines_of(accept_loss(ledger, SPEC, log.offsets, "nobody needs them", "somebody", dry_run=True))
-    assert said[0] == "transaction 2 is VOIDED: t-0[10,15), 5 offsets, are accepted as lost" and "dry run" in said[-1]
+    assert said[0] == "transaction 2 would be VOIDED: t-0[10,15), 5 offsets, would be accepted as lost"
+    assert "dry run" in said[-1]
     accept_loss(ledger, SPEC, log.offsets, "nobody needs them", "somebody")
     second = start(ledger, SPEC, log, "b")
     assert second.claim.txid == 3
@@ -71,7 +72,7 @@ def test_what_retention_has_deleted_of_a_partition_before_it_was_ever_seen_is_lo
     prepare(ledger, PLAIN, first)
     commit(ledger, PLAIN, first.claim)
     log.beginning[7], log.stable[7] = 3, 9
-    with pytest.raises(RecordsLost, match=r"t-7: retention has deleted t-7\[0,3\), 3 offsets that no transaction"):
+    with pytest.raises(RecordsLost, match=r"t-7: retention has deleted t-7\[0,3\), 3 offsets that were never loaded"):
         begin(ledger, PLAIN, Run("dag", "b"), log.offsets, always_active)
     said = lines_of(accept_loss(ledger, PLAIN, log.offsets, "nobody needs them", "somebody"))
     assert said[0] == "transaction 2 is VOIDED: t-7[0,3), 3 offsets, are accepted as lost"
@@ -115,14 +116,14 @@ def test_a_line_goes_on_with_every_new_record_where_a_log_was_cut(ledger, log):
     do_slice(ledger, SPEC, second, 1)
     late = take_try(ledger, SPEC, second.claim, 0)
     log.stable, log.lineages, log.kept = {0: 30, 1: 14}, {0: ((0, 0), (2, 6)), 1: ((0, 0), (2, 14))}, {0: 6, 1: 14}
-    with pytest.raises(RecordsLost, match="t-0 was cut at offset 6 and has other records up to 30 now"):
+    with pytest.raises(RecordsLost, match="t-0 was truncated at offset 6 and now has different records up to 30"):
         start(ledger, SPEC, log, "c")
     outcome = accept_loss(ledger, SPEC, log.offsets, "the disk was restored", "somebody", dry_run=True)
     assert lines_of(outcome)[:4] == [
-        "line: transaction 2, slice 0: t-0[10,20), 10 offsets, are accepted as lost",
-        "line: a log was truncated: source generation 2 starts, and previously committed rows remain",
-        "line: t-0 continues at offset 6; it was planned up to 20",
-        "line: t-1 continues at offset 14; it was planned up to 20",
+        "line: transaction 2, slice 0: t-0[10,20), 10 offsets, would be accepted as lost",
+        "line: a log was truncated: source generation 2 would start, and previously committed rows remain",
+        "line: t-0 would continue at offset 6; it was planned up to 20",
+        "line: t-1 would continue at offset 14; it was planned up to 20",
     ]
     assert replace(outcome, dry_run=False) == accept_loss(
         ledger, SPEC, log.offsets, "the disk was restored", "somebody"
@@ -168,7 +169,7 @@ def test_a_cut_is_where_the_log_ends_and_not_where_a_transaction_hangs(ledger, l
     # The marker of a transaction was cut off: what follows its beginning is undecided.
     log.stable, log.end, log.kept = {0: 3, 1: 50}, {0: 8, 1: 50}, {0: 8}
     log.lineages = {0: ((0, 0), (2, 8)), 1: ((0, 0),)}
-    with pytest.raises(RecordsLost, match="t-0 was cut at offset 8, though"):
+    with pytest.raises(RecordsLost, match="t-0 was truncated at offset 8, but"):
         start(ledger, SPEC, log, "b")
     accept_loss(ledger, SPEC, log.offsets, "the disk was restored", "somebody")
     log.kept = {}
@@ -191,7 +192,7 @@ def test_a_loss_is_not_accepted_by_an_answer_from_before_a_plan(ledger, log):
         start(ledger, SPEC, log, "b")
         return answers.pop()
 
-    with pytest.raises(IllegalMove, match="a run has planned meanwhile; nothing was accepted"):
+    with pytest.raises(IllegalMove, match="a run planned a transaction concurrently, so nothing was changed"):
         accept_loss(ledger, SPEC, meanwhile, "it looks so", "somebody")
 
 
@@ -236,7 +237,7 @@ def test_what_a_cut_log_has_lost_is_not_begun_anew_with_other_code(ledger, log):
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
     other = SPEC.model_copy(update={"sinks": SPEC.sinks[:2]})
     log.kept = {}
-    with pytest.raises(RecordsLost, match=r"Kafka does not have t-0\[4,10\) any more"):
+    with pytest.raises(RecordsLost, match=r"Kafka no longer has t-0\[4,10\) for reprocessing"):
         begin(ledger, other, Run("dag", "b"), log.offsets, always_active)
 
 
@@ -244,9 +245,9 @@ def test_a_loss_is_not_looked_for_in_a_topic_of_another_name(ledger, log):
     start(ledger, SPEC, log, "a")
     log.topic, log.topic_id, log.beginning = "u", "second", {0: 7, 1: 7}
     other = SPEC.model_copy(update={"source": SPEC.source.model_copy(update={"name": "u"})})
-    with pytest.raises(TopicChanged, match="the ledger's ranges are of topic t, not of u"):
+    with pytest.raises(TopicChanged, match="the ledger tracks topic t, not u"):
         accept_loss(ledger, other, log.offsets, "deleted", "somebody")
-    with pytest.raises(TopicChanged, match="of topic t, and none of them is in Kafka and the spec"):
+    with pytest.raises(TopicChanged, match="tracks topic t, but no tracked topic is in both Kafka and the spec"):
         accept_loss(ledger, SPEC, log.offsets, "deleted", "somebody")
     with ledger.begin() as conn:
         assert conn.execute(select(losses)).all() == []

@@ -76,7 +76,7 @@ def test_after_max_failures_the_line_halts_and_every_run_says_why_and_what_to_do
         with pytest.raises(Halted, match=said):
             begin(ledger, SPEC, Run("dag", run), log.offsets, always_active)
     waits = commit(ledger, SPEC, second.claim)
-    assert isinstance(waits, Waits) and "waits for 1: line is halted at transaction 1" in waits.message
+    assert isinstance(waits, Waits) and "waiting for transaction 1: line is halted at transaction 1" in waits.message
     assert wants_another_run(ledger, SPEC, log.offsets, always_active) is None
     assert (appended(ledger), head(ledger)) == ([], 0)
 
@@ -156,7 +156,7 @@ def test_who_was_settled_takes_no_more_tries(ledger, log):
     prepare(ledger, SPEC, prepared)
     for run in "ab":
         settle(ledger, SPEC, Run("dag", run), succeeded=False, reason="marked failed")
-    with pytest.raises(Fenced, match="transaction 1, slice 0: this run's claim has ended; clear the run"):
+    with pytest.raises(Fenced, match="transaction 1, slice 0: this run has already ended. Clear the run"):
         take_try(ledger, SPEC, first.claim, 0)
     assert take_try(ledger, SPEC, prepared.claim, 0).message.endswith("nothing to do, the transaction is PREPARED")
 
@@ -165,10 +165,10 @@ def test_who_was_settled_takes_no_more_tries(ledger, log):
 def test_retry_lifts_the_halt_and_the_next_run_of_any_kind_goes_on(ledger, log):
     first, second = halted(ledger, log)
     assert "can be retried" in lines_of(retry(ledger, SPEC, None, "somebody"))[0]
-    assert "abandoned" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
+    assert "Retry of transaction" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
     again = start(ledger, SPEC, log, "d")
     assert (again.how, again.claim.txid) == ("adopted", 1)
-    with pytest.raises(IllegalMove, match="run d works on it"):
+    with pytest.raises(IllegalMove, match="run d is still working on it"):
         retry(ledger, SPEC, 1, "somebody")
     prepare(ledger, SPEC, again)
     assert commit(ledger, SPEC, again.claim).txids == (1, 2)
@@ -191,12 +191,12 @@ def test_what_is_abandoned_before_a_halt_is_adopted_and_what_is_behind_it_waits(
     with pytest.raises(Halted, match="halted at transaction 2"):
         begin(ledger, SPEC, Run("dag", "d"), log.offsets, always_active)
     settle(ledger, SPEC, Run("dag", "one"), succeeded=False, reason="no")
-    assert "transaction 1 is OPEN and abandoned" in wants_another_run(ledger, SPEC, log.offsets, always_active).message
+    assert "Retry of transaction 1," in wants_another_run(ledger, SPEC, log.offsets, always_active).message
     first = start(ledger, SPEC, log, "e")
     assert first.claim.txid == starts[0].claim.txid
     prepare(ledger, SPEC, first)
     assert commit(ledger, SPEC, first.claim).txids == (1,)
-    assert "waits for 2: line is halted at transaction 2" in commit(ledger, SPEC, starts[3].claim).message
+    assert "waiting for transaction 2: line is halted at transaction 2" in commit(ledger, SPEC, starts[3].claim).message
 
 
 @pytest.mark.invariant("I3")
@@ -214,7 +214,7 @@ def test_void_in_its_turn_commits_what_is_prepared_behind_and_passes_over_other_
     assert "1 is VOIDED, skipping up to 20 records in t-0[0,10), t-1[0,10)" in said[0]
     assert said[1] == "the head is 4; unblocked and committed: 2, 4"
     assert appended(ledger) == planned(second, fourth)
-    assert commit(ledger, SPEC, third.claim).message == "transaction 3: is voided, nothing to commit: broken"
+    assert commit(ledger, SPEC, third.claim).message == "transaction 3: voided, so there is nothing to commit: broken"
     assert "nothing to do, the transaction is VOIDED" in take_try(ledger, SPEC, first.claim, 0).message
     with pytest.raises(IllegalMove, match="transaction 2 is COMMITTED"):
         void(ledger, SPEC, 2, "no", "somebody")
@@ -262,7 +262,7 @@ def test_a_void_and_a_commit_that_race_have_one_winner(ledger, log):
         won = state(ledger, begun.claim.txid)
         assert isinstance(done, Committed)
         assert (won == State.COMMITTED) == bool(done.txids) == ("it cannot become VOIDED" in str(voided))
-        way_on = f"`ratchet replay line --from {begun.claim.txid} --reason …` puts"
+        way_on = f"`ratchet replay line --from {begun.claim.txid} --reason …` to reprocess"
         assert (won == State.COMMITTED) == (way_on in str(voided))
         assert [row for row in appended(ledger) if row[3] == begun.claim.txid] == (planned(begun) if done.txids else [])
     assert head(ledger) == 8

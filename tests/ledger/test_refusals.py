@@ -56,7 +56,7 @@ def test_rows_that_were_voted_and_are_not_written_are_counted(ledger, log, sink)
     rows = rows_of(SPEC, work)
     sinks = write_all(ledger, SPEC, work, rows)
     sinks[sink] = replace(sinks[sink], rows=11)
-    with pytest.raises(Refused, match=f"{sink}: 10 rows are written, the vote says 11"):
+    with pytest.raises(Refused, match=f"{sink}: 10 rows were written, but the job reported 11"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks))
     assert state(ledger, 1) is State.ABORTED
 
@@ -110,7 +110,7 @@ def test_deltas_that_changed_after_the_vote_abort_their_transaction_and_no_other
     with ledger.begin() as conn:
         conn.execute(text('delete from ratchet_delta."public.latest" where _txid = 2 and _offset % 2 = 0'))
     done = commit(ledger, SPEC, first.claim)
-    assert done.txids == (1,) and "2 fails and is left to its own commit" in done.message
+    assert done.txids == (1,) and "transaction 2 could not be committed with it" in done.message
     assert appended(ledger) == planned(first)
     with pytest.raises(Refused, match="transaction 2, latest: found 10 rows, but the votes record 20"):
         commit(ledger, SPEC, second.claim)
@@ -137,14 +137,14 @@ def test_a_vote_that_names_a_writer_of_another_try_or_one_that_is_not_there_is_r
     works = [a_try(ledger, begun, part.number) for part in begun.slices[:2]]
     sinks, others = (write_all(ledger, SPEC, work, rows_of(SPEC, work)) for work in works)
     foreign = {**sinks, "rows": others["rows"]}
-    with pytest.raises(Refused, match=r"rows: writer \d+ is not of this try"):
+    with pytest.raises(Refused, match=r"rows: writer \d+ does not belong to this attempt"):
         cast_vote(ledger, SPEC, works[0].token, vote_of(SPEC, works[0], foreign))
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="refused")
     again = start(ledger, SPEC, log, "b")
     work = a_try(ledger, again)
     sinks = write_all(ledger, SPEC, work, rows_of(SPEC, work))
     invented = {**sinks, "rows": replace(sinks["rows"], writers=(999_999,))}
-    with pytest.raises(Refused, match="rows: its rows are gone"):
+    with pytest.raises(Refused, match="rows: its written rows are missing"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, invented))
 
 
@@ -172,13 +172,13 @@ def test_a_vote_on_other_ranges_than_the_slices_or_of_a_try_with_another_nonce_c
     work = a_try(ledger, begun)
     sinks = write_all(ledger, SPEC, work, rows_of(SPEC, work))
     other = replace(work.ranges[0], until_offset=work.ranges[0].until_offset - 1)
-    with pytest.raises(Fenced, match=r"the job has read t-0\[0,9\), and the slice is \[\[0, 0, 10\]\]"):
+    with pytest.raises(Fenced, match=r"the job read t-0\[0,9\), but the slice's ranges are \[\[0, 0, 10\]\]"):
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks, ranges=(other,)))
     # The numbers of a try that a ledger had given before it was restored to an earlier state.
     old = replace(work, token=replace(work.token, nonce=work.token.nonce ^ 1))
-    with pytest.raises(Fenced, match="another try of this number has the slice now"):
+    with pytest.raises(Fenced, match="another attempt with the same number has taken over the slice"):
         cast_vote(ledger, SPEC, old.token, vote_of(SPEC, work, sinks))
-    with pytest.raises(Fenced, match="another try of this number"), ledger.begin() as conn:
+    with pytest.raises(Fenced, match="another attempt with the same number"), ledger.begin() as conn:
         hold_try(conn, old.token)
     assert state(ledger, 1) is State.OPEN
     cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, sinks))

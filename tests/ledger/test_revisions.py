@@ -147,13 +147,13 @@ def test_a_revision_that_fails_leaves_the_old_result_and_never_halts_the_line(le
     prepare(ledger, SPEC, again)
     with ledger.begin() as conn:
         conn.execute(text("delete from ratchet_stage.line_1_2_0 where _offset = 3"))
-    with pytest.raises(Refused, match="revision 1 of transaction 1 is aborted: .*the old result stays"):
+    with pytest.raises(Refused, match="revision 1 of transaction 1 is aborted: .*the previous result remains"):
         commit(ledger, SPEC, again.claim)
     assert contents(ledger, SPEC) == before
     # It is tried again by the runs that follow, as often as the spec allows, and then given up.
     for number, run in enumerate(("a", "b", "c")):
         left = settle(ledger, SPEC, Run("dag", run, 1 if run == "a" else 0), succeeded=False, reason="it failed")
-        assert ("the next run of any kind finishes it" if number < 2 else "was given up: ") in str(left)
+        assert ("the next run will retry it" if number < 2 else "was given up: ") in str(left)
         following = start(ledger, SPEC, log, "bcd"[number])
         assert following.how == ("adopted" if number < 2 else "allocated")
         take_try(ledger, SPEC, following.claim, 0)
@@ -202,7 +202,7 @@ def test_an_older_revision_never_replaces_a_newer_one(ledger, log):
         conn.execute(text("update ratchet.transactions set state = 'PREPARED' where revision = 2"))
         conn.execute(text("update ratchet.transactions set state = 'COMMITTED' where revision = 2"))
     before = contents(ledger, SPEC)
-    with pytest.raises(NotRevisable, match="revision 2 is applied already"):
+    with pytest.raises(NotRevisable, match="revision 2 is already committed"):
         commit(ledger, SPEC, first.claim)
     assert contents(ledger, SPEC) == before
 
@@ -216,7 +216,7 @@ def test_beyond_keep_deltas_a_revision_is_refused_with_the_reason(ledger, log):
     said = compact(ledger, SPEC.model_copy(update={"keep_deltas": timedelta(0)}))
     fewer = deltas - deltas_of(ledger)
     assert fewer > 0
-    assert said == f"line: deltas of transactions 1 to 2 are merged into the base, {fewer} rows fewer"
+    assert said == f"line: compacted the deltas of transactions 1 to 2, removing {fewer} rows"
     with pytest.raises(NotRevisable, match="older than the spec's keep_deltas"):
         start(ledger, SPEC, log, "a", 1)
     with pytest.raises(NotRevisable, match="older than the spec's keep_deltas"):
@@ -231,7 +231,8 @@ def test_compaction_goes_by_steps_and_what_one_had_no_time_for_is_left_to_the_ne
     monkeypatch.setattr(compaction, "STEP_RECORDS", 45)
     monkeypatch.setattr(compaction, "STEPS_SECONDS", -1)
     assert re.fullmatch(
-        "line: deltas of transactions 1 to 2 .* fewer; 3 to 4 are left to the next time", compact(ledger, keep)
+        "line: compacted the deltas of transactions 1 to 2, removing .*; 3 to 4 remain for the next compaction",
+        compact(ledger, keep),
     )
     assert contents(ledger, SPEC) == before
     is_whole(ledger, *begun)
@@ -257,7 +258,7 @@ def test_only_some_tasks_of_a_committed_run_are_not_a_revision(ledger, log):
     before = contents(ledger, SPEC)
     again = start(ledger, SPEC, log, "a", 1)
     do_slice(ledger, SPEC, again, 1)
-    with pytest.raises(NotRevisable, match="clear the whole run"):
+    with pytest.raises(NotRevisable, match="Clear the whole run"):
         commit(ledger, SPEC, again.claim)
     settle(ledger, SPEC, Run("dag", "a", 1), succeeded=False, reason="failed: commit")
     assert start(ledger, SPEC, log, "b").how == "allocated"
@@ -271,7 +272,7 @@ def test_a_cleared_run_whose_transaction_another_has_committed_says_which(ledger
     prepare(ledger, SPEC, other)
     commit(ledger, SPEC, other.claim)
     skipped = begin(ledger, SPEC, Run("dag", "a", 1), log.offsets, always_active)
-    assert skipped.reason == Skip.COMMITTED_BY_ANOTHER and "committed by run b; clear that one" in skipped.message
+    assert skipped.reason == Skip.COMMITTED_BY_ANOTHER and "committed by run b. Clear that run" in skipped.message
 
 
 @pytest.mark.invariant("I6", "I7")
@@ -350,7 +351,7 @@ def test_a_revision_of_a_voided_transaction_makes_it_committed(ledger, log):
     prepare(ledger, SPEC, begun)
     assert commit(ledger, SPEC, claim).txids == (1,)
     assert appended(ledger) == planned(begun)
-    assert commit(ledger, SPEC, voided.claim).message.startswith("transaction 1: was committed at ")
+    assert commit(ledger, SPEC, voided.claim).message.startswith("transaction 1: already committed at ")
     with ledger.begin() as conn:
         assert read_transaction(conn, SPEC.name, 1).state == State.COMMITTED
         assert history.verify(conn, SPEC.name) == []

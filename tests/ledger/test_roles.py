@@ -116,7 +116,7 @@ def test_the_pipelines_role_does_whole_transactions_a_revision_a_compaction_and_
         assert len(before) == 40 and set(before.values()) == {1}
         assert transact(ledger, "one", clear_number=1) == 1
         assert seen(granted.url(granted.reader)) == before
-        assert "are merged into the base" in compact(ledger, LINE)
+        assert "compacted the deltas" in compact(ledger, LINE)
         for until in (1, 2):
             with psycopg.connect(granted.superuser) as conn:
                 old = "update ratchet.transactions set committed_at = now() - interval '1 year' where txid <= %s"
@@ -135,11 +135,11 @@ def test_only_the_owner_drops_a_line_also_the_stages_that_the_pipelines_role_has
         prepare(ledger, LINE, revised)
         settle(ledger, LINE, Run("dag", "one", 1), succeeded=False)
         with pytest.raises(
-            SettingsError, match=f"only the ledger's owner can drop a pipeline.*connect as {granted.owner}"
+            SettingsError, match=f"only the ledger's owner can drop a pipeline.*Connect as {granted.owner}"
         ):
             drop(ledger, LINE.name, "x", "somebody")
         with pytest.raises(
-            SettingsError, match=f"only the ledger's owner can prune a pipeline.*connect as {granted.owner}"
+            SettingsError, match=f"only the ledger's owner can prune a pipeline.*Connect as {granted.owner}"
         ):
             prune(ledger, LINE, "x", "somebody")
     with Ledger(granted.url(granted.owner)) as ledger:
@@ -284,12 +284,12 @@ def test_stages_from_before_there_was_a_role_are_handed_over(roles):
 def test_roles_that_no_grant_would_limit_are_refused(roles, postgres):
     roles.migrate()
     for role in ("nobody knows it", urlsplit(postgres.ledger_url).username, roles.owner):
-        with pytest.raises(SettingsError, match="there is no role|is a superuser|is the ledger's owner"):
+        with pytest.raises(SettingsError, match="does not exist|is a superuser|is the ledger's owner"):
             roles.grant(role)
     roles.do("grant {} to {}", roles.owner, roles.pipeline)
     with pytest.raises(SettingsError, match="or a member of it"):
         roles.grant(roles.pipeline)
-    with pytest.raises(SettingsError, match="use one role for each"):
+    with pytest.raises(SettingsError, match="Use two roles"):
         roles.grant(roles.reader, roles.reader)
 
 
@@ -301,7 +301,7 @@ def test_a_table_that_another_role_owns_and_has_not_granted_is_named(roles, held
         for right in held:
             grants = sql.SQL(f"grant {right} on archive.rows to {{}}")
             conn.execute(grants.format(sql.Identifier(roles.owner)))
-    with pytest.raises(SettingsError, match=r"cannot be given .* on archive\.rows, which another role owns"):
+    with pytest.raises(SettingsError, match=r"cannot be granted .* on archive\.rows, which another role owns"):
         roles.grant(roles.pipeline)
 
 
@@ -311,7 +311,7 @@ def test_a_table_of_another_line_that_cannot_be_granted_holds_up_nobody(roles):
         conn.execute(sql.SQL("alter table archive.rows owner to {}").format(sql.Identifier(roles.reader)))
     done = migrate(roles.url(roles.owner), [LINE], roles.pipeline)
     (given,) = done.roles
-    assert given.lacks == ("SELECT on archive.rows",) and "could not be given SELECT on archive.rows" in str(given)
+    assert given.lacks == ("SELECT on archive.rows",) and "could not grant SELECT on archive.rows" in str(given)
     with Ledger(roles.url(roles.pipeline)) as ledger:
         assert transact(ledger, "one") == 1
 

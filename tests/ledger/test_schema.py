@@ -60,7 +60,7 @@ def _is_of_a_sink(table: Table) -> bool:
 
 
 def test_migrating_twice_changes_nothing_and_a_table_that_does_not_fit_is_named(ledger, log):
-    fits = [f"line: {name}: fits" for name in ("rows", "totals", "latest")]
+    fits = [f"line: {name}: up to date" for name in ("rows", "totals", "latest")]
     assert lines_of(migrate(ledger.url, [SPEC])) == ["ledger: up to date", *fits]
     committed(ledger, log, "a")
     with ledger.begin() as conn:
@@ -79,7 +79,7 @@ def test_a_unique_key_to_which_nulls_differ_fits_only_where_there_are_none(ledge
         migrate(ledger.url, [SPEC])
     with ledger.begin() as conn:
         conn.execute(text(f"alter table {table} alter column k set not null"))
-    assert f"line: {table}: fits" in lines_of(migrate(ledger.url, [SPEC]))
+    assert f"line: {table}: up to date" in lines_of(migrate(ledger.url, [SPEC]))
 
 
 def renamed(**changed: object) -> Pipeline:
@@ -88,7 +88,7 @@ def renamed(**changed: object) -> Pipeline:
 
 def test_a_table_is_one_pipelines_for_ever_since_the_txids_of_another_mean_other_transactions(ledger, log):
     # Of a name under which nothing was ever begun there is nothing to protect.
-    assert "renamed: totals: fits" in lines_of(migrate(ledger.url, [renamed()]))
+    assert "renamed: totals: up to date" in lines_of(migrate(ledger.url, [renamed()]))
     with pytest.raises(NotMigrated, match="sink 'rows': its table is not registered in the ledger for pipeline 'line'"):
         start(ledger, SPEC, log, "a")
     migrate(ledger.url, [SPEC])
@@ -140,7 +140,7 @@ def test_a_ledger_that_was_not_migrated_says_so(ledger_url, log):
 def test_an_unreachable_ledger_says_what_to_check():
     with (
         Ledger("postgresql://nobody@127.0.0.1:1/none") as gone,
-        pytest.raises(LedgerUnreachable, match="check that PostgreSQL runs"),
+        pytest.raises(LedgerUnreachable, match="Check that PostgreSQL is running"),
         gone.begin(),
     ):
         pass

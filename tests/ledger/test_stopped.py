@@ -99,7 +99,7 @@ def test_a_committer_that_is_stopped_before_the_lock_holds_up_nobody_and_then_fi
     third = prepared(ledger, log, "c")
     assert commit(ledger, SPEC, third.claim).txids == (3,)
     before = (contents(ledger, SPEC), moves_of(ledger))
-    assert "transaction 1: was committed at" in stopped.go_on()
+    assert "transaction 1: already committed at" in stopped.go_on()
     assert (contents(ledger, SPEC), moves_of(ledger)) == before
     is_whole(ledger, first, second, third)
 
@@ -113,7 +113,7 @@ def test_a_committer_that_is_stopped_in_the_midst_shows_nothing_and_goes_on_as_t
         # Readers do not wait, and see nothing of what is half done.
         assert (head(ledger), appended(ledger)) == (0, [])
         assert not other.done()
-        assert "committed and, waiting right behind it, 2" in stopped.go_on()
+        assert "committed together with transaction 2" in stopped.go_on()
         assert other.result().txids == ()
     is_whole(ledger, first, second)
 
@@ -136,7 +136,7 @@ def test_a_committer_that_stays_stopped_in_the_midst_is_ended_by_postgresql(ledg
     stopped = committer(first.claim, IN_THE_MIDST, idle_seconds=2)
     assert commit(ledger, SPEC, first.claim).txids == (1, 2)
     said = stopped.go_on()
-    assert "LedgerUnreachable" in said and "this step has changed nothing" in said
+    assert "LedgerUnreachable" in said and "this step changed nothing" in said
     is_whole(ledger, first, second)
 
 

@@ -247,9 +247,9 @@ def says_what_to_do(error: LedgerUnreachable, in_commit: bool) -> None:
     """Unknown is said of a loss in a COMMIT, and of no other."""
     assert isinstance(error, OutcomeUnknown) == in_commit, error
     if in_commit:
-        assert "took effect is unknown" in str(error) and "call again" in str(error)
+        assert "the outcome is unknown" in str(error) and "safe to retry" in str(error)
     else:
-        assert "this step has changed nothing" in str(error) and "check that PostgreSQL runs" in str(error)
+        assert "this step changed nothing" in str(error) and "Check that PostgreSQL is running" in str(error)
 
 
 @pytest.mark.invariant("I12")

@@ -62,8 +62,8 @@ def test_what_is_whole_is_found_whole(whole):
             "update DELTA set _txid = 2 where _offset = 3 and _txid = 1",
             "rows of transaction 2, which is not committed",
         ),
-        ("update totals set a_sum = a_sum + 1 where k = '0'", "1 rows of the state are not what the deltas fold to"),
-        ("delete from latest where k = '0-1'", "1 rows of the state are not what the deltas fold to"),
+        ("update totals set a_sum = a_sum + 1 where k = '0'", "1 rows of the table differ from the merged deltas"),
+        ("delete from latest where k = '0-1'", "1 rows of the table differ from the merged deltas"),
         ('update ratchet_delta."public.totals" set n = n + 1 where _txid = 3', "transaction 3 is not the one"),
         (
             "update ratchet_delta.dead_letters set value = 'x' where _txid = 1",
@@ -81,7 +81,7 @@ def test_what_is_whole_is_found_whole(whole):
         (
             "alter table ratchet.ranges drop constraint ranges_tile;"
             " update ratchet.ranges set from_offset = 12 where txid = 2 and partition = 0",
-            "transaction 2: t-0 starts at 12, the range before it ends at 10",
+            "transaction 2: t-0 starts at 12, but the previous range ends at 10",
         ),
     ],
 )
@@ -105,7 +105,7 @@ def test_status_says_why_each_transaction_waits(ledger, log):
     assert explain_state(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
     assert (
         explain_state(said, said.unfinished[1])
-        == "prepared; waits for 1, which run a is processing; run b is working on it"
+        == "prepared; waiting for transaction 1, which run a is processing; run b is working on it"
     )
     prepare(ledger, SPEC, first)
     commit(ledger, SPEC, first.claim)
@@ -160,7 +160,7 @@ def test_since_a_transaction_what_is_before_it_is_taken_as_verified_and_what_fol
     (before,) = [event.hash for event in third if event.move == "COMMITTED" and not event.revision]
     scope, of_history, ranges, *_ = verify(whole, SPEC, 4)
     assert scope == Check(
-        f"transactions 4 to 5; 1 to 3 are taken as verified, up to commit {before}",
+        f"transactions 4 to 5; 1 to 3 are assumed correct, up to commit {before}",
         2,
         (),
         ("transactions 1 to 3, which precede --since",),
@@ -188,7 +188,7 @@ def test_since_a_transaction_what_is_before_it_is_taken_as_verified_and_what_fol
         with whole.begin() as conn:
             conn.execute(text(damage))
         assert [since for since in range(1, 6) if found(since)] == list(range(1, last + 1)), damage
-    assert "1 rows of the state are not what the deltas fold to" in " ".join(found(5))
+    assert "1 rows of the table differ from the merged deltas" in " ".join(found(5))
 
 
 def test_a_column_may_have_any_name_that_a_query_has(ledger, log):

@@ -30,7 +30,7 @@ def test_prune_and_show_pruned_history(ledger, log, ratchet):
     rows = {"events": 16, "ranges": 4, "slices": 4, "transactions": 2}
     assert answer == {"pipeline": "line", "first": 1, "last": 2, "rows": rows, "dry_run": False, "stranded": []}
     assert ratchet("history", "line", "2") == (0, "", "transaction 2 is pruned from the ledger\n")
-    assert ratchet("verify", "line", "--since", "1")[1].startswith("ok    transactions 3 to 1002; 1 to 2 are taken as")
+    assert ratchet("verify", "line", "--since", "1")[1].startswith("ok    transactions 3 to 1002; 1 to 2 are assumed")
 
 
 @pytest.mark.slow
@@ -46,7 +46,7 @@ def test_erase_needs_a_reason_and_confirmation(ledger, log, ratchet):
     answer = json.loads(out)
     assert (
         answer.pop("said")[0]
-        == "line: rows: 2 rows of transaction 1 were erased; affected transactions can no longer be revised"
+        == "line: rows: 2 rows of transaction 1 were erased; affected transactions can no longer be replayed"
     )
     assert {copy["kind"] for copy in answer.pop("copies")} == {"sink", "source", "database", "logs"}
     assert answer == {

@@ -102,7 +102,7 @@ def test_drop_leaves_only_an_audit_record(whole, log):
         True,
     )
     assert lines_of(done)[-2:] == [
-        "dropped pipeline line: 3 transactions, the head was 3; 4 dead letters, 4 staging tables",
+        "would drop pipeline line: 3 transactions, the head is 3; 4 dead letters, 4 staging tables",
         "this was a dry run: nothing was changed",
     ]
 
@@ -198,7 +198,7 @@ def test_begin_ignores_offsets_from_before_a_drop(ledger):
 def test_accept_loss_ignores_pre_drop_offsets(ledger):
     committed(ledger, Log(stable={0: 10, 1: 0}), "a")
     log = Overtaken(ledger, stable={0: 10, 1: 0})
-    with pytest.raises(IllegalMove, match="a run has planned meanwhile; nothing was accepted"):
+    with pytest.raises(IllegalMove, match="a run planned a transaction concurrently, so nothing was changed"):
         accept_loss(ledger, SPEC, log.offsets, "x", "somebody")
     assert faults(ledger, SPEC) == []
 

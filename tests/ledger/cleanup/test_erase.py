@@ -145,11 +145,13 @@ def test_replay_does_not_restore_erased_rows(line):
     erase(line.ledger, line.spec, "every", {"a": str(value)}, "why", "me")
     after = contents(line.ledger, line.spec)
     # One that was begun before.
-    with pytest.raises(NotRevisable, match=f"transaction {first}: rows of it were erased .*; the old result stays"):
+    with pytest.raises(
+        NotRevisable, match=f"transaction {first}: some of its rows were erased, .*; the previous result remains"
+    ):
         commit(line.ledger, line.spec, begun.claim)
-    with pytest.raises(NotRevisable, match="rows of it were erased"):
+    with pytest.raises(NotRevisable, match="some of its rows were erased"):
         begin(line.ledger, line.spec, Run("dag", owners[second], 8), line.log.offsets, always_active)
-    with pytest.raises(NotRevisable, match="nothing was queued: .*rows of it were erased"):
+    with pytest.raises(NotRevisable, match="nothing was queued: .*some of its rows were erased"):
         ask(line.ledger, line.spec, first, first, "for the test", "me")
     assert contents(line.ledger, line.spec) == after and faults(line) == []
 
@@ -254,7 +256,7 @@ def test_erase_warns_of_pending_work(line):
     line.begin()
     start(line.ledger, line.spec, line.log, line.owners[1], 7)
     done = erase(line.ledger, line.spec, "every", {"a": "17"}, "why", "me")
-    assert done.beyond == 2 and "2 transactions and revisions are not committed yet" in lines_of(done)[-1]
+    assert done.beyond == 2 and "2 transactions and replays are not committed yet" in lines_of(done)[-1]
 
 
 @pytest.mark.slow
@@ -266,7 +268,7 @@ def test_replay_skips_erased_transactions(line):
         assert erase(line.ledger, line.spec, "every", position, "why", "me").rows == {txid: 1}
     asked = ask(line.ledger, line.spec, 1, 3, "for the test", "me")
     assert asked.txids == (2,) and [txid for txid, _ in asked.left_out] == [1, 3]
-    assert all(why.startswith("rows of it were erased") for _, why in asked.left_out)
+    assert all(why.startswith("some of its rows were erased") for _, why in asked.left_out)
 
 
 @pytest.mark.slow

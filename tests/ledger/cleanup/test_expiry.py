@@ -125,9 +125,9 @@ def test_expired_transaction_cannot_be_replayed(line):
     let_pass(line, 2)
     assert kept_up(line)
     forget(line, 2)
-    with pytest.raises(NotRevisable, match="2 is older than an Append keeps its rows: those up to transaction 2"):
+    with pytest.raises(NotRevisable, match="2 is older than the retention of an Append: rows up to transaction 2"):
         commit(line.ledger, KEPT, begun.claim)
-    with pytest.raises(NotRevisable, match="transaction 1 is older .*; the old result stays"):
+    with pytest.raises(NotRevisable, match="transaction 1 is older .*; the previous result remains"):
         begin(line.ledger, KEPT, Run("dag", line.owners[1], 8), line.log.offsets, always_active)
     with pytest.raises(NotRevisable, match="transaction 2 is older"):
         ask(line.ledger, KEPT, 2, 5, "for the test", "me")

@@ -101,7 +101,7 @@ def test_verify_finds_altered_state_after_a_prune(aged):
     with aged.begin() as conn:
         conn.execute(text("insert into totals (k, a_sum, n, _txid) values ('foreign', 1, 1, 1)"))
     (fault,) = faults(aged)
-    assert fault == "1 rows of the state are not what the deltas fold to"
+    assert fault == "1 rows of the table differ from the merged deltas"
 
 
 def test_drop_during_a_prune_is_reported(aged):
@@ -128,7 +128,7 @@ def test_pipeline_continues_after_a_prune(aged, log):
         "events": {4, 5, 6},
     }
     scope, *_ = verify(aged, SPEC)
-    assert scope.what.startswith("transactions 5 to 6; 1 to 4 are taken as verified, up to commit ")
+    assert scope.what.startswith("transactions 5 to 6; 1 to 4 are assumed correct, up to commit ")
     assert scope.what.endswith("; 1 to 4 are pruned") and faults(aged) == faults(aged, 6) == []
 
     # What it was: one transaction after the other, a revision of what may be revised.
@@ -154,15 +154,15 @@ def test_pruned_transactions_cannot_be_rerun(aged, log):
     claim = start(aged, SPEC, log, "late").claim
     prune(aged, SPEC, "old", "me")
     for run, clear in (("a", 1), ("b", 1), ("d", 2)):
-        with pytest.raises(NotRevisable, match=r"transaction \d is pruned from the ledger, so it cannot be revised"):
+        with pytest.raises(NotRevisable, match=r"transaction \d was pruned from the ledger, so it cannot be replayed"):
             begin(aged, SPEC, Run("dag", run, clear), log.offsets, always_active)
-        assert str(settle(aged, SPEC, Run("dag", run, clear), succeeded=False)).endswith("has taken no transaction")
+        assert str(settle(aged, SPEC, Run("dag", run, clear), succeeded=False)).endswith("has no transaction")
     for run, clear in (("a", 0), ("b", 0), ("c", 1)):
         found = begin(aged, SPEC, Run("dag", run, clear), log.offsets, always_active)
         assert isinstance(found, Skipped) and found.reason == Skip.PRUNED
-        assert "nothing is done again; trigger a run with another id" in found.message
+        assert "it is not reprocessed. To load new records, trigger a run with another id" in found.message
     old = type(claim)(SPEC.name, 1, 1, 1)
-    with pytest.raises(Fenced, match="transaction 1 is pruned from the ledger, and done with for ever"):
+    with pytest.raises(Fenced, match="transaction 1 is finished and was pruned from the ledger"):
         commit(aged, SPEC, old)
     with aged.begin() as conn:
         assert read_line(conn, SPEC.name).last_txid == claim.txid == 7
@@ -184,7 +184,7 @@ def test_interrupted_prune_can_be_continued(aged, log, steps):
     assert said[-1] == f"line: pruned up to transaction {steps} of 4"
     assert txids(aged)["transactions"] == set(range(steps + 1, 7)) and faults(aged) == []
     committed(aged, log, "g")
-    with pytest.raises(NotRevisable, match="transaction 4 is pruned"):
+    with pytest.raises(NotRevisable, match="transaction 4 was pruned"):
         begin(aged, SPEC, Run("dag", "d", 2), log.offsets, always_active)
     done = prune(aged, SPEC, "another reason", "somebody")
     assert (done.first, done.last, done.rows["ranges"]) == (1, OLD, tried.rows["ranges"])
@@ -195,16 +195,16 @@ FOLLOWS = "transaction 6, event 7: does not follow from the commit before it"
 PLANTED = {
     "of more than is recorded": [
         ("update ratchet.pipelines set compacted = 5, merged = 5", None),
-        ("update ratchet.pipelines set pruned = 5", "5 are said to be pruned, 4 are recorded"),
+        ("update ratchet.pipelines set pruned = 5", "pruned up to 5, but the prune log ends at 4"),
         ("update ratchet.prunes set last_txid = 5, reached = 5", FOLLOWS),
-        ("delete from ratchet.prunes", "5 are said to be pruned, 0 are recorded"),
+        ("delete from ratchet.prunes", "pruned up to 5, but the prune log ends at 0"),
     ],
     "of half a transaction": [
         ("delete from ratchet.events where txid <= 4", FOLLOWS),
         ("alter table ratchet.ranges drop constraint ranges_tile", None),
         (
             "update ratchet.ranges set until_offset = 39 where txid = 0 and partition = 0",
-            "transaction 5: t-0 starts at 40, the range before it ends at 39",
+            "transaction 5: t-0 starts at 40, but the previous range ends at 39",
         ),
         ("delete from ratchet.ranges where txid = 5", "transaction 5 has no range"),
         ("delete from ratchet.slices where txid = 5", "rows: transaction 5 has 20 rows, but its votes record 0"),
@@ -269,7 +269,7 @@ def test_prune_limits_replays_without_compaction(ledger, log, monkeypatch):
         assert (line.compacted, line.merged, line.pruned) == (4, 4, 4)
         assert previous_until(conn, plain.name, 1) == {0: 17, 1: 40, 2: 25}
     assert [fault for check in verify(ledger, plain) for fault in check.faults] == []
-    with pytest.raises(NotRevisable, match="transaction 4 is pruned"):
+    with pytest.raises(NotRevisable, match="transaction 4 was pruned"):
         begin(ledger, plain, Run("dag", "d", 1), log.offsets, always_active)
     log.stable = {0: 18, 1: 41, 2: 26}
     finish(ledger, plain, start(ledger, plain, log, "g"))

@@ -51,8 +51,8 @@ def refused(ledger: Ledger, log, run: str, **how) -> str:
 def test_repeated_rejection_halts_the_pipeline(ledger, log, sqlstate):
     refuse(ledger, sqlstate)
     said = refused(ledger, log, "a")
-    assert said.startswith("line: transaction 1: PostgreSQL cannot commit it: a limit is met; nothing was changed; ")
-    assert said.endswith("the next run tries it again")
+    assert said.startswith("line: transaction 1: PostgreSQL cannot commit it: a limit is met; nothing was changed. ")
+    assert said.endswith("the next run will retry it")
     assert state(ledger, 1) == "PREPARED"
     for run in "bc":
         refused(ledger, log, run)

@@ -78,7 +78,7 @@ def test_commit_waits_for_the_referenced_row(line, log):
             begun = start(line, PATIENT, log, run)
             assert (begun.how, begun.claim.txid, begun.claim.epoch) == ("adopted", 1, 1)
         said = refused(line, PATIENT, begun)
-        assert "violates foreign key constraint" in said and "is tried again, and not counted, until " in said
+        assert "violates foreign key constraint" in said and "is retried without counting as a failure until " in said
         assert state(line, 1) == "PREPARED" and head(line) == 0
         settle(line, PATIENT, Run("dag", run), succeeded=False, reason="failed: commit")
     comes(line, 1)
@@ -96,18 +96,18 @@ HASTY = LINE.model_copy(update={"foreign_keys_within": timedelta(microseconds=1)
 @pytest.mark.slow(except_first=True)
 def test_timeout_halts_and_retry_restarts_the_wait(line, log):
     begun = ordered(line, log, "a", 1, HASTY)
-    assert "and not counted, until" in refused(line, HASTY, begun)
+    assert "without counting as a failure until" in refused(line, HASTY, begun)
     settle(line, HASTY, Run("dag", "a"), succeeded=False, reason="failed: commit")
     for run in "bcd":
-        assert refused(line, HASTY, start(line, HASTY, log, run)).endswith("the next run tries it again")
+        assert refused(line, HASTY, start(line, HASTY, log, run)).endswith("the next run will retry it")
         settle(line, HASTY, Run("dag", run), succeeded=False, reason="failed: commit")
     with pytest.raises(Halted, match="halted at transaction 1 .* after 3 failures"):
         start(line, HASTY, log, "e")
     retry(line, HASTY, None, "me")
-    assert "and not counted, until" in refused(line, HASTY, start(line, HASTY, log, "f"))
+    assert "without counting as a failure until" in refused(line, HASTY, start(line, HASTY, log, "f"))
     settle(line, HASTY, Run("dag", "f"), succeeded=False, reason="failed: commit")
     # So does who clears the run that has it.
-    assert "and not counted, until" in refused(line, HASTY, start(line, HASTY, log, "f", 1))
+    assert "without counting as a failure until" in refused(line, HASTY, start(line, HASTY, log, "f", 1))
 
 
 @pytest.mark.slow(except_first=True)
@@ -118,7 +118,7 @@ def test_wait_starts_when_the_commit_is_next(line, log):
     with line.begin() as conn:
         conn.execute(update(transactions).values({c.prepared_at: c.prepared_at - timedelta(hours=2)}))
     commit(line, PATIENT, begun[0].claim)
-    assert "and not counted, until" in refused(line, PATIENT, begun[1])
+    assert "without counting as a failure until" in refused(line, PATIENT, begun[1])
 
 
 @pytest.mark.slow
@@ -135,7 +135,7 @@ def test_deleting_a_referenced_row_does_not_wait(line, log, spec):
         conn.execute(text("insert into notes select _partition, _offset from orders"))
     revision = start(line, spec, log, "a", 1)
     do(line, spec, revision, lambda _, __: {"totals": [{"customer": 1, "n": 1}]})
-    with pytest.raises((Refused, NotRevisable), match="foreign key.*the old result stays") as raised:
+    with pytest.raises((Refused, NotRevisable), match="foreign key.*the previous result remains") as raised:
         commit(line, spec, revision.claim)
     assert "foreign_keys_within" not in str(raised.value)
 
@@ -156,7 +156,7 @@ def test_group_stops_before_a_missing_reference(line, log, spec):
     begun = [ordered(line, log, run, customer, spec) for run, customer in zip("abc", (1, 2, 3), strict=True)]
     said = commit(line, spec, begun[0].claim)
     assert isinstance(said, Committed) and said.txids == (1,)
-    assert "2 fails and is left to its own commit" in said.message
+    assert "transaction 2 could not be committed with it" in said.message
     assert (state(line, 1), state(line, 2), state(line, 3), head(line)) == ("COMMITTED", "PREPARED", "PREPARED", 1)
     comes(line, 2)
     assert commit(line, spec, begun[1].claim).txids == (2, 3)
@@ -200,7 +200,7 @@ def test_replay_waits_for_the_referenced_row(line, log):
     revision = start(line, PATIENT, log, "a", 1)
     assert revision.claim.revision == 1
     do(line, PATIENT, revision, lambda _, __: {"orders": [{"customer": 2}], "totals": [{"customer": 2, "n": 1}]})
-    with pytest.raises(CommitFailed, match="and not counted, until"):
+    with pytest.raises(CommitFailed, match="without counting as a failure until"):
         commit(line, PATIENT, revision.claim)
     assert contents(line, PATIENT) == before
     comes(line, 2)
@@ -215,5 +215,5 @@ def test_replay_without_a_wait_records_the_reason(line, log):
     settle(line, LINE, Run("dag", "a"), succeeded=True)
     revision = start(line, LINE, log, "a", 1)
     do(line, LINE, revision, lambda _, __: {"orders": [{"customer": 2}], "totals": [{"customer": 2, "n": 1}]})
-    with pytest.raises((Refused, NotRevisable), match="foreign key.*the old result stays"):
+    with pytest.raises((Refused, NotRevisable), match="foreign key.*the previous result remains"):
         commit(line, LINE, revision.claim)

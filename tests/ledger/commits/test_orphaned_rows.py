@@ -118,7 +118,7 @@ def test_head_passes_an_interrupted_void(ledger, log, monkeypatch):
         patched.setattr("ratchet.operate.decisions.discard_finished", dies)
         void(ledger, SPEC, 1, "for the test", "me")
     assert (state(ledger, 1), head(ledger), appended(ledger)) == (State.VOIDED, 0, [])
-    assert "behind a void, 2 are committed" in list(upkeep(ledger, SPEC, always_active))
+    assert "committed after a voided transaction: 2" in list(upkeep(ledger, SPEC, always_active))
     assert head(ledger) == 2
     is_whole(ledger, second)
 
@@ -222,5 +222,5 @@ def test_rows_around_a_lost_range_are_kept(ledger, log):
     rows = pa.table({"_partition": pa.array([0, 0], pa.int32()), "_offset": pa.array([3, 13], pa.int64())})
     ranges = [OffsetRange("t", 0, 0, 5), OffsetRange("t", 0, 10, 20)]
     check_own(sink, rows, ranges)
-    with pytest.raises(TransformError, match="offset 7 is not of this slice"):
+    with pytest.raises(TransformError, match="offset 7 does not belong to this slice"):
         check_own(sink, rows.set_column(1, "_offset", pa.array([3, 7], pa.int64())), ranges)

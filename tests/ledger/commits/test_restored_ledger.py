@@ -110,10 +110,10 @@ def test_jobs_from_before_a_restore_are_fenced(scratch, monkeypatch, how):
             task(forgotten)
         with pytest.raises(Fenced, match="there is no transaction 3"):
             cast_vote(ledger, SPEC, forgotten.token, forgotten_vote)
-        with pytest.raises(Refused, match="its rows are gone"):
+        with pytest.raises(Refused, match="its written rows are missing"):
             cast_vote(ledger, SPEC, known.token, lost_vote)
         assert state(ledger, 2) is State.ABORTED
-        with pytest.raises(Fenced, match="its begin has taken no transaction; clear the whole run"):
+        with pytest.raises(Fenced, match="its begin task did not start a transaction. Clear the whole run"):
             claim_of(ledger, Run("dag", "c"))
 
         # The line goes on, with other records under the same numbers.

@@ -115,7 +115,7 @@ def test_waiter_wakes_when_its_work_is_adopted(ledger, log, two):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("step, is_before", [("_listen", True), ("_look", True), ("_look", False)])
+@pytest.mark.parametrize("step, is_before", [("_listen", True), ("_check", True), ("_check", False)])
 def test_no_change_is_missed_before_listening(ledger, two, monkeypatch, step, is_before):
     done = []
     inner = getattr(CommitListener, step)

@@ -16,7 +16,7 @@ from ratchet.commands import context as command
 from ratchet.dev.stack import Stack, addresses
 from ratchet.errors import LedgerUnreachable, SettingsError
 
-LINE = "using the stack of this project\n"
+LINE = "using this project's embedded servers\n"
 NOWHERE = "postgresql://nobody@127.0.0.1:1/none"
 
 
@@ -82,4 +82,4 @@ def test_address_file_is_private_and_temporary(run, monkeypatch, scratch):
         shell = subprocess.run(["sh", "-c", f'{said}\necho "$RATCHET_LEDGER_URL"'], capture_output=True, text=True)
         assert shell.stdout == f"{stack.ledger_url}\n"
     assert not (home / "addresses.json").exists()
-    assert "do not run" in str(run("stack", "env").exception)
+    assert "are not running" in str(run("stack", "env").exception)

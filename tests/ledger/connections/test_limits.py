@@ -112,7 +112,8 @@ def test_lasting_limit_is_reported_and_counted(ledger, log, limited, said, monke
         begun = start(ledger, SPEC, log, run)
         work = a_try(ledger, begun)
         with pytest.raises(
-            ConnectionsTaken, match=f"slice 0, try {failures}: .*too many connections for role .*raise that limit"
+            ConnectionsTaken,
+            match=f"slice 0, attempt {failures}: .*too many connections for role .*Raise the connection limit",
         ):
             with errors_recorded(ledger, work.token):
                 write(work, limited, 0, Event())

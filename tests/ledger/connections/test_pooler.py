@@ -179,7 +179,7 @@ def test_one_migration_builds_the_index(ledger, ledger_url, pooled, log):
         write(other)
         done = pool.submit(migrate, pooled.url, [WIDER])
         until("the index is being built", lambda: indexes(direct).get(INDEX) is False, seconds=30)
-        with pytest.raises(NotMigrated, match="another migration builds indexes"):
+        with pytest.raises(NotMigrated, match="Another migration is building indexes"):
             migrate(ledger_url, [WIDER])
         other.rollback()
         assert done.result(60).indexes == [(DELTA, INDEX)]

@@ -65,7 +65,7 @@ def test_pooler_killed_mid_commit_changes_nothing(behind, log):
         begun = prepared(ledger, log, "a")
         plan = proxy.lose(Loss.SILENT_AFTER, lambda _, said: b"UPDATE ratchet.heads" in said)
         error = lost(ledger, begun, plan, pooler)
-        assert type(error) is LedgerUnreachable and "this step has changed nothing" in str(error)
+        assert type(error) is LedgerUnreachable and "this step changed nothing" in str(error)
         assert head(ledger) == 0
         assert isinstance(commit(ledger, SPEC, begun.claim), Committed)
         is_whole(ledger, begun)

@@ -10,6 +10,7 @@ from ratchet.ledger.schema import replays as asked
 from ratchet.operate import actions, replay
 from ratchet.operate.outcome import lines_of
 
+from ..dry_runs import as_dry_run
 from ..staging import SPEC, committed, fail, prepare, start, state
 
 
@@ -53,8 +54,13 @@ def test_dry_run_predicts_and_changes_nothing(ledger, log, move):
     tried = move(ledger, True)
     assert everything(ledger) == before and tried.dry_run
     said = replay.lines_of if isinstance(tried, replay.Asked) else lines_of
-    assert said(tried)[-1] == "this was a dry run: nothing was changed"
     done = move(ledger, False)
-    assert everything(ledger) != before and said(done) == said(tried)[:-1]
+    wording = {
+        "is ABORTED": "would be ABORTED",
+        "queued a replay": "would queue a replay",
+        "is queued": "would be queued",
+        "replay cancelled": "replay would be cancelled",
+    }
+    assert everything(ledger) != before and said(tried) == as_dry_run(said(done), wording)
     if move is abort:
         assert state(ledger, 2) == "ABORTED"

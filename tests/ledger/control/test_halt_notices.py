@@ -329,7 +329,7 @@ def test_tasks_report_a_refusal_once(ledger, log, elsewhere, monkeypatch, task):
         sent(ledger, elsewhere, log, "b", spec)
     for _ in range(2):
         if task == "settle":
-            with pytest.raises(AirflowFailException, match="after its commit"):
+            with pytest.raises(AirflowFailException, match="after committing"):
                 SettleOperator(task_id="settle", pipeline="line").execute(context_of("b", commit="failed"))
         else:
             Pass(context_of("m")).run("ratchet_ledger", [spec])

@@ -64,8 +64,8 @@ def test_void_beyond_the_pause_waits_for_resume(ledger, log, two):
     assert isinstance(commit(ledger, SPEC, third.claim), WaitsForTurn) and head(ledger) == 1
     tried, done = go_on(ledger, dry_run=True), go_on(ledger)
     assert lines_of(tried)[0] == "line would be resumed" and lines_of(done)[0] == "line is resumed"
-    assert lines_of(tried)[2:-1] == lines_of(done)[2:] and done.committed == (3,)
-    assert lines_of(done)[-1] == "the head is 3; unblocked and committed: 3"
+    assert lines_of(tried)[2:-1] == ["the head would be 3; would commit: 3"] and done.committed == (3,)
+    assert lines_of(done)[2:] == ["the head is 3; unblocked and committed: 3"]
     assert appended(ledger) == planned(two[0], third)
 
 
@@ -92,7 +92,7 @@ def test_work_is_adopted_only_up_to_the_pause(ledger, log):
     # Nobody is started for the others, and nobody takes them.
     assert wanted(ledger, log) is None and skipped(ledger, log, "e").reason is Skip.PAUSED
     said = "\n".join(said_of(status(ledger, "line")))
-    assert "its run b has ended; after `ratchet resume line` the next run of any kind adopts it" in said
+    assert "its run b has ended; after `ratchet resume line` the next run adopts it" in said
     # A person clears one of them: it gets as far as its commit.
     cleared = start(ledger, SPEC, log, "b", 1)
     assert (cleared.how, cleared.claim.txid) == ("resumed", 2) and "line is paused after" in cleared.message
@@ -113,7 +113,9 @@ def test_claim_beyond_the_pause_still_expires(ledger, log):
     start(ledger, SPEC, log, "b")
     pause(ledger, 1)
     expire(ledger)
-    assert [*upkeep(ledger, SPEC, lambda *_: False)] == ["transaction 2: run b was lost, its claim is ended"]
+    assert [*upkeep(ledger, SPEC, lambda *_: False)] == [
+        "transaction 2: run b is no longer active, so its claim was ended"
+    ]
     assert wanted(ledger, log, is_active=lambda *_: False) is None
     go_on(ledger)
     assert isinstance(wanted(ledger, log), AbandonedWork)
@@ -144,7 +146,7 @@ def test_replays_continue_during_a_pause(ledger, log):
         committed(ledger, log, run)
     pause(ledger)
     cleared = start(ledger, SPEC, log, "a", 1)
-    assert cleared.how == "revised" and "it does not wait for other transactions" in cleared.message
+    assert cleared.how == "revised" and "not yet next to commit" not in cleared.message
     prepare(ledger, SPEC, cleared)
     commit(ledger, SPEC, cleared.claim)
     settle(ledger, SPEC, Run("dag", "a", 1), succeeded=True)

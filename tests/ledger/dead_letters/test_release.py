@@ -289,8 +289,7 @@ def test_status_and_history_show_a_release(line):
     line.ask(3, 3)
     begun = line.begin()
     assert (
-        begun.how == "replayed"
-        and "amy has asked for a release of dead letters: the code was corrected" in begun.message
+        begun.how == "replayed" and "release of dead letters requested by amy: the code was corrected" in begun.message
     )
     do(line.ledger, SPEC, begun, second)
     done = commit(line.ledger, SPEC, begun.claim)

@@ -56,7 +56,7 @@ def test_key_in_two_partitions_is_refused(rich_ledger, log):
     [
         ("another record", f"{ROWS}: partition ., offset .* is not among the dead letters being released"),
         ("another letter", f"{DEAD_LETTERS}: partition ., offset .* is not among the dead letters being released"),
-        ("not all of them", "[0-9] dead letters? (was|were) read, and [0-9] are there"),
+        ("not all of them", "[0-9] dead letters? (was|were) read, but the ledger has [0-9]"),
     ],
 )
 @pytest.mark.invariant("I1")
@@ -142,7 +142,7 @@ def test_missing_letters_keep_the_old_result(line):
     dead = dead_letter_deltas.c
     with line.ledger.begin() as conn:
         conn.execute(delete(dead_letter_deltas).where(dead._txid == 1, dead._partition == p, dead._offset == o))
-    with pytest.raises(Refused, match=r"dead letters would be taken away, the release's votes say"):
+    with pytest.raises(Refused, match=r"the release would remove \d+ dead letters, but its votes record"):
         commit(line.ledger, SPEC, begun.claim)
     shown, wanted = contents(line.ledger, SPEC), line.fold.contents(SPEC.sinks)
     assert {name: of for name, of in shown.items() if name != DEAD_LETTERS} == {
@@ -170,7 +170,7 @@ def test_released_transaction_is_recomputed_whole(line):
     asked.clear()
     recompute(line.ledger, SPEC, again, say=said.append)
     assert [txid for txid, _ in asked] == [1, 3]
-    assert f"transaction 2 was committed with code {line.spec.code_hash}, today's is {SPEC.code_hash}" in said[1]
+    assert f"transaction 2 was committed with code version {line.spec.code_hash}, not {SPEC.code_hash}" in said[1]
 
 
 @pytest.mark.slow
@@ -210,10 +210,10 @@ def test_invalid_release_is_refused_with_a_reason(rich_ledger, log):
         line.ask(2, 2)
     erase(rich_ledger, SPEC, ROWS, {"_txid": "1"}, "they have asked for it", "me")
     said = dict(line.ask().left_out)
-    assert said == {1: "rows of it were erased by a person, and would come back; the old result stays"}
+    assert said == {1: "some of its rows were erased, and a replay would restore them; the previous result remains"}
     # What was asked for before that is given up when its turn comes.
     begun = line.begin()
-    assert begun.claim.txid == 3 and "was given up: rich: transaction 1: rows of it were erased" in begun.message
+    assert begun.claim.txid == 3 and "was given up: rich: transaction 1: some of its rows were erased" in begun.message
     line.finish(begun, second)
     compact(rich_ledger, SPEC.model_copy(update={"keep_deltas": timedelta(0)}))
     with pytest.raises(NotRevisable, match="transaction 1: skipped: is older than the spec's keep_deltas"):
@@ -226,7 +226,7 @@ def test_release_refuses_rows_with_other_columns(line):
     line.spec = SPEC.model_copy(update={"sinks": sinks})
     migrate(line.ledger.url, [line.spec])
     said = f"{ROWS} was written with columns a bigint, but now has a bigint, b string; replay the transaction instead"
-    with pytest.raises(NotRevisable, match=f"transactions 1 to 3: skipped: {said}; the dead letters stay"):
+    with pytest.raises(NotRevisable, match=f"transactions 1 to 3: skipped: {said}; no dead letters were released"):
         line.ask()
 
 
@@ -241,7 +241,7 @@ def test_release_refuses_expired_rows(rich_ledger, log):
         old = func.clock_timestamp() - text("interval '2 hours'")
         conn.execute(update(transactions).where(transactions.c.txid == 1).values(committed_at=old))
     assert list(expire_rows(rich_ledger, spec))
-    said = "is older than an Append keeps its rows: those up to transaction 1 are deleted, and would come back"
+    said = "the retention of an Append: rows up to transaction 1 have expired, and a replay would restore them"
     assert said in dict(line.ask().left_out)[1]
 
 
@@ -252,6 +252,6 @@ def test_letters_outside_the_plan_are_refused(line):
     with line.ledger.begin() as conn:
         moved = update(dead_letter_deltas).where(dead._txid == 1, dead._partition == p, dead._offset == o)
         conn.execute(moved.values(_offset=1000))
-    said = "skipped: has dead letters that are none of its records, as `ratchet verify` tells"
+    said = "skipped: has dead letters outside its offset ranges. Run `ratchet verify` for details"
     with pytest.raises(NotRevisable, match=said):
         line.ask(1, 1)

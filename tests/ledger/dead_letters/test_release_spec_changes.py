@@ -53,7 +53,9 @@ def test_release_refuses_rows_of_a_skipped_sink(line):
     line.shows(2, worse)
     line.spec = SPEC
     line.is_whole()
-    said = f"{ROWS} has rows that revision 1 of transaction 2, of a spec without it, has left; replay the transaction"
+    said = (
+        f"{ROWS} still has rows from before revision 1 of transaction 2, whose spec did not include this sink; replay"
+    )
     with pytest.raises(NotRevisable, match=said):
         line.ask(2, 2)
     # With that spec it is released; not where the other one is deployed meanwhile.

@@ -52,7 +52,7 @@ def test_transaction_fits_in_80_columns(ledger, log, ratchet):
     ask(ledger, SPEC, 1, 1, "once more", "me")
     said = ratchet("show", "line", "1")
     assert "line: transaction 1 is COMMITTED, visible in the sinks; the head is 1" in said
-    assert "20 records read; rows: 20 in rows" in said and "a revision was requested by me: once more" in said
+    assert "20 records read; rows: 20 in rows" in said and "a replay was requested by me: once more" in said
     tables = said[said.index("ranges") :].splitlines()
     assert max(map(len, tables)) <= 80 and any(line.split()[:4] == ["t-0", "0", "10", "10"] for line in tables)
     shown = json.loads(ratchet("show", "line", "1", "--json"))
@@ -68,13 +68,13 @@ def test_count_of_one_uses_the_singular(ledger, log, ratchet, tmp_path):
     assert "  1 record read; rows: " in ratchet("show", "line", "1")
     said = ratchet("release", "line", "--reason", "corrected")
     assert "queued a release of 1 dead letter of transaction 1" in said
-    assert "line: 1 revision or release is queued; runs" in said
+    assert "line: 1 replay or release is queued; runs" in said
     assert "  1 release is queued for the next runs\n" in ratchet("status", "line")
-    assert "line: 1 revision is queued; runs" in ratchet(
+    assert "line: 1 replay is queued; runs" in ratchet(
         "replay", "line", "--from", "1", "--to", "1", "--reason", "again"
     )
     said = ratchet("drop", "line", "--reason", "done", "--dry-run")
-    assert "dropped pipeline line: 1 transaction, the head was 1; 1 dead letter, 0 staging tables" in said
+    assert "would drop pipeline line: 1 transaction, the head is 1; 1 dead letter, 0 staging tables" in said
 
 
 @pytest.mark.slow

@@ -61,7 +61,9 @@ def test_open_transactions_show_what_blocks_them(ledger, log):
         (3, Waits.TURN, 2, 2, 2),
         (4, Waits.RETRY, None, 2, 2),
     ]
-    assert "waits for 2, which run b is processing; run c is working on it" in "\n".join(format_status(of))
+    assert "waiting for transaction 2, which run b is processing; run c is working on it" in "\n".join(
+        format_status(of)
+    )
     do_slice(ledger, SPEC, open_, 1)
     assert status(ledger, "line").unfinished[0].waits == Waits.COMMIT
 
@@ -84,7 +86,10 @@ def test_pending_void_is_named_as_the_blocker(ledger, log):
     prepare(ledger, SPEC, begun[1])
     with ledger.begin() as conn:
         conn.execute(update(transactions).where(transactions.c.txid == 1).values(state="VOIDED"))
-    assert "prepared; waits for 1, which is VOIDED; run b is working on it" in format_status(status(ledger, "line"))[-1]
+    assert (
+        "prepared; waiting for transaction 1, which is VOIDED; run b is working on it"
+        in format_status(status(ledger, "line"))[-1]
+    )
 
 
 def test_rate_covers_recent_commits(ledger, log):

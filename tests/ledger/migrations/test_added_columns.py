@@ -46,7 +46,9 @@ def test_migration_waits_for_a_writing_slice(ledger, log):
 def test_old_spec_cannot_commit_after_migration(ledger, log):
     prepare(ledger, SPEC, begun := start(ledger, SPEC, log, "a"))
     migrate(ledger.url, [WIDER])
-    with pytest.raises(OtherCode, match="its column c_min is not in the spec.*, since a migration; nothing was chang"):
+    with pytest.raises(
+        OtherCode, match="after a migration, .*its column c_min is not in the spec.*; nothing was chang"
+    ):
         commit(ledger, SPEC, begun.claim)
     with pytest.raises(OtherCode, match="was prepared with code"):
         commit(ledger, WIDER, begun.claim)

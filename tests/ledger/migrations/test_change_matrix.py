@@ -180,7 +180,7 @@ PAIRS = [
 
 LEFT = (
     "its column",
-    "has rows, which have no",
+    "cannot add the NOT NULL column",
     # Each change is one of GROWN's declarations, so it takes back the type that the first has given a column.
     "the spec declares",
 )

@@ -44,7 +44,7 @@ def test_work_of_another_spec_is_restarted(ledger, log, sinks):
     prepare(ledger, SPEC, first)
     today = SPEC.model_copy(update={"sinks": sinks})
     before = moves_of(ledger)
-    with pytest.raises(OtherCode, match="transaction 1 was prepared with code .*; nothing was changed"):
+    with pytest.raises(OtherCode, match="transaction 1 was prepared with code version .* Nothing was changed"):
         commit(ledger, today, first.claim)
     assert (state(ledger, 1), head(ledger), moves_of(ledger)) == (State.PREPARED, 0, before)
     migrate(ledger.url, [today])
@@ -70,7 +70,7 @@ def test_rolling_deploy_does_not_cause_a_halt(ledger, log):
         here, there = (old, NEW) if number % 2 == 0 else (NEW, old)
         assert begun.claim.txid == 1
         # Its tasks run where the other version is.
-        with pytest.raises(OtherCode, match="nothing was changed; the next run begins a new epoch"):
+        with pytest.raises(OtherCode, match="nothing was changed. The next run will reprocess it"):
             take_try(ledger, there, begun.claim, 0)
         work = a_try(ledger, begun, 0, here)
         sinks = write_all(ledger, here, work, rows_of(here, work))
@@ -113,7 +113,7 @@ def test_last_copy_is_left_to_its_own_code(ledger, log):
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
     log.beginning = {0: 4, 1: 0}
     with pytest.raises(
-        RecordsLost, match=r"begun with code .* Kafka does not have t-0\[0,4\) any more, .*`ratchet void line 1"
+        RecordsLost, match=r"started with code .* Kafka no longer has t-0\[0,4\) .*`ratchet void line 1"
     ):
         begin(ledger, NEW, Run("dag", "b"), log.offsets, always_active)
     assert (state(ledger, 1), head(ledger)) == (State.PREPARED, 0)
@@ -129,7 +129,7 @@ def test_truncation_below_prepared_work_is_a_loss(ledger, log):
     prepare(ledger, SPEC, first)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
     log.stable = {0: 6, 1: 50}
-    with pytest.raises(RecordsLost, match=r"does not have t-0\[6,10\) any more"):
+    with pytest.raises(RecordsLost, match=r"no longer has t-0\[6,10\) for reprocessing"):
         begin(ledger, NEW, Run("dag", "b"), log.offsets, always_active)
     assert state(ledger, 1) is State.PREPARED
 
@@ -140,7 +140,7 @@ def test_partial_votes_are_kept_as_the_last_copy(ledger, log):
     do_slice(ledger, SPEC, first, 0)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="killed")
     log.beginning = {0: 10, 1: 0}
-    with pytest.raises(RecordsLost, match=r"does not have t-0\[0,10\) any more, which it has voted for"):
+    with pytest.raises(RecordsLost, match=r"no longer has t-0\[0,10\) for reprocessing. Nothing was changed"):
         begin(ledger, NEW, Run("dag", "b"), log.offsets, always_active)
     discard_finished(ledger, SPEC.name)
     again = start(ledger, SPEC, log, "c")
@@ -164,5 +164,5 @@ def test_other_code_gives_up_a_lost_replay(ledger, log):
     with ledger.begin() as conn:
         row = read_transaction(conn, SPEC.name, 1, 1)
     assert (row.state, row.halted_at is None) == (State.ABORTED, False)
-    assert "Kafka does not have t-0[0,5), t-1[0,5) any more" in row.reason
+    assert "Kafka no longer has t-0[0,5), t-1[0,5) for reprocessing" in row.reason
     is_whole(ledger, first)

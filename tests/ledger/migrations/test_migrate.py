@@ -17,6 +17,7 @@ from ratchet.operate.migrate import BUILDING, PartlyMigrated, lines_of, migrate
 from ratchet.protocol.begin import begin
 from tests.until import until
 
+from ..dry_runs import as_dry_run
 from ..staging import SPEC, always_active, committed, start
 from .test_spec_changes import WIDER, faults
 
@@ -55,7 +56,7 @@ def building(ledger):
             yield conn, done
         finally:
             conn.rollback()
-    assert said == [f"{DELTA}: building index {INDEX}; readers and writers go on meanwhile"]
+    assert said == [f"{DELTA}: building index {INDEX} without blocking reads or writes"]
 
 
 def indexes(ledger) -> dict[str, bool]:
@@ -84,7 +85,9 @@ def test_interrupted_index_is_rebuilt(ledger, narrow):
     with building(ledger) as (_, done):
         with ledger.begin() as conn:
             conn.execute(CANCEL)
-        with pytest.raises(NotMigrated, match=f"index {INDEX} was not built: canceling .*; all else is done; migrate"):
+        with pytest.raises(
+            NotMigrated, match=f"index {INDEX} was not built: canceling .* Everything else was migrated. Run"
+        ):
             done.result(60)
     assert indexes(ledger)[INDEX] is False
     assert migrate(ledger.url, [WIDER], dry_run=True).indexes == [(DELTA, INDEX)]
@@ -96,7 +99,9 @@ def test_interrupted_index_is_rebuilt(ledger, narrow):
 def test_concurrent_migrations_build_one_index(ledger, narrow):
     with psycopg.connect(ledger.url) as other:
         other.execute("select pg_advisory_lock(%s)", [BUILDING])
-        with pytest.raises(NotMigrated, match="another migration builds indexes, so none was built here; .* again"):
+        with pytest.raises(
+            NotMigrated, match="Another migration is building indexes, so this one built none. .* again"
+        ):
             migrate(ledger.url, [WIDER])
     assert INDEX not in indexes(ledger)
     assert migrate(ledger.url, [WIDER]).indexes == [(DELTA, INDEX)]
@@ -109,7 +114,8 @@ def test_dry_run_predicts_and_changes_nothing(ledger_url):
         found = conn.execute("select count(*) from pg_namespace where nspname like 'ratchet%'").fetchone()
     assert found == (0,)
     made = migrate(ledger_url, [WIDER])
-    assert lines_of(tried) == [*lines_of(made), "this was a dry run: nothing was changed"]
+    wording = {"created ": "would create ", "added ": "would add ", "ledger: created": "ledger: would be created"}
+    assert lines_of(tried) == as_dry_run(lines_of(made), wording)
     assert lines_of(made)[0] == f"ledger: created, at {made.after}"
     assert lines_of(migrate(ledger_url, [WIDER]))[0] == "ledger: up to date"
 
@@ -134,7 +140,7 @@ def test_incompatible_pipeline_blocks_no_other(ledger, log):
     committed(ledger, log, "a")
     with ledger.begin() as conn:
         conn.execute(text("alter table latest alter column a type int"))
-    for dry_run, rest in ((True, "would be"), (False, "is")):
+    for dry_run, rest in ((True, "would be"), (False, "was")):
         with pytest.raises(PartlyMigrated) as raised:
             migrate(ledger.url, [other, misfit, third], dry_run=dry_run)
         done, said = raised.value.done, str(raised.value)
@@ -144,7 +150,7 @@ def test_incompatible_pipeline_blocks_no_other(ledger, log):
             ("ratchet_delta.public.thirds",),
         ]
         assert said.startswith("line: sink 'latest': public.latest.a is INTEGER, but the spec declares BIGINT")
-        assert said.endswith(f"nothing of it was changed, all else {rest} done")
+        assert said.endswith(f"This pipeline was not changed; everything else {rest} migrated.")
     with ledger.begin() as conn:
         there = conn.execute(text("select attname from pg_attribute where attrelid = 'rows'::regclass and attnum > 0"))
         assert "b" not in there.scalars().all(), "a column of the pipeline that was refused"
@@ -154,9 +160,9 @@ def test_incompatible_pipeline_blocks_no_other(ledger, log):
 @pytest.mark.parametrize(
     ("there", "said"),
     [
-        ("create sequence others", "public.others is there and no table"),
+        ("create sequence others", "public.others exists but is not a table"),
         ("create type others as enum ('a')", 'type "others" already exists'),
-        ("create view others as select 1::bigint as a", "public.others is a view of your own"),
+        ("create view others as select 1::bigint as a", "public.others is a view that ratchet did not create"),
         ("create view others as select 1 as a, 2 as _txid", "cannot change"),
     ],
 )

@@ -24,6 +24,7 @@ from ratchet.sinks.tables import Made
 from ratchet.spec.parts import DeclaredSink
 
 from ..changes import with_sinks
+from ..dry_runs import as_dry_run
 from ..grown import Grown
 from ..staging import Log, always_active, do, start
 
@@ -168,7 +169,7 @@ def test_rename_keeps_values_in_every_sink(line):
     foreseen = line.foreseen(NEW)
     done = migrate(line.ledger.url, [NEW], who="a tester")
     assert list(done.sinks) == foreseen
-    assert lines_of(tried)[:-1] == lines_of(done)
+    assert lines_of(tried) == as_dry_run(lines_of(done), {"renamed ": "would rename "})
     assert lines_of(done)[1:4:2] == [
         "line: every: renamed a of ratchet_delta.public.every to x",
         "line: totals: renamed a_sum of public.totals to x_sum, renamed a_max of public.totals to x_max, renamed a_sum "
@@ -264,7 +265,7 @@ def test_unfinished_work_blocks_a_rename(line):
         migrate(line.ledger.url, [new])
     abort(line.ledger, new, 2, "to rename", "me")
     migrate(line.ledger.url, [new])
-    with pytest.raises(RatchetError, match="is aborted: to rename; the old result stays"):
+    with pytest.raises(RatchetError, match="is aborted: to rename; the previous result remains"):
         commit(line.ledger, one, again.claim)
     settle(line.ledger, one, Run("dag", run, 1), succeeded=False, reason="lost")
     begun = start(line.ledger, new, line.log, "other")
@@ -280,7 +281,7 @@ def test_run_that_races_a_rename_is_restarted(line, monkeypatch):
     migrate(line.ledger.url, [new])
     with monkeypatch.context() as patched:
         # It has looked at the tables before, and is given its transaction afterwards.
-        patched.setattr("ratchet.protocol.begin.layout.probe", lambda *_: None)
+        patched.setattr("ratchet.protocol.begin.validation.probe", lambda *_: None)
         run, begun = line.begun(old)
     with pytest.raises(ProgrammingError, match='column "a" of relation .* does not exist'):
         do(line.ledger, old, begun, rows_of(old))
@@ -368,7 +369,7 @@ def test_new_tables_need_no_rename(line, ledger_url):
     fresh = NEW.model_copy(update={"name": "fresh", "sinks": [Append("anew", columns="x bigint", renamed={"x": "a"})]})
     migrate(ledger_url, [fresh])
     line.one(fresh)
-    assert lines_of(migrate(ledger_url, [fresh]))[1:] == ["fresh: anew: fits"]
+    assert lines_of(migrate(ledger_url, [fresh]))[1:] == ["fresh: anew: up to date"]
     assert line.faults(fresh) == []
 
 

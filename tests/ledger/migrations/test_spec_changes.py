@@ -76,7 +76,8 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
         "line: totals: added c_min to public.totals, added c_min to ratchet_delta.public.totals",
         "line: latest: added b to public.latest, added b to ratchet_delta.public.latest",
         *(
-            f"line: {sink}: earlier transactions have not filled what was added; after deploying the spec, run "
+            f"line: {sink}: the new sink or columns have no data for earlier transactions. To backfill them, "
+            "deploy the spec and run "
             "`ratchet replay line --stale --reason …`"
             for sink in ("rows", "totals", "latest")
         ),
@@ -102,7 +103,9 @@ def test_removed_append_columns_can_return(ledger, log):
     migrate(ledger.url, [WIDER])
     one(ledger, log, WIDER, "a", wider_rows)
     less = WIDER.model_copy(update={"sinks": [SPEC.sinks[0], *WIDER.sinks[1:]]})
-    assert lines_of(migrate(ledger.url, [less]))[1:] == [f"line: {name}: fits" for name in ("rows", "totals", "latest")]
+    assert lines_of(migrate(ledger.url, [less]))[1:] == [
+        f"line: {name}: up to date" for name in ("rows", "totals", "latest")
+    ]
     one(ledger, log, less, "b", wider_rows_of(less))
     assert faults(ledger, less) == []
     with ledger.begin() as conn:
@@ -148,7 +151,7 @@ def test_changed_merge_rules_restart_open_work(ledger, log):
     # Nothing is in the table yet.
     migrate(ledger.url, [ordered])
     prepare(ledger, SPEC, begun)
-    with pytest.raises(OtherCode, match="its order changed from a to none in the spec, since a migration"):
+    with pytest.raises(OtherCode, match="after a migration, .*its order changed from a to none in the spec"):
         commit(ledger, SPEC, begun.claim)
     settle(ledger, SPEC, Run("dag", "a"), succeeded=False, reason="other code")
     again = start(ledger, ordered, log, "b")
@@ -162,7 +165,7 @@ def test_changed_merge_rules_restart_open_work(ledger, log):
 def test_not_null_column_needs_an_empty_table(ledger, log):
     one(ledger, log, SPEC, "a", lambda work: rows_of(SPEC, work))
     strict = SPEC.model_copy(update={"sinks": [Append("rows", columns="a bigint, b string not null"), *SPEC.sinks[1:]]})
-    with pytest.raises(NotMigrated, match="has rows, which have no b; declare it without not null"):
+    with pytest.raises(NotMigrated, match="NOT NULL column b because .* has rows. Declare it without not null"):
         migrate(ledger.url, [strict])
     assert faults(ledger, SPEC) == []
 
@@ -202,7 +205,7 @@ def test_indexes_with_the_same_name_stay_distinct(ledger):
     sink = Append("ix", columns="a bigint, b bigint, a_b bigint, txid bigint", indexes=["a, b", "a_b", "txid", "b, a"])
     spec = SPEC.model_copy(update={"name": "ix", "sinks": [sink]})
     migrate(ledger.url, [spec])
-    assert lines_of(migrate(ledger.url, [spec]))[1:] == ["ix: ix: fits"]
+    assert lines_of(migrate(ledger.url, [spec]))[1:] == ["ix: ix: up to date"]
     with ledger.begin() as conn:
         found = conn.execute(text("select indexdef from pg_indexes where tablename = 'public.ix'")).scalars()
         columns = sorted(said.partition(" USING ")[2].partition(" ")[2] for said in found)
@@ -220,18 +223,16 @@ def test_views_and_tables_are_not_interchangeable(ledger):
             migrate(ledger.url, [SPEC.model_copy(update={"name": "other", "sinks": [sink]})])
         return str(raised.value)
 
-    assert "public.mine is a table, and readers are given a view of that name; say existing=True" in said(
+    assert "public.mine is a table, but the sink needs that name for its view. Set existing=True" in said(
         Append("mine", columns="a bigint")
     )
     assert "public.mine._topic is missing, and ratchet never alters an existing table" in said(
         Append("mine", columns="a bigint", existing=True)
     )
-    assert "public.none does not exist, and the spec says that it is one of your own" in said(
+    assert "public.none does not exist, but the spec sets existing=True" in said(
         Append("none", columns="a bigint", existing=True)
     )
-    assert "public.shown is a view, and the sink needs a table of that name" in said(
-        Accumulate("shown", key="k string", count="n")
-    )
+    assert "public.shown is a view, but the sink needs a table" in said(Accumulate("shown", key="k string", count="n"))
 
 
 @pytest.mark.slow

@@ -172,7 +172,7 @@ def test_unrepeatable_work_is_left_to_its_code(ledger, kept):
     settle(ledger, SPEC, Run("dag", "first"), succeeded=False)
     two_days_pass(ledger)
     other = SPEC.model_copy(update={"private": True})
-    with pytest.raises(TombstonesLost, match="go back to the code of before to commit it"):
+    with pytest.raises(TombstonesLost, match="Deploy the earlier code to commit it"):
         begin(ledger, other, Run("dag", "second"), kept.offsets, always_active)
     start(ledger, SPEC, kept, "second")
     assert isinstance(commit(ledger, SPEC, begun.claim), Committed)
@@ -193,7 +193,7 @@ def test_void_is_replayable_until_the_deadline(ledger, kept):
         of = (transactions.c.txid == 1, transactions.c.revision == claim.revision)
         assert conn.execute(select(transactions.c.tombstones_since).where(*of)).scalar_one() is not None
     two_days_pass(ledger)
-    with pytest.raises(NotRevisable, match="it stays voided"):
+    with pytest.raises(NotRevisable, match="The transaction remains voided"):
         revised()
 
 

@@ -189,7 +189,7 @@ def test_loss_in_an_added_topic_names_it(ledger):
     of.logs["ca"] = log("c", 0)
     assert isinstance(one(ledger, of, "b"), Skipped)
     of.logs["ca"] = log("c", 9, beginning=4)
-    with pytest.raises(RecordsLost, match=r"line: ca-0: retention has deleted ca-0\[0,4\), 4 offsets that no"):
+    with pytest.raises(RecordsLost, match=r"line: ca-0: retention has deleted ca-0\[0,4\), 4 offsets that were never"):
         one(ledger, of, "c")
     said = lines_of(accept_loss(ledger, of.spec, of.offsets, "they are lost", "me"))
     assert said[0] == "transaction 2 is VOIDED: ca-0[0,4), 4 offsets, are accepted as lost"
@@ -275,7 +275,7 @@ def test_deleted_topic_blocks_until_it_is_removed(ledger, how):
     with pytest.raises(TopicChanged, match=f"{why}; nothing was planned. .* `ratchet accept-loss line"):
         begin(ledger, of.spec, Run("dag", "c"), of.offsets, always_active)
     dry = lines_of(accept_loss(ledger, of.spec, of.offsets, "it is over", "me", dry_run=True))
-    left = "line: topic us is no longer read, and its committed rows remain; its planned offsets end at"
+    left = "line: topic us would no longer be read, and its committed rows remain; its planned offsets end at"
     assert f"{left}: us-0 at 9" in dry
     done = accept_loss(ledger, of.spec, of.offsets, "it is over", "me")
     lost = ["us-0[6,9)"] if how == "deleted" else []
@@ -321,7 +321,7 @@ def test_votes_on_a_deleted_topic_are_kept(ledger):
     accept_loss(ledger, of.spec, of.offsets, "it is over", "me")
     settle(ledger, of.spec, Run("dag", "a"), succeeded=False, reason="over")
     of.spec = of.spec.model_copy(update={"gates": [MaxDeadLetters(0.5)]})
-    with pytest.raises(RecordsLost, match=r"Kafka does not have us-0\[0,6\) any more, which it has voted for"):
+    with pytest.raises(RecordsLost, match=r"Kafka no longer has us-0\[0,6\) for reprocessing. Nothing was changed"):
         one(ledger, of, "b")
 
 

@@ -31,6 +31,7 @@ from ratchet.protocol.follow_up_runs import waiting_records
 from ratchet.protocol.plan import reached
 from ratchet.sinks.lookup import sink_of
 
+from ..dry_runs import as_dry_run
 from ..moving import BEGUN, KEYS, SPEC, drain, is_exact, one, say
 from ..staging import always_active, do, positions_of, start
 
@@ -55,17 +56,18 @@ def test_old_partitions_are_drained_first(moving, topic):
             begin(moving, SPEC, Run("dag", run), topic.offsets, always_active)
     tried = say(moving, topic, dry_run=True)
     assert lines_of(tried) == [
-        "moving: keys are repartitioned from the offsets below: source generation 2 starts there once all earlier "
+        "moving: keys are repartitioned from the offsets below: source generation 2 would start there once all earlier "
         "offsets are planned; if a key is in both generations, its record in the later one wins",
-        "moving: t-0 continues at offset 13; it was planned up to 4",
-        "moving: t-1 continues at offset 12; it was planned up to 3",
-        "moving: t-2 continues at offset 0; it was planned up to 0",
-        "moving: t-3 continues at offset 0; it was planned up to 0",
+        "moving: t-0 would continue at offset 13; it was planned up to 4",
+        "moving: t-1 would continue at offset 12; it was planned up to 3",
+        "moving: t-2 would continue at offset 0; it was planned up to 0",
+        "moving: t-3 would continue at offset 0; it was planned up to 0",
         "this was a dry run: nothing was changed",
     ]
     with moving.begin() as conn:
         assert len(conn.execute(select(sources)).all()) == 1
-    assert lines_of(say(moving, topic)) == lines_of(tried)[:-1]
+    wording = {"starts": "would start", "continues": "would continue"}
+    assert lines_of(tried) == as_dry_run(lines_of(say(moving, topic)), wording)
     with moving.begin() as conn:
         (event,) = [e for e in history.read(conn, SPEC.name) if e.move == "repartitioned"]
         assert (event.detail["why"], event.detail["source"]) == ("partitions were added", 2)
@@ -96,7 +98,7 @@ def test_old_partitions_are_drained_first(moving, topic):
     with moving.begin() as conn:
         conn.execute(text("update ratchet.sources set first_txid = 6 where source = 2"))
     faults = [fault for check in verify(moving, SPEC) for fault in check.faults]
-    assert set(faults) == {"transaction 5 is of source 2, which begins with transaction 6"}
+    assert set(faults) == {"transaction 5 belongs to source generation 2, which starts with transaction 6"}
 
 
 @pytest.mark.slow(except_first=True)
@@ -168,13 +170,13 @@ def test_moved_keys_override_compacted_state(moving, topic):
     topic.produce(*KEYS)
     topic.produce("k3", gone=True)
     drain(moving, topic, "a")
-    assert "are merged into the base" in compact(moving, KEPT_NOT)
+    assert "compacted the deltas" in compact(moving, KEPT_NOT)
     topic.add_partitions(4)
     topic.produce(*KEYS[:7])
     say(moving, topic)
     drain(moving, topic, "b")
     is_exact(moving, topic)
-    assert "are merged into the base" in compact(moving, KEPT_NOT)
+    assert "compacted the deltas" in compact(moving, KEPT_NOT)
     is_exact(moving, topic)
     # A producer that has not heard of the new partitions yet.
     topic.divided = 2

@@ -22,6 +22,7 @@ from ratchet.protocol.plan import course_of
 from ratchet.sinks.lookup import sink_of
 from ratchet.source.lineage import EpochEnd, compare_partitions
 
+from ..dry_runs import as_dry_run
 from ..moving import BEGUN, KEYS, SPEC, Produced, drain, is_exact, one, ranges_of, say
 from ..staging import always_active, do, start
 
@@ -126,9 +127,9 @@ def test_truncation_of_planned_range_is_reported(moving):
             left = course_of(conn, read_line(conn, SPEC.name)).left
     assert left, "the next source waits"
     topic.elect(0, at=4)
-    with pytest.raises(RecordsLost, match="t-0 was cut at offset 4"):
+    with pytest.raises(RecordsLost, match="t-0 was truncated at offset 4"):
         start(moving, many, topic, "c")
-    with pytest.raises(RecordsLost, match="t-0 was cut at offset 4"):
+    with pytest.raises(RecordsLost, match="t-0 was truncated at offset 4"):
         repartitioned(moving, SPEC, topic.offsets, "again", "amy", BEGUN)
 
 
@@ -150,15 +151,16 @@ def test_truncation_below_the_next_generation(moving, more):
     begun = start(moving, SPEC, topic, "b")
     topic.elect(0, at=10)
     topic.produce(*["k4", "k8"] * more, "k2")
-    cut = r"t-0 was cut at offset 10.*, though keys are said to be in other partitions from offset 15 on.*accept-loss"
+    cut = r"t-0 was truncated at offset 10.*, but a repartitioning is recorded at offset 15.*accept-loss"
     for run in ("c", "d"):
-        with pytest.raises(RecordsLost, match=f"{cut} moving --reason …` goes on from 7 with every new record"):
+        with pytest.raises(RecordsLost, match=f"{cut} moving --reason …` to keep .* and continue from offset 7"):
             begin(moving, SPEC, Run("dag", run), topic.offsets, always_active)
     with pytest.raises(RecordsLost, match=cut):
         say(moving, topic)
     tried = accept_loss(moving, SPEC, topic.offsets, "the disk is gone", "somebody", dry_run=True)
     said = lines_of(accept_loss(moving, SPEC, topic.offsets, "the disk is gone", "somebody"))
-    assert [*said, "this was a dry run: nothing was changed"] == lines_of(tried)
+    wording = {"starts": "would start", "continues": "would continue", " is ": " would be "}
+    assert lines_of(tried) == as_dry_run(said, wording)
     assert said[:2] == [
         "moving: a log was truncated: source generation 3 starts, and previously committed rows remain",
         "moving: pending source generation 2 is cancelled; declare the repartitioning again with "

@@ -53,7 +53,7 @@ def test_follow_up_runs_stop_at_the_due_offsets(ledger, log):
     assert sum(len(part) for part in begun.slices) == 20 and waits(ledger, log, PLAIN) == 0, "four are in flight"
     for run in ("two o'clock", "next_1"):
         settle(ledger, PLAIN, Run("dag", run), succeeded=False)
-    assert "abandoned" in wants_another_run(ledger, PLAIN, log.offsets, always_active).message
+    assert "Retry of transaction" in wants_another_run(ledger, PLAIN, log.offsets, always_active).message
     # Repeated by Airflow it is the same transaction, whatever has come.
     log.stable = {0: 99, 1: 99}
     assert taken(start(ledger, PLAIN, log, "the next day")) == taken(begun)

@@ -206,8 +206,8 @@ def test_pending_migration_is_described(ledger, log):
     committed(ledger, log, "a")
     found = foreseen(ledger, WIDER, log)
     assert found.code == "RAT-204" and not found.tables.fit
-    assert "added b to ratchet_delta.public.rows" in found.tables.changes[0]
-    assert "created view more" in found.tables.changes[1] and found.tables.refused is None
+    assert "would add b to ratchet_delta.public.rows" in found.tables.changes[0]
+    assert "would create view more" in found.tables.changes[1] and found.tables.refused is None
     found = foreseen(ledger, OTHER, log)
     assert found.code == "RAT-204" and "rows" in str(found.tables.refused) and found.tables.changes == ()
 
@@ -292,7 +292,7 @@ def test_missing_privilege_is_named(ledger, log, has_line):
 def test_missing_ledger_would_be_created(ledger_url, log):
     with Ledger(ledger_url) as empty:
         found = foreseen(empty, SPEC, log)
-    assert found.code == "RAT-204" and found.tables.changes[0].startswith("ledger: created")
+    assert found.code == "RAT-204" and found.tables.changes[0].startswith("ledger: would be created")
 
 
 @pytest.mark.slow

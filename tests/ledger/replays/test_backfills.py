@@ -149,7 +149,7 @@ def test_earlier_prepared_transaction_is_replayed(loaded):
 def test_later_attempt_fences_an_earlier_one(loaded):
     box = loaded([1], [1])
     runner = box.backfill(1)
-    with pytest.raises(Fenced, match="try 2"):
+    with pytest.raises(Fenced, match="attempt 2"):
         runner.work(lambda begun: (box.work(runner, attempt=2), box.process(begun)), box._open)
     assert box.settle(runner)[0] and box.replayed() == [1, 2]
 

@@ -50,8 +50,9 @@ def test_conflict_with_a_later_commit_is_refused(ledger, log):
         rows["latest"] = [{**row, "k": "x"} for row in rows["latest"] if row["_partition"] == 0]
         cast_vote(ledger, SPEC, work.token, vote_of(SPEC, work, write_all(ledger, SPEC, work, rows)))
     said = (
-        "key x is in partition 0 at offset 9 and in partition 1 at offset 19, so no order says which is the last; "
-        "`ratchet repartitioned` changes nothing of what is committed; .* an order column; the old result stays"
+        "key x is in partition 0 at offset 9 and in partition 1 at offset 19, so its latest row cannot be determined. "
+        "`ratchet repartitioned` does not apply to committed transactions. "
+        ".* an order column; the previous result remains"
     )
     with pytest.raises(Refused, match=said):
         commit(ledger, SPEC, again.claim)
@@ -113,7 +114,7 @@ def test_failed_replay_spares_a_newer_epoch(ledger, log, monkeypatch):
         return whole(conn, pipeline)
 
     monkeypatch.setattr(commit_module, "lock_pipeline", meanwhile)
-    with pytest.raises(Fenced, match="run b works on it now, in epoch 3"):
+    with pytest.raises(Fenced, match="run b has taken it over \\(epoch 3\\)"):
         commit(ledger, SPEC, again.claim)
     assert commit(ledger, SPEC, adopted[0].claim).txids == (1,)
     is_whole(ledger, first)

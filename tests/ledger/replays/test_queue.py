@@ -149,7 +149,7 @@ def test_repeated_begin_queues_one_replay(ledger, log):
     finish(ledger, first, "r1", 1)
     replayed = start(ledger, ONE, log, "next_1", drains=True)
     assert (replayed.how, str(replayed.claim)) == ("replayed", "revision 1 of transaction 2")
-    assert "r2#1 has asked for it: run r2 was cleared" in replayed.message
+    assert "replay requested by r2#1: run r2 was cleared" in replayed.message
     finish(ledger, replayed, "next_1")
     # What was asked for is done: the same begin, repeated late, does not ask for it again; another clear does.
     assert attempt(ledger, ONE, log, "r2", 1).reason is Skip.COMMITTED_BEFORE
@@ -181,7 +181,7 @@ def test_replay_undoes_a_void(ledger, log):
     assert ask(ledger, SPEC, 2, 2, voided=True).txids == (2,)
     begun = start(ledger, SPEC, log, "d")
     assert (begun.how, begun.slices) == ("replayed", gone.slices)
-    assert "amy has asked for it: the transform was corrected" in begun.message
+    assert "replay requested by amy: the transform was corrected" in begun.message
     prepare(ledger, SPEC, begun)
     assert appended(ledger) == planned(first, last)
     commit(ledger, SPEC, begun.claim)
@@ -196,12 +196,12 @@ def test_invalid_replay_queues_nothing(ledger, log):
     with pytest.raises(IllegalMove, match="pipeline line is not in the ledger yet"):
         ask(ledger, ONE, 1, 1)
     many(ledger, log, 6)
-    with pytest.raises(NotRevisable, match="transaction 7 is not committed yet: the head is 6"):
+    with pytest.raises(NotRevisable, match="transaction 7 is not committed yet, .* up to transaction 6"):
         ask(ledger, ONE, 2, 7)
     compact(ledger, ONE.model_copy(update={"keep_deltas": timedelta(0)}))
     with pytest.raises(NotRevisable, match="transaction 2 is older than the spec's keep_deltas"):
         ask(ledger, ONE, 2, 6)
-    with pytest.raises(IllegalMove, match="no revision of transactions 1 to 6 is queued"):
+    with pytest.raises(IllegalMove, match="no replay of transactions 1 to 6 is queued"):
         replay.cancel_range(ledger, ONE, 1, 6, "none", "amy")
     assert waiting(ledger) == []
 
@@ -211,7 +211,7 @@ def test_accepted_loss_has_nothing_to_replay(ledger, log):
     committed(ledger, log, "a")
     log.beginning = {0: 30, 1: 0}
     accept_loss(ledger, SPEC, log.offsets, "gone", "amy")
-    with pytest.raises(NotRevisable, match="transaction 2 is skipped: transaction 2 stands for records that were"):
+    with pytest.raises(NotRevisable, match="transaction 2 is skipped: transaction 2 covers only records that were"):
         ask(ledger, SPEC, 2, 2, voided=True)
     asked = ask(ledger, SPEC, 1, 2, voided=True)
     assert (asked.txids, len(asked.left_out)) == ((1,), 1)
@@ -311,9 +311,9 @@ def test_duplicate_request_is_queued_once(ledger, log):
     again = ask(ledger, ONE, 1, 5)
     assert (again.txids, again.before, again.waiting) == ((1, 4, 5), (2, 3), 5)
     assert replay.lines_of(again) == [
-        "line: transactions 2 to 3: a revision is already queued",
-        f"line: transactions 1, 4 to 5: queued a revision, with code version {ONE.code_hash}",
-        "line: 5 revisions are queued; runs process them beside live data; the previous results remain until then",
+        "line: transactions 2 to 3: a replay is already queued",
+        f"line: transactions 1, 4 to 5: queued a replay, with code version {ONE.code_hash}",
+        "line: 5 replays are queued; runs process them beside live data; the previous results remain until then",
     ]
     gone = replay.cancel_range(ledger, ONE, 1, 4, "enough", "amy")
     assert (gone.txids, gone.waiting) == ((1, 2, 3, 4), 1)

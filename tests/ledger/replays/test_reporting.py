@@ -11,7 +11,7 @@ from ratchet.ledger import history
 from ratchet.ledger.work import Run
 from ratchet.operate import replay
 from ratchet.operate.snapshot.status import status
-from ratchet.operate.snapshot.words import notices_of
+from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol.begin_result import Skip
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
@@ -20,6 +20,11 @@ from ratchet.protocol.follow_up_runs import wants_another_run
 
 from ..staging import always_active, prepare, start
 from .test_queue import ONE, ask, attempt, finish, many, waiting
+
+
+def replay_notices(ledger) -> list[str]:
+    """Return the lines of `ratchet status` about individual replays."""
+    return [line.strip() for line in format_status(status(ledger, "line")) if "the replay of" in line]
 
 
 def test_compaction_gives_up_a_queued_replay(ledger, log):
@@ -31,16 +36,17 @@ def test_compaction_gives_up_a_queued_replay(ledger, log):
     ask(ledger, ONE, 3, 3)
     begun = start(ledger, ONE, log, "next_1", drains=True)
     assert (begun.claim.txid, waiting(ledger)) == (3, [])
-    given_up = "the revision of transaction {} requested by amy was given up: line: transaction {} is older than"
+    given_up = "the replay of transaction {} requested by amy was given up: line: transaction {} is older than"
     for txid in (1, 2):
         assert given_up.format(txid, txid) in begun.message
-    assert [line.partition(" the spec's")[0] for line in notices_of(status(ledger, "line"))] == [
-        given_up.format(txid, txid) for txid in (1, 2)
+    assert [line.partition(" the spec's")[0] for line in replay_notices(ledger)] == [
+        f"GIVEN UP: the replay of transaction {txid} was given up: line: transaction {txid} is older than"
+        for txid in (1, 2)
     ]
     assert wants_another_run(ledger, ONE, log.offsets, always_active) is None
     replay.cancel_range(ledger, ONE, 1, 1, "seen", "amy")
-    (left,) = notices_of(status(ledger, "line"))
-    assert left.endswith("; run `ratchet replay line --from 2 --cancel --reason …` to remove the request")
+    (left,) = replay_notices(ledger)
+    assert left.endswith("; run `ratchet replay line --from 2 --cancel --reason …` to dismiss it")
     with ledger.begin() as conn:
         said = [e.detail["why"] for e in history.read(conn, "line", 2) if e.move == "replay"]
         assert history.verify(conn, "line") == []
@@ -55,7 +61,7 @@ def test_idle_run_reports_given_up_replays(ledger, log):
     compact(ledger, ONE.model_copy(update={"keep_deltas": timedelta(0)}))
     said = [attempt(ledger, ONE, log, run) for run in ("a", "b")]
     assert [s.reason for s in said] == [Skip.NO_RECORDS, Skip.NO_RECORDS]
-    assert ["the revision of transaction 1 requested by amy was given up" in s.message for s in said] == [
+    assert ["the replay of transaction 1 requested by amy was given up" in s.message for s in said] == [
         True,
         False,
     ]
@@ -74,21 +80,21 @@ def test_replay_with_other_code_is_reported(ledger, log, how):
     run, clear = ("r1", 1) if how == "a clear" else ("next_1", 0)
     begun = start(ledger, ONE, log, run, clear)
     if how == "a run":
-        assert f"asked for with code {NEWER.code_hash} and is done with {ONE.code_hash}" in begun.message
+        assert f"requested with code version {NEWER.code_hash} but runs with {ONE.code_hash}" in begun.message
     elif "adopts" in how:
         settle(ledger, ONE, Run("dag", run), succeeded=False, reason="lost")
         begun = start(ledger, NEWER, log, "next_2")
         prepare(ledger, NEWER, begun)
         commit(ledger, NEWER, begun.claim)
-        assert list(notices_of(status(ledger, "line"))) == []
+        assert replay_notices(ledger) == []
         return
     finish(ledger, begun, run, clear)
     with ledger.begin() as conn:
         (opened,) = [e for e in history.read(conn, "line", 1) if e.revision and e.move == "OPEN"]
         assert (opened.detail["code"], opened.detail["asked with"]) == (ONE.code_hash, NEWER.code_hash)
-    (said,) = notices_of(status(ledger, "line"))
+    (said,) = replay_notices(ledger)
     codes = f"was requested with code version {NEWER.code_hash} but processed with {ONE.code_hash}"
-    assert said == f"the revision of transaction 1 {codes}; if that is the older version, request it again"
+    assert said == f"the replay of transaction 1 {codes}; if that is the older version, request it again"
     # The other waits still, now with the code of whoever has asked last.
     again = replay.ask(ledger, NEWER, 1, 2, "it was the old one", "amy")
     assert (again.txids, again.before) == ((1,), (2,))
@@ -98,5 +104,5 @@ def test_replay_with_other_code_is_reported(ledger, log, how):
         prepare(ledger, NEWER, begun)
         commit(ledger, NEWER, begun.claim)
         settle(ledger, NEWER, Run("dag", f"then_{number}"), succeeded=True)
-    (said,) = notices_of(status(ledger, "line"))
-    assert said.startswith("the revision of transaction 2 was requested with code version " + ONE.code_hash)
+    (said,) = replay_notices(ledger)
+    assert said.startswith("the replay of transaction 2 was requested with code version " + ONE.code_hash)

@@ -131,5 +131,7 @@ def test_not_null_applies_to_new_rows_only(ledger, log):
     with Writer(into, Tag(0, 0), (sink,)) as writer:
         writer.write(sink, given.slice(0, 1))
         writer.write(sink, given.slice(1))
-        with pytest.raises(TransformError, match=r"try 1: sink 'few_rows': column a is declared not null and is null"):
+        with pytest.raises(
+            TransformError, match=r"attempt 1: sink 'few_rows': column a is declared not null but contains a null"
+        ):
             writer.finish()
