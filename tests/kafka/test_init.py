@@ -81,7 +81,7 @@ def test_all_by_options_gives_a_pipeline_that_previews(init, topic, more):
     assert done.exit_code == 0, (done.output, done.exception)
     assert f"wrote {folder / 'drafted.py'}" in done.stdout and f"topic {topic} has 2 partitions" in done.stdout
     assert "the spec decodes 2 of 3 sampled records\n  1 dead letter: the value: " in done.stdout
-    assert "ratchet migrate drafted would do this:\n  sink drafted: created " in done.stdout
+    assert "ratchet migrate drafted would do this:\n  sink drafted: would create " in done.stdout
     assert done.stdout.endswith("next: ratchet validate; ratchet migrate drafted; ratchet preview drafted\n")
     before = (folder / "drafted.py").read_text()
     for asked in (["validate"], ["migrate", "drafted"], ["preview", "drafted", "--json"]):

@@ -185,7 +185,7 @@ def _describe_migration(spec: Pipeline) -> list[str]:
         result = migrate(ledger_url(), [spec], dry_run=True, tries=3, no_upgrade="Run `ratchet migrate`.")
     except RatchetError as error:
         return [f"could not check the pipeline's tables: {error}"]
-    changes = [str(change).removeprefix(f"{spec.name}: ") for change in result.sinks]
+    changes = [change.describe(dry_run=True).removeprefix(f"{spec.name}: ") for change in result.sinks]
     return [f"ratchet migrate {spec.name} would do this:", *(f"  sink {change}" for change in changes)]
 
 
