@@ -28,7 +28,7 @@ PLANTS = [
     plant(
         "where a line begins is written down and not gone by",
         "protocol/offsets/generations.py",
-        "        start_offsets.keep(conn, pipeline, start)\n",
+        "        start_offsets.store_start(conn, pipeline, start)\n",
         "",
         layers=("ledger",),
     ),

@@ -83,8 +83,8 @@ PLANTS = [
     plant(
         "a group commit skips a gap",
         "protocol/commit.py",
-        "            break\n        if orphans.under",
-        "            head += 1\n            continue\n        if orphans.under",
+        "            break\n        if orphans.of_transaction",
+        "            head += 1\n            continue\n        if orphans.of_transaction",
         ("ledger/transactions.py", "heads.c.txid == head).values", "heads.c.txid <= head).values"),
         ("ledger/migrations/versions/0001_ledger.sql", "NEW.txid <> OLD.txid + 1 OR", "NEW.txid <= OLD.txid OR"),
     ),
@@ -228,20 +228,20 @@ PLANTS = [
     plant(
         "a run that asks and meets other work makes nothing due",
         "protocol/begin.py",
-        "        unheard = due.ask_besides(ledger, spec, kafka_offsets) if wants.asks and is_busy else None\n",
+        "        unheard = due.fetch_and_mark_due(ledger, spec, kafka_offsets) if wants.asks and is_busy else None\n",
         "        unheard = None\n",
         layers=("ledger",),
     ),
     plant(
         "a cleared run is revised beside another revision",
         "protocol/begin.py",
-        "    if replays.is_going_on(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):\n",
+        "    if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):\n",
         "    if False:\n",
     ),
     plant(
         "a revision that was asked for is asked for still when it is begun",
         "protocol/replays.py",
-        "        taken(conn, spec.name, entry.txid)\n",
+        "        dequeue(conn, spec.name, entry.txid)\n",
         "",
     ),
     plant(

@@ -26,7 +26,7 @@ PLANTS = [
     plant(
         "leftovers are not looked for under the commit lock",
         "protocol/commit.py",
-        "        if orphans.under(conn, row):",
+        "        if orphans.of_transaction(conn, row):",
         "        if False:",
     ),
     plant(
@@ -56,7 +56,7 @@ PLANTS = [
     plant(
         "a row is doubled across two writers",
         "protocol/votes.py",
-        "    if len(spans) < len(told) or not are_apart(spans):",
+        "    if len(spans) < len(told) or not are_disjoint(spans):",
         "    if len(spans) < len(told):",
     ),
     plant(

@@ -41,14 +41,14 @@ from ratchet.source.letters import Letters
 from ratchet.spark.decode import Decoding
 from ratchet.spark.intake import Intake
 from ratchet.spark.servers import Servers
-from ratchet.spark.worker_lane import Giving
+from ratchet.spark.worker_lane import SinkRowsTask
 from tests.proof.points.lines.connect_1 import PIPELINE as spec
 
 topics, ranges = Topics.one("t"), (OffsetRange("t", 0, 0, 10),)
 for name in ("first", "second", "first"):
     intake = Intake.of(spec, topics, Servers({}), (ranges,), Letters(os.environ["LEDGER"], name, 1, ""))
     work = SliceWork(None, ranges, {}, None, topics, 0, {})
-    task = Decoding(intake) if sys.argv[1] == "Decoding" else Giving(spec, intake, work, "dead_letters")
+    task = Decoding(intake) if sys.argv[1] == "Decoding" else SinkRowsTask(spec, intake, work, "dead_letters")
     list(task(iter([pa.record_batch({"part": [0]})])))
 """
 
@@ -60,7 +60,7 @@ def hooked(script, ledger_url, directory, *arguments):
     return subprocess.run([sys.executable, "-c", script, *arguments], env=env, cwd=CHECKOUT).returncode
 
 
-@pytest.mark.parametrize("task", ["Decoding", "Giving"])
+@pytest.mark.parametrize("task", ["Decoding", "SinkRowsTask"])
 def test_a_reused_spark_worker_counts_each_release_task_separately(ledger_url: str, tmp_path: Path, task: str):
     migrate(ledger_url, [])
     trace = Armoury(tmp_path).trace

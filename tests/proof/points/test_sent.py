@@ -20,7 +20,10 @@ from .trial import Outcome, Trial
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(3000)]
 
-MOVED = "commit: protocol.delivery.deliver._take > destinations.postgres.client.PostgresClient.apply: UPDATE ratchet_marks.marks"
+MOVED = (
+    "commit: protocol.delivery.deliver._deliver_next > "
+    "destinations.postgres.client.PostgresClient.apply: UPDATE ratchet_marks.marks"
+)
 APPLIED = (
     "commit: destinations.postgres.client.PostgresClient.apply > "
     "destinations.postgres.client.PostgresClient._begin: COMMIT"
@@ -36,12 +39,12 @@ SHOWN = (
     "commit: destinations.files.client.FilesClient._add > "
     "destinations.files.client.FilesClient._publish: RENAME a directory"
 )
-NOTED = "commit: protocol.delivery.deliver._bring > ledger.steps.reached: UPDATE ratchet.destinations"
+NOTED = "commit: protocol.delivery.deliver._catch_up > ledger.steps.reached: UPDATE ratchet.destinations"
 SENT = (
     "commit: destinations.kafka.client.KafkaTopicClient.apply > destinations.kafka.client.KafkaTopicClient._send: SEND"
 )
-MARKED = "commit: protocol.delivery.deliver._take > destinations.kafka.client.KafkaTopicClient.apply: PUT"
-ENDED = "commit: protocol.delivery.deliver._take > destinations.kafka.client.KafkaTopicClient.apply: COMMIT"
+MARKED = "commit: protocol.delivery.deliver._deliver_next > destinations.kafka.client.KafkaTopicClient.apply: PUT"
+ENDED = "commit: protocol.delivery.deliver._deliver_next > destinations.kafka.client.KafkaTopicClient.apply: COMMIT"
 COMMITTED = "commit: protocol.commit._commit > protocol.commit._commit_in_turn: COMMIT"
 WROTE = "spark worker: spark.writing.Writing.__call__ > sinks.writer.Writer.finish: COMMIT"
 MERGED = (
@@ -49,7 +52,7 @@ MERGED = (
     "destinations.delta_lake.client.DeltaLakeClient._merge: MERGE a version"
 )
 KEPT = "commit: sinks.keyed.Keyed.replace > sinks.exchanged.note: INSERT ratchet.exchanged"
-TOUCHED = "commit: protocol.delivery.rows._puts > protocol.delivery.rows._touching: SELECT ratchet.slices"
+TOUCHED = "commit: protocol.delivery.rows._puts > protocol.delivery.rows._keyed_commits: SELECT ratchet.slices"
 BEGUN = "begin: operate.requests.runner.Runner._begin > protocol.begin.begin: COMMIT #3"
 
 TELLING = {

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 TOLD = (
     r"^line: run r\d+ has already ended or was cleared\. ",
-    r"^line: try \d+ of this task has taken over$",
+    r"^line: attempt \d+ of this task has taken over$",
 )
 """The errors that only a Backfill run may get."""
 SUCCEEDED, FAILED, WAITED = "backfill runs succeeded", "backfill runs failed", "waits of backfill runs"

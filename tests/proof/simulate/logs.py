@@ -21,9 +21,9 @@ NAMES = ("t", "u", "v")
 TOLD = (
     r"^line: topic \w is no longer among the spec's topics \(.+\); nothing was planned\. Add it to the spec again",
     r"^line: the ledger has offsets for topics? .+, but the spec's topic is .+; nothing was planned\. ",
-    r"^line: the ledger's ranges are of topics? .+, not of ",
+    r"^line: the ledger tracks topics? .+, not ",
     r"^line: Kafka has every offset that is needed; there is no loss to accept$",
-    r"^line: a run has planned meanwhile; nothing was accepted; look again$",
+    r"^line: a run planned a transaction concurrently, so nothing was changed\. Try again\.$",
     r"^pipeline line is not in the ledger yet$",
 )
 """What a step may be told where the spec does not name the topics that the line has."""

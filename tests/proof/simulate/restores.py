@@ -15,10 +15,10 @@ if TYPE_CHECKING:
 TOLD = (
     r"^line: there is no (revision \d+ of )?transaction \d+; (the last transaction is \d+|it has no transaction yet)$",
     r"^line: .+ has no slice \d+ in epoch \d+$",
-    r"its begin has taken no transaction; clear the whole run$",
-    r"another try of this number has the slice now; the ledger was restored to an earlier state$",
-    r"the job has read .+, and the slice is .+$",
-    r"its rows are gone",
+    r"its begin task did not start a transaction\. Clear the whole run$",
+    r"another attempt with the same number has taken over the slice, because the ledger was restored",
+    r"the job read .+, but the slice's ranges are .+$",
+    r"its written rows are missing",
     r"^line: the ledger has no request of run ",
 )
 """What a job or a run of before may be told besides."""

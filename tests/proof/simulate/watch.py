@@ -29,53 +29,56 @@ MOVES = {
 }
 """Written down here once more, so that a change of the product's table is noticed."""
 HARMLESS = (
-    "the code is",
+    "the code version changed from",
+    "this process has code version",
     "gate ",
     "a person said so",
-    "was not prepared by its deadline",
+    "processing did not finish by its deadline",
     "superseded by",
     "the transform refuses",
     "is older than the spec's keep_deltas",
-    "is older than an Append keeps its rows",
-    "is applied already",
+    "is older than the retention of an Append",
+    "is already committed, and its result remains",
 )
 """Why a transaction may be aborted here; every other reason is a fault of the protocol."""
 _WHAT = r"^line: (revision \d+ of )?transaction \d+"
-_TRY = rf"{_WHAT}, slice \d+, try \d+"
+_TRY = rf"{_WHAT}, slice \d+, attempt \d+"
 TOLD = (
     r"^line: run r\d+ was cleared and then began transaction \d+, so this attempt is obsolete",
-    rf"{_WHAT} was adopted by run r\d+(#\d+)? meanwhile$",
-    rf"{_WHAT}: this run's claim has ended; clear the run$",
-    rf"{_WHAT}, slice \d+: this run's claim has ended; clear the run$",
-    rf"{_WHAT}, slice \d+: run r\d+ holds the transaction now$",
-    rf"{_TRY}: try \d+ has the slice now$",
+    rf"{_WHAT} was adopted by run r\d+(#\d+)?, which will finish it$",
+    rf"{_WHAT}: this run has already ended\. Clear the run to retry it$",
+    rf"{_WHAT}, slice \d+: this run has already ended\. Clear the run to retry it$",
+    rf"{_WHAT}, slice \d+: run r\d+ has taken over the transaction$",
+    rf"{_TRY}: attempt \d+ has taken over the slice$",
     rf"{_TRY} of epoch \d+: the transaction is \w+ in epoch \d+$",
-    rf"{_TRY}: the slice has voted in try \d+$",
-    rf"{_TRY}: the table is gone, so its epoch is over; nothing was written$",
-    rf"{_WHAT}, slice \d+: the code is \w+, the epoch began with \w+; nothing was changed; the next run begins a new",
-    rf"{_WHAT}: sink '\w+': .+, since a migration; nothing was changed$",
+    rf"{_TRY}: attempt \d+ already completed the slice$",
+    rf"{_TRY}: the table no longer exists, so this attempt is obsolete\. Nothing was written\.$",
+    rf"{_WHAT}, slice \d+: this process has code version \w+, but processing started with \w+; "
+    r"nothing was changed\. The next run will reprocess it",
+    rf"{_WHAT}: after a migration, sink '\w+': .+; nothing was changed$",
     r"^sink '\w+': .+; no transaction was started\. Run `ratchet migrate`, which creates missing objects",
-    rf"{_WHAT} was prepared with code \w+, this process has \w+; nothing was changed; the next run begins a new epoch",
+    rf"{_WHAT} was prepared with code version \w+, but this process has \w+\. Nothing was changed\. The next run will",
     r"^(revision \d+ of )?transaction \d+, slice \d+: voted no: the transform refuses$",
-    r"^line: claim \d+ of (revision \d+ of )?transaction \d+ is no longer held$",
-    rf"{_WHAT}: run r\d+ (has it now, in epoch \d+, which no gate has seen|works on it now, in epoch \d+)$",
-    rf"{_WHAT} is OPEN: a slice has not voted; clear the whole run$",
-    rf"{_WHAT} is aborted: .+; (the next run tries it again in a new epoch|the old result stays)$",
-    rf"{_WHAT} is aborted: (gate .+(; the limit is 0.9| is false)|epoch \d+ was not prepared by its deadline, .+)$",
-    rf"{_WHAT} is \w+, which is final; there is nothing to try again or to abort(?:; `ratchet replay .*)?$",
-    rf"{_WHAT} is \w+, and run r\d+ works on it$",
-    rf"{_WHAT} is \w+; it cannot become \w+(?:; `ratchet replay .*)?$",
+    rf"{_WHAT} is no longer held by this run, which has ended, was cleared or was replaced by another run$",
+    rf"{_WHAT}: run r\d+ has restarted it as epoch \d+, which has not passed the gates yet$",
+    rf"{_WHAT}: run r\d+ has taken it over \(epoch \d+\)$",
+    rf"{_WHAT} is OPEN: not all slices have been processed\. Clear the whole run$",
+    rf"{_WHAT} is aborted: .+; (the next run will retry it|the previous result remains)$",
+    rf"{_WHAT} is aborted: (gate .+(; the limit is 0.9| is false)|processing did not finish by its deadline, .+)$",
+    rf"{_WHAT} is \w+, which is final; there is nothing to retry or abort(?:\. Run `ratchet replay .*)?$",
+    rf"{_WHAT} is \w+, and run r\d+ is still working on it$",
+    rf"{_WHAT} is \w+; it cannot become \w+(?:\. Run `ratchet replay .*)?$",
     r"^line is halted at transaction \d+ since .+, after \d+ failures: ",
-    rf"{_WHAT}: only some tasks of a committed run were cleared; clear the whole run to revise it; ",
+    rf"{_WHAT}: only some tasks of a committed run were cleared; the previous result remains\. Clear the whole run",
     rf"{_WHAT} is older than the spec's keep_deltas: ",
-    rf"{_WHAT} is older than an Append keeps its rows: ",
-    rf"{_WHAT}: revision \d+ is applied already; the newer result stays$",
+    rf"{_WHAT} is older than the retention of an Append: ",
+    rf"{_WHAT}: revision \d+ is already committed, and its result remains$",
     r"^line: no transaction from \d+ to \d+ has dead letters; there is nothing to release$",
     r"^line: transaction \d+: skipped: (is older than|\w+ was written with columns) .+$",
     r"^line: cannot pause after transaction \d+ because the head is already \d+; nothing was changed\. ",
     r"^line is not paused, so nothing was changed\. ",
-    rf"{_WHAT} is not committed yet: the head is \d+; there is nothing to revise$",
-    r"^line: no revision of transactions \d+ to \d+ is queued$",
+    rf"{_WHAT} is not committed yet, so there is nothing to replay; the pipeline has committed up to transaction \d+$",
+    r"^line: no replay of transactions \d+ to \d+ is queued$",
 )
 """What a step may be told instead of being done; whoever is told anything else has come upon a fault."""
 _OF_LEDGER = {
@@ -242,7 +245,7 @@ class Watch:
     def _has_lost_rows(self, seen: Seen, row: tuple) -> bool:
         """Whether a try that a backup has could vote for rows that are not in it."""
         tried = [of for of, number in self._backup.tries.items() if number and seen.tries.get(of) == number]
-        return "its rows are gone" in row.reason and (row.txid, row.epoch) in {of[:2] for of in tried}
+        return "its written rows are missing" in row.reason and (row.txid, row.epoch) in {of[:2] for of in tried}
 
     def _is_counted(self, seen: Seen) -> None:
         """The last vote of an epoch prepares its transaction; a cut is made once, and tiles the plan."""

@@ -42,11 +42,11 @@ from tests.proof.simulate.work import failing, failure, latest_event, process
 
 DAG = NAME
 LONG_AGO = datetime(2000, 1, 1, tzinfo=UTC)
-_LOST = re.compile(r"the ledger at \S+ (does not answer|was lost in a commit): ")
+_LOST = re.compile(r"the (connection to the )?ledger at \S+ (is unreachable|was lost during a commit): ")
 """What any try may say that was cut off from the ledger."""
-_OTHER = re.compile(r"the code is \w+, the epoch began with \w+; nothing was changed$")
+_OTHER = re.compile(r"this process has code version \w+, but processing started with \w+; nothing was changed$")
 """What a task says that runs in the midst of a deploy."""
-_OVERTAKEN = re.compile("run r.+ (works on it|holds the transaction|has it) now|is no longer held")
+_OVERTAKEN = re.compile("run r.+ has (taken it over|taken over the transaction|restarted it)|is no longer held")
 
 
 @dataclass

@@ -107,5 +107,5 @@ class Instance:
             return DestinationUnreachable(f"{self.where}: {failure}. The call will be retried.")
         error = no_entry(self.where, str(failure), self.owner, self.config.address)
         if failure.stack:
-            error.add_note(f"in your code, the innermost last:\n{failure.stack}")
+            error.add_note(f"Traceback of your code (most recent call last):\n{failure.stack}")
         return error

@@ -22,7 +22,7 @@ def is_transient(error: Exception) -> bool:
 
 
 class Brokers:
-    """Caches metadata until `forget`. Methods raise Lost, SettingsError, or kafka-python's errors."""
+    """Caches metadata until `forget`. Methods raise ConnectionLost, SettingsError, or kafka-python's errors."""
 
     def __init__(self, settings: Mapping[str, Any], transactional_id: str, topic: str):
         """`settings` are keyword arguments of kafka-python's clients."""

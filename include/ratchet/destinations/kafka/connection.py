@@ -45,7 +45,7 @@ class Produced:
 
 
 class ProducerConnection(Connection):
-    """Methods raise Lost, or kafka-python's class for the error code in the response."""
+    """Methods raise ConnectionLost, or kafka-python's class for the error code in the response."""
 
     # Later versions belong to the transaction protocol in which the epoch changes with every transaction.
     _HIGHEST: ClassVar = Connection._HIGHEST | {

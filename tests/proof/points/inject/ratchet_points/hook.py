@@ -84,8 +84,8 @@ def _triggers(module: ModuleType) -> None:
 
 def _waitings(module: ModuleType) -> None:
     """What is asked for all who wait counts as done for one of them: one that is to be killed at it, if any is."""
-    for name in ("_listen", "_renew", "_look"):
-        setattr(module.Waiting, name, _of_one(getattr(module.Waiting, name)))
+    for name in ("_listen", "_renew", "_check"):
+        setattr(module.CommitListener, name, _of_one(getattr(module.CommitListener, name)))
 
 
 def _of_one(inner: Callable[..., Any]) -> Callable[..., Any]:
@@ -112,7 +112,7 @@ def _writings(module: ModuleType) -> None:
 
 
 def _worker_lanes(module: ModuleType) -> None:
-    call = module.WorkerLane.__call__
+    call = module.WriteTask.__call__
 
     @functools.wraps(call)
     def working(self: Any, given: Any):
@@ -120,8 +120,8 @@ def _worker_lanes(module: ModuleType) -> None:
         with point("the Spark task"):
             yield from call(self, given)
 
-    module.WorkerLane.__call__ = working
-    _releases(module.Giving)
+    module.WriteTask.__call__ = working
+    _releases(module.SinkRowsTask)
 
 
 def _releases(task: Any) -> None:
