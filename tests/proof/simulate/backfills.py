@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from sqlalchemy import text
 
+from ratchet.ledger import requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Transaction
@@ -95,7 +96,10 @@ class _Attempt:
         runner = Runner(ledger, self._spec, self._id, self._offsets, self._world.is_active)
         if not self._has_failed and (blocker := self._work(runner)):
             return blocker
-        if (request := runner.request()) is None:
+        # Unlike Runner.request, settle does not check the sinks' schema.
+        with ledger.begin() as conn:
+            request = requests.of_run(conn, self._spec.name, self._id)
+        if request is None:
             return Outcome(False, ("begin failed",))
         self._world.settled.add((self._id.run_id, self._id.clear_number))
         # A failed task may have been marked as successful, so settle is not told of it.
