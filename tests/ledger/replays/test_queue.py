@@ -229,6 +229,7 @@ def test_given_up_replay_does_not_block_the_queue(ledger, log):
         settle(ledger, ONE, Run("dag", f"n{number}"), succeeded=False, reason="it fails")
     wanted = wants_another_run(ledger, ONE, log.offsets, always_active)
     assert wanted == AskedRevision(2, "amy")
+    assert wanted.message == "Replay of transaction 2, requested by amy: the transform was corrected"
     assert contents(ledger, ONE) == result
     begun = start(ledger, ONE, log, "m")
     finish(ledger, begun, "m")
