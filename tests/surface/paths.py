@@ -49,6 +49,7 @@ PATHS = (
     "ratchet.protocol.another",
     "ratchet.protocol.begin",
     "ratchet.protocol.failures:errors_recorded",
+    "ratchet.protocol.halt:Halt",
     "ratchet.protocol.process:process_slice",
     "ratchet.protocol.votes:load_work",
     "ratchet.source.kafka",

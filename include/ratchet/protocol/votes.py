@@ -304,7 +304,7 @@ def _release_fault(
     for sink in sinks:
         if sink.has_positions:
             stored = positions if sink.is_direct else delta
-            fault = stored.beside_letters(conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors))
+            fault = stored.release_fault(conn, sink, rows[sink.name], letters.taken(row.pipeline, row.txid, errors))
             if fault:
                 return f"{sink.name}: {fault}"
     return None

@@ -92,7 +92,7 @@ def overlap(conn: Connection, sink: Sink, rows: Rows, dead: Sink, letters: Rows)
     return None
 
 
-def beside_letters(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
+def release_fault(conn: Connection, sink: Sink, rows: Rows, taken: Iterable[ColumnElement[bool]]) -> str | None:
     """Describe a row of a release whose record is not among the released dead letters, if there is one."""
     released = _offsets(conn, select(dead_letter_deltas.c._partition, dead_letter_deltas.c._offset).where(*taken))
     for each in _runs(conn, rows):

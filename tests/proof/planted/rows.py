@@ -159,7 +159,7 @@ PLANTS = [
     plant(
         "rows of other records than its dead letters come in by a release",
         "protocol/votes.py",
-        "            fault = stored.beside_letters(conn, sink, rows[sink.name], "
+        "            fault = stored.release_fault(conn, sink, rows[sink.name], "
         "letters.taken(row.pipeline, row.txid, errors))",
         "            fault = None",
         layers=("ledger",),

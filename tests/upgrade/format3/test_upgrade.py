@@ -38,7 +38,7 @@ def test_upgrade_with_direct_sinks_and_old_fingerprints(deployment: Deployment):
     old_events = set(deployment.query(EVENTS))
     with SharedSandbox(deployment) as box:
         faults, unchecked = verify_contents(box)
-        assert len(faults) == 12 and all("has step 5 of 6" in fault for fault in faults), faults
+        assert len(faults) == 12 and all("is at sequence number 5 of 6" in fault for fault in faults), faults
         assert f"{DETACHED}: all rows, because it is detached" in unchecked
         box.maintain()
         box.attach(DETACHED, How.ON)
