@@ -46,6 +46,13 @@ def lock_rows(conn: Connection, pipeline: str) -> None:
     conn.execute(text("select pg_advisory_xact_lock(hashtext('ratchet rows'), hashtext(:name))"), {"name": pipeline})
 
 
+def lock_rows_of(conn: Connection, pipeline: str, txid: int) -> None:
+    """Like `lock_rows`, but replays of other transactions can hold this lock at the same time."""
+    names = {"name": pipeline, "transaction": f"{pipeline} {txid}"}
+    conn.execute(text("select pg_advisory_xact_lock_shared(hashtext('ratchet rows'), hashtext(:name))"), names)
+    conn.execute(text("select pg_advisory_xact_lock(hashtext('ratchet replay'), hashtext(:transaction))"), names)
+
+
 def move_head(conn: Connection, pipeline: str, head: int) -> None:
     """Move the head by one: what stands under the next txid is seen from this transaction's COMMIT on.
 

@@ -27,7 +27,15 @@ from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import lock_pipeline, lock_rows, move, move_head, read_line, read_transaction
+from ratchet.ledger.transactions import (
+    lock_pipeline,
+    lock_rows,
+    lock_rows_of,
+    move,
+    move_head,
+    read_line,
+    read_transaction,
+)
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
 from ratchet.protocol import decoders, direct, orphans, repair, revise
@@ -427,7 +435,11 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     its data cannot be applied, or nothing can be replaced.
     """
     started = time.monotonic()
-    lock_rows(conn, spec.name)
+    # Keys and committers' tables are shared between transactions, and a delivery would restart the other exchange.
+    if spec.committers or any(sink.destinations or not sink.is_view for sink in sinks_of(spec)):
+        lock_rows(conn, spec.name)
+    else:
+        lock_rows_of(conn, spec.name, claim.txid)
     row = read_transaction(conn, spec.name, claim.txid, claim.revision)
     ended = _ended(row, claim)
     if ended:

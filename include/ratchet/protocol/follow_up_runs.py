@@ -50,7 +50,7 @@ class WaitingRecords:
 
 @dataclass(frozen=True)
 class AskedRevision:
-    """A queued replay or release that can start because no other is running."""
+    """A queued replay or release that can start now."""
 
     txid: int
     who: str

@@ -22,6 +22,8 @@ ASKED = "replay"
 """The history event for a requested replay."""
 RELEASE = "release"
 """The history event for a requested release."""
+LARGE_RECORDS = 1_000_000
+"""A replay of this size may start beside one other, because its commit uses only one of the database's cores."""
 
 
 def enqueue(
@@ -145,8 +147,16 @@ def _is_running(pipeline: str) -> tuple[ColumnElement[bool], ...]:
 
 
 def next_due(conn: Connection, pipeline: str, *, only_releases: bool = False) -> Replay | None:
-    """Return the entry that a run could start now, or None if the queue is empty or a revision is in progress."""
-    return None if is_in_progress(conn, pipeline) else first(conn, pipeline, only_releases=only_releases)
+    """Return the entry that a run could start now, or None if the queue is empty or has to wait."""
+    entry = first(conn, pipeline, only_releases=only_releases)
+    if entry is None:
+        return None
+    active = conn.execute(select(transactions.c.txid).where(*_is_running(pipeline)).limit(2)).scalars().all()
+    if not active:
+        return entry
+    if len(active) > 1 or entry.txid in active or entry.releases is not None:
+        return None
+    return entry if (read_transaction(conn, pipeline, entry.txid).records or 0) >= LARGE_RECORDS else None
 
 
 def begin_next(

@@ -1,18 +1,21 @@
 """A run with a request succeeds only when its period has the current code's data."""
 
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
 
 import pytest
 
 from ratchet import Append, Files, Json, Pipeline, Topic
-from ratchet.errors import Fenced, NotRevisable
+from ratchet.errors import Fenced, Locked, NotRevisable
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
+from ratchet.ledger.transactions import lock_rows, lock_rows_of
 from ratchet.ledger.work import Run, SliceWork
 from ratchet.operate import destinations, erase, pauses, replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner
+from ratchet.protocol import replays
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
@@ -187,3 +190,32 @@ def test_replay_batch_precedes_new_records(loaded):
     assert runner.begin(drains=True, replay_first=True).txids == [1, 2, 3]
     assert not box.settle(runner)[0]
     assert box.complete(box.runner("replay_1", 1))[0] and box.values() == [1, 2, 3]
+
+
+@pytest.mark.parametrize("large,started", [(2, [1, 2]), (3, [1])])
+def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
+    monkeypatch.setattr(replays, "LARGE_RECORDS", large)
+    box = loaded([1, 1], [1, 2], [1, 3])
+    backfill = box.backfill(1)
+    results = [box.runner(name).begin(replay_first=True) for name in "abc"]
+    begun = [each for each in results if isinstance(each, Begun)]
+    assert [each.claim.txid for each in begun] == started
+    for each in reversed(begun):
+        box.process(each)
+        commit(box._ledger, box.spec, each.claim)
+    assert box.complete(backfill)[0] and box.replayed() == [1, 2, 3]
+    assert box.values() == [1, 1, 1, 2, 1, 3] and box.verify() == []
+
+
+@pytest.mark.parametrize("holder", ["another replay", "the same replay", "compaction", "a replay with delivery"])
+def test_append_replays_commit_concurrently(loaded, tmp_path, holder):
+    box = loaded([1], [2], to=[Files(str(tmp_path / "files"))] if "delivery" in holder else [])
+    box.process(begun := box.backfill(1).begin())
+    with box._ledger.begin() as conn, Ledger(box._ledger.url, lock_seconds=0.2) as impatient:
+        if holder == "compaction":
+            lock_rows(conn, "sales")
+        else:
+            lock_rows_of(conn, "sales", 1 if holder == "the same replay" else 2)
+        with suppress(Locked):
+            commit(impatient, box.spec, begun.claim, box._open)
+    assert box.values() == [1 if holder == "another replay" else -1, -2]
