@@ -104,7 +104,7 @@ class KeyedLine(Line):
             head = conn.execute(text("select txid from ratchet.heads where pipeline = :p"), {"p": self.spec.name})
             unlike = self.sink.unlike(conn, head.scalar_one())
         if unlike:
-            raise StageMismatch(f"{self.spec.name}: {unlike:,} rows of the state are not what the deltas fold to")
+            raise StageMismatch(f"{self.spec.name}: {unlike:,} rows of the state differ from the merged deltas")
 
     @property
     def _each(self) -> int:

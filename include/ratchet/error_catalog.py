@@ -50,7 +50,7 @@ class Explanation:
 
 _NOTHING = "nothing"
 _BLOCKED = "nothing; the pipeline is blocked"
-_NO_VOTE = "the slice does not vote; the attempt's rows are removed before they can become visible"
+_NO_VOTE = "the slice fails; the attempt's rows are removed before they can become visible"
 _AWAIT_RECOVERY = "Wait for Airflow to retry the task; maintenance starts a run for any unfinished work."
 _AWAIT_OUTAGE = "Wait for Airflow to retry the task; the outage does not count towards `max_failures`."
 EXPLAINED = (
@@ -240,7 +240,7 @@ EXPLAINED = (
         errors.TombstonesLost,
         "Kafka may have removed tombstones before they were read.",
         "A compacted topic was not read to its end within `delete.retention.ms`.",
-        "nothing; the pipeline is blocked, or the slice does not vote",
+        "nothing; the pipeline is blocked, or the slice fails",
         (
             "Find out whether producers delete keys at all. A missed tombstone leaves its key's row in the sink "
             "indefinitely.",
@@ -294,7 +294,7 @@ EXPLAINED = (
     Explanation(
         errors.Refused,
         "The transaction's rows failed a check before commit.",
-        "A gate, or the validation of a vote, rejects the written rows.",
+        "A gate, or the validation of a slice's result, rejects the written rows.",
         "the epoch is aborted; each later run starts a new one until `max_failures` halts the pipeline",
         (
             "Run `ratchet history NAME TXID` to see the reason.",
@@ -389,7 +389,7 @@ EXPLAINED = (
     ),
     Explanation(
         errors.StageMismatch,
-        "The staged rows do not match the votes.",
+        "The staged rows do not match the counts in the ledger.",
         "The row count or checksum in the tables differs from the one that the slices reported.",
         "the epoch is aborted; nothing is applied",
         (
@@ -402,7 +402,7 @@ EXPLAINED = (
         "A sink or destination cannot hold a row.",
         "The record named in the message produces a row that violates a limit or constraint, and `on_bad_row` is "
         "`halt`.",
-        "the slice votes no and nothing is committed; the pipeline halts after `max_failures` runs",
+        "the slice is rejected and nothing is committed; the pipeline halts after `max_failures` runs",
         (
             'Set `on_bad_row="dead_letter"` in the spec, or raise the limit, or correct the value in the transform.',
             "Deploy the change, and run `ratchet retry NAME` if the pipeline is halted.",

@@ -236,7 +236,7 @@ def test_a_text_that_protoc_does_not_survive_harms_nobody(monkeypatch):
         from_text("message M {" * 200_000)
     monkeypatch.setattr(protobuf_schema, "SECONDS", 0)
     # Of a machine that is busy, a schema is not to blame.
-    with pytest.raises(IncompleteRead, match="protoc did not compile a schema within 0 s. The slice will be retried"):
+    with pytest.raises(IncompleteRead, match="protoc did not compile a schema within 0 s. The slice can be retried"):
         from_text('syntax = "proto3"; message Slow {}')
 
 
@@ -245,7 +245,7 @@ def test_a_protoc_that_somebody_ends_is_no_word_about_the_schema(monkeypatch, tm
     ended.write_text("#!/bin/sh\nkill -KILL $$\n")
     ended.chmod(0o700)
     monkeypatch.setattr(protobuf_schema.sys, "executable", str(ended))
-    with pytest.raises(IncompleteRead, match="protoc was terminated by signal 9. The slice will be retried"):
+    with pytest.raises(IncompleteRead, match="protoc was terminated by signal 9. The slice can be retried"):
         from_text('syntax = "proto3"; message Ended {}')
 
 

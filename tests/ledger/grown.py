@@ -151,7 +151,7 @@ class Grown:
     def go_on(self, before: Pipeline) -> None:
         """What was left is finished by this spec alone; then comes a new one, and an old one is revised."""
         if self.spec.code_hash != before.code_hash:
-            with pytest.raises(OtherCode, match="nothing was changed"):
+            with pytest.raises(OtherCode, match="Nothing was changed"):
                 commit(self.ledger, self.spec, self.left[0][1].claim)
         for run, _ in self.left:
             settle(self.ledger, self.spec, Run("dag", run), succeeded=False, reason="lost")

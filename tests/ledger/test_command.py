@@ -182,7 +182,7 @@ def test_verify_ends_with_3_and_names_the_fault(ledger, log, ratchet):
         conn.execute(text('delete from ratchet_delta."public.rows" where _offset = 3'))
     status, out, _ = ratchet("verify", "line")
     assert status == 3 and "FAULT rows: rows and checksums" in out
-    assert "rows: transaction 1 has 18 rows, but its votes record 20" in out
+    assert "rows: transaction 1 has 18 rows, but the ledger records 20" in out
     assert any(check["faults"] for check in json.loads(ratchet("verify", "line", "--json")[1]))
 
 

@@ -226,7 +226,7 @@ def test_after_a_thousand_transactions_the_line_goes_on_as_at_first(ledger, log)
     prepare(ledger, SPEC, third)
     with ledger.begin() as conn:
         conn.execute(text('delete from ratchet_delta."public.totals" where _txid = 1003'))
-    with pytest.raises(Refused, match="transaction 1003, totals: found 0 rows, but the votes record"):
+    with pytest.raises(Refused, match="transaction 1003, totals: found 0 rows, but the ledger records"):
         commit(ledger, SPEC, third.claim)
     assert (state(ledger, 1003), head(ledger)) == (State.ABORTED, 1002)
     log.beginning = {0: 50, 1: 50}

@@ -112,7 +112,7 @@ def test_deltas_that_changed_after_the_vote_abort_their_transaction_and_no_other
     done = commit(ledger, SPEC, first.claim)
     assert done.txids == (1,) and "transaction 2 could not be committed with it" in done.message
     assert appended(ledger) == planned(first)
-    with pytest.raises(Refused, match="transaction 2, latest: found 10 rows, but the votes record 20"):
+    with pytest.raises(Refused, match="transaction 2, latest: found 10 rows, but the ledger records 20"):
         commit(ledger, SPEC, second.claim)
     assert (state(ledger, 2), head(ledger)) == (State.ABORTED, 1)
     assert appended(ledger) == planned(first)
@@ -126,7 +126,7 @@ def test_deltas_that_have_grown_since_the_vote_are_not_committed(ledger, log):
         conn.execute(
             text('insert into ratchet_delta."public.totals" select * from ratchet_delta."public.totals" limit 3')
         )
-    with pytest.raises(Refused, match="transaction 1, totals: found 23 rows, but the votes record 20"):
+    with pytest.raises(Refused, match="transaction 1, totals: found 23 rows, but the ledger records 20"):
         commit(ledger, SPEC, begun.claim)
     assert (state(ledger, 1), head(ledger), appended(ledger)) == (State.ABORTED, 0, [])
 

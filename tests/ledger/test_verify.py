@@ -48,7 +48,7 @@ def test_what_is_whole_is_found_whole(whole):
     [
         (
             "delete from DELTA where _offset = 3 and _txid = 1",
-            "rows: transaction 1 has 16 rows, but its votes record 18",
+            "rows: transaction 1 has 16 rows, but the ledger records 18",
         ),
         (
             "update DELTA set a = a + 1 where _offset = 3 and _txid = 1",
@@ -71,7 +71,7 @@ def test_what_is_whole_is_found_whole(whole):
         ),
         (
             "delete from ratchet_delta.dead_letters where _txid = 3",
-            "dead_letters: transaction 3 has 0 rows, but its votes record 2",
+            "dead_letters: transaction 3 has 0 rows, but the ledger records 2",
         ),
         (
             "alter table ratchet.events disable trigger append_only;"
@@ -102,7 +102,7 @@ def test_status_says_why_each_transaction_waits(ledger, log):
         (1, State.OPEN, 0, 2),
         (2, State.PREPARED, 2, 2),
     ]
-    assert explain_state(said, said.unfinished[0]) == "2 slices have not voted; run a is working on it"
+    assert explain_state(said, said.unfinished[0]) == "2 slices have not finished; run a is working on it"
     assert (
         explain_state(said, said.unfinished[1])
         == "prepared; waiting for transaction 1, which run a is processing; run b is working on it"

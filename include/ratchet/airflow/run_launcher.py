@@ -21,7 +21,7 @@ _UNFINISHED_STATES = [
 ]
 """Airflow's API uses `null` for a task that has no state yet."""
 _IMMINENT_STATES = ["scheduled", "queued", "running", "restarting"]
-"""A task can stay in the other states for long, as when its run is for tomorrow or its DAG is paused."""
+"""Short-lived states. The others can last indefinitely, for example while the DAG is paused."""
 
 
 def start_run(pipeline: str, run_id: str, note: str) -> bool:

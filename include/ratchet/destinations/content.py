@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from itertools import islice
+from functools import partial
+from itertools import accumulate, islice
 from typing import Any, LiteralString, cast
 
 import psycopg
@@ -331,10 +332,16 @@ class Change(Content):
         ((total, *numbers),) = self.matching([sql.SQL("count(*)"), *counts], sql.SQL("true"), 1)
         if self.trial is None:
             self._check(total)
-        pairs = zip(values, numbers, strict=True)
-        return {value: replace(self, route=(column, value), rows=rows) for value, rows in pairs if rows}, total - sum(
-            numbers
-        )
+        parts = {
+            value: replace(self, route=(column, value), rows=rows, on_read=partial(self._report_part, earlier))
+            for value, rows, earlier in zip(values, numbers, accumulate(numbers, initial=0), strict=False)
+            if rows
+        }
+        return parts, total - sum(numbers)
+
+    def _report_part(self, earlier_rows: int, rows: int) -> None:
+        if self.on_read is not None:
+            self.on_read(earlier_rows + rows)
 
     @property
     def _is_sorted(self) -> bool:
@@ -363,7 +370,7 @@ class Change(Content):
         if row_count != self.rows:
             raise StageMismatch(
                 f"{name_of(self.txid, self.revision)}: {'.'.join(self.relation)} has {counted(row_count, 'row')} for "
-                f"it, but its votes record {self.rows:,}; nothing was sent. Run `ratchet verify` to see whether rows "
+                f"it, but the ledger records {self.rows:,}; nothing was sent. Run `ratchet verify` to see whether rows "
                 "have expired, were erased or are missing. Then run `ratchet attach NAME DESTINATION --anew --reason "
                 "…` to send the remaining rows, or `ratchet detach NAME DESTINATION --reason …` to continue without "
                 "the destination."

@@ -93,7 +93,7 @@ def load(volume: Volume, staged: Staged, where: str, current: TableLayout | None
         if size != file.bytes:
             raise unusable(f"a data file was {'deleted' if size is None else 'changed'}")
     if (rows := sum(file.rows for file in files)) != staged.rows:
-        raise StagedFilesUnusable(f"{where}: the manifests list {rows:,} rows, but the votes record {staged.rows:,}")
+        raise StagedFilesUnusable(f"{where}: the manifests list {rows:,} rows, but the ledger records {staged.rows:,}")
     return manifests
 
 

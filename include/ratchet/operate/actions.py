@@ -253,7 +253,7 @@ def _lose_tombstones(
         return None
     tombstones.store_observations(conn, line, [new])
     said = why or f"{line.topics.title} was read too late, or starts a new source generation"
-    said += "; earlier deletions may be missing, and the deadline for reading tombstones restarts now"
+    said += "; earlier deletions may be missing, and accepting the loss restarts the deadline for reading tombstones"
     for row in late:
         term = {"tombstones_since": new.at, "tombstones_kept": new.kept}
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED, **term))

@@ -210,6 +210,8 @@ def _describe_change(outcome: Outcome, change: Change) -> list[str]:
     )
     is_ = "would be" if outcome.dry_run else "is"
     match outcome.move:
+        case Move.RETRY if outcome.dry_run:
+            return [f"{subject} is {change.to_state} and would be retried; {next_run} would continue it"]
         case Move.RETRY:
             return [f"{subject} is {change.to_state} and can be retried; {next_run} continues it"]
         case Move.ABORT if change.revision:

@@ -120,9 +120,9 @@ def _fault(txid: int, vote: _Committed | None, stored: Sums) -> str | None:
     if vote is None:
         return f"has {counted(rows, 'row')}, but is not committed"
     if rows != vote.rows:
-        return f"has {counted(rows, 'row')}, but its votes record {vote.rows:,}"
+        return f"has {counted(rows, 'row')}, but the ledger records {vote.rows:,}"
     if stored.checksums[txid] == vote.checksum:
         return None
     if txid in stored.incomplete:
         return "was written with a column that no longer exists or has another type"
-    return "does not match the checksum in its votes"
+    return "does not match the checksum in the ledger"

@@ -31,7 +31,7 @@ class AbandonedWork:
 
     @property
     def message(self) -> str:
-        work = f"the replay of {name_of(self.txid)}" if self.revision else name_of(self.txid)
+        work = f"the replay or release of {name_of(self.txid)}" if self.revision else name_of(self.txid)
         if self.state == State.PREPARED:
             return f"Commit of {work}, which an earlier run prepared"
         return f"Retry of {work}, which an earlier run did not finish"

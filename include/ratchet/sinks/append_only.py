@@ -161,11 +161,11 @@ class Kept(Sink, frozen=True):
                 if rows:
                     faults.add(f"{prefix} has {rows:,} rows that should have been deleted on expiry")
             elif rows != expected.rows[index]:
-                faults.add(f"{prefix} has {rows:,} rows, but its votes record {expected.rows[index]:,}")
+                faults.add(f"{prefix} has {rows:,} rows, but the ledger records {expected.rows[index]:,}")
             elif rows and missing[schema]:
                 faults.add(f"{prefix} was written with column {missing[schema]}, which no longer exists")
             elif actual.checksums[index] != expected.checksums[index]:
-                faults.add(f"{prefix} does not match the checksum in its votes")
+                faults.add(f"{prefix} does not match the checksum in the ledger")
         return Check(f"{self.name}: rows and checksums", sum(actual.rows), tuple(faults.lines))
 
     def _written_with(self, vote: Voted) -> tuple[Column, ...]:

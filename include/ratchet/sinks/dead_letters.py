@@ -87,8 +87,8 @@ class DeadLetters(Kept, frozen=True):
         conn.execute(delete(self.rows_table).where(*which))
         if taken.rows != of.release.letters:
             raise StageMismatch(
-                f"{of.pipeline}: transaction {of.txid}: the release would remove {taken.rows:,} dead letters, but its "
-                f"votes record {of.release.letters:,}"
+                f"{of.pipeline}: transaction {of.txid}: the release would remove {taken.rows:,} dead letters, but the "
+                f"ledger records {of.release.letters:,}"
             )
         return taken
 

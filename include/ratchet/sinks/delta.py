@@ -85,7 +85,7 @@ def check_count(of: Delta, sink: Sink, count: int) -> int:
     """Return the row count, or raise StageMismatch if it differs from the votes."""
     if count != of.rows.count:
         raise StageMismatch(
-            f"{of.pipeline}: transaction {of.txid}, {sink.name}: found {count:,} rows, but the votes record "
+            f"{of.pipeline}: transaction {of.txid}, {sink.name}: found {count:,} rows, but the ledger records "
             f"{of.rows.count:,}"
         )
     return count
@@ -125,7 +125,7 @@ def position_fault(
         ).group_by(unique.c._partition)
     ).all()
     if sum(row[3] for row in result) != rows.count:
-        return f"found {sum(row[3] for row in result):,} rows, but the vote records {rows.count:,}"
+        return f"found {sum(row[3] for row in result):,} rows, but the ledger records {rows.count:,}"
     for partition, lowest, highest, times, distinct in result:
         foreign = range_fault(ranges, partition, lowest, highest)
         if foreign:

@@ -71,7 +71,7 @@ def position_fault(conn: Connection, rows: Rows, ranges: Iterable[OffsetRange]) 
     runs = list(_runs(conn, rows))
     count = sum(int((each.until - each.first).sum()) for each in runs)
     if count != rows.count:
-        return f"found {count:,} rows, but the vote records {rows.count:,}"
+        return f"found {count:,} rows, but the ledger records {rows.count:,}"
     for each in runs:
         if foreign := delta.range_fault(ranges, each.partition, int(each.first.min()), int(each.until.max()) - 1):
             return foreign

@@ -25,7 +25,7 @@ class Attempt:
 
     @classmethod
     def parse(cls, name: str, scope: str = "") -> Attempt | None:
-        """Return the attempt with this name, or None if it is not one of this scope."""
+        """Return the attempt with this name, or None if it belongs to another scope."""
         try:
             txid, epoch, writer, *rest = name.split("-")
             return cls(int(txid), int(epoch), int(writer, 16), scope) if "-".join(rest) == scope else None

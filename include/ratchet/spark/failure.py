@@ -107,10 +107,10 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
             if is_of_the_engine(error):
                 if silent:
                     raise BrokerUnreachable(
-                        f"{where}: {silent}; Spark reported: {told}; the slice will be retried"
+                        f"{where}: {silent}; Spark reported: {told}; the slice can be retried"
                     ) from error
                 raise EngineLost(
-                    f"{where}: lost the Spark server, an executor or the connection: {told}; the slice will be retried"
+                    f"{where}: lost the Spark server, an executor or the connection: {told}; the slice can be retried"
                 ) from error
             why = f"{transform} raised {told}" if _is_of_python(error, package) else f"the job failed: {told}"
         else:

@@ -103,7 +103,7 @@ class Intake:
         for r in ranges:
             position = reader.reached.get(r.place, r.from_offset)
             if position < r.until_offset:
-                raise IncompleteRead(f"the source stopped at offset {position} of {r}. The slice will be retried.")
+                raise IncompleteRead(f"the source stopped at offset {position} of {r}. The slice can be retried.")
 
     def _topic_names(self, partitions: pa.Int32Array) -> pa.StringArray:
         """Return the topic name for each of the pipeline's partition numbers."""

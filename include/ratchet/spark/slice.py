@@ -311,7 +311,7 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
         if len(r) and offsets.stable[r.partition] < r.until_offset:
             raise IncompleteRead(
                 f"{where}: the last stable offset of {r.where} is {offsets.stable[r.partition]}, before the end of "
-                f"the planned range {r}; the slice will be retried"
+                f"the planned range {r}; the slice can be retried"
             )
     return offsets.kept_tombstones
 
@@ -329,12 +329,12 @@ def _reached(spec: Pipeline, work: SliceWork, tally: Tally, client: Kafka, serve
         if position < r.until_offset:
             rest = OffsetRange(r.topic, r.partition, position, r.until_offset)
             if work.releases is not None:
-                raise IncompleteRead(f"{_where(spec, work)}: the job stopped before {rest}; the slice will be retried")
+                raise IncompleteRead(f"{_where(spec, work)}: the job stopped before {rest}; the slice can be retried")
             left = client.committed_records_between(rest)
             if left:
                 raise IncompleteRead(
                     f"{_where(spec, work)}: the job stopped before {rest}, which holds {left:,} committed records; "
-                    "the slice will be retried"
+                    "the slice can be retried"
                 )
         until[r.partition] = r.until_offset
     return until

@@ -160,11 +160,11 @@ def test_replay_does_not_restore_erased_rows(line):
 @pytest.mark.parametrize(
     "damage, said",
     [
-        ("delete from ratchet.erasures where txid = {txid}", "its votes record"),
-        ("update ratchet.erasures set rows = rows + 1 where txid = {txid}", "its votes record"),
+        ("delete from ratchet.erasures where txid = {txid}", "the ledger records"),
+        ("update ratchet.erasures set rows = rows + 1 where txid = {txid}", "the ledger records"),
         ("update ratchet.erasures set checksum = checksum - 1 where txid = {txid}", "does not match the checksum"),
         ('delete from ratchet_delta."public.every" where ctid = (select min(ctid) from ratchet_delta."public.every" '
-         "where _txid = {txid})", "its votes record"),
+         "where _txid = {txid})", "the ledger records"),
     ],
 )  # fmt: skip
 def test_verify_finds_extra_or_missing_rows(line, damage, said):

@@ -207,7 +207,7 @@ PLANTED = {
             "transaction 5: t-0 starts at 40, but the previous range ends at 39",
         ),
         ("delete from ratchet.ranges where txid = 5", "transaction 5 has no range"),
-        ("delete from ratchet.slices where txid = 5", "rows: transaction 5 has 20 rows, but its votes record 0"),
+        ("delete from ratchet.slices where txid = 5", "rows: transaction 5 has 20 rows, but the ledger records 0"),
         ("delete from ratchet.transactions where txid = 5", "rows of transaction 5, which is not committed"),
     ],
 }

@@ -273,6 +273,9 @@ class Airflow:
     def get_dagrun_state(self, dag_id: str, run_id: str) -> str:
         return "failed"
 
+    def xcom_push(self, key: str, value: str) -> None:
+        pass
+
     def get_dr_count(self, dag_id: str, states: list[str]) -> int:
         return 0
 

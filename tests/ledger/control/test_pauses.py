@@ -116,7 +116,7 @@ def test_commit_beyond_the_pause_waits_for_resume(ledger, two, in_no_hurry):
     (waits,) = status(ledger, "line").unfinished
     assert (waits.txid, waits.waits) == (2, Waits.PAUSE)
     assert (
-        "transaction 2: PREPARED, 2 of 2 slices voted; prepared; the pipeline is paused after transaction 1; run b"
+        "transaction 2: PREPARED, 2 of 2 slices finished; prepared; the pipeline is paused after transaction 1; run b"
         in ("\n".join(said_of(status(ledger, "line"))))
     )
     expire(ledger)

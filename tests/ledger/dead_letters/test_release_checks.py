@@ -142,7 +142,7 @@ def test_missing_letters_keep_the_old_result(line):
     dead = dead_letter_deltas.c
     with line.ledger.begin() as conn:
         conn.execute(delete(dead_letter_deltas).where(dead._txid == 1, dead._partition == p, dead._offset == o))
-    with pytest.raises(Refused, match=r"the release would remove \d+ dead letters, but its votes record"):
+    with pytest.raises(Refused, match=r"the release would remove \d+ dead letters, but the ledger records"):
         commit(line.ledger, SPEC, begun.claim)
     shown, wanted = contents(line.ledger, SPEC), line.fold.contents(SPEC.sinks)
     assert {name: of for name, of in shown.items() if name != DEAD_LETTERS} == {

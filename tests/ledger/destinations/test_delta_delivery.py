@@ -212,7 +212,7 @@ def test_missing_ledger_rows_stop_the_delivery(lake):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes record"):
+    with pytest.raises(StageMismatch, match="the ledger records"):
         follow(lake.ledger, spec, lake.opens)
     assert lake.rows() == before and lake.mark().step == 1
 

@@ -101,7 +101,7 @@ def test_deleted_rows_require_a_rebuild(ledger, log, elsewhere):
     detach(ledger, "line", ADDRESS, "for the test", "me")
     without(ledger, log, "b")
     erase(ledger, SENT, "rows", {"_offset": "12"}, "asked for", "me")
-    with pytest.raises(StageMismatch, match="has 18 rows for it, but its votes record 20; .* expired, were erased"):
+    with pytest.raises(StageMismatch, match="has 18 rows for it, but the ledger records 20; .* expired, were erased"):
         back(ledger, elsewhere)
     assert elsewhere.step == 1 and "DETACHED since" in said(ledger)
     done = back(ledger, elsewhere, How.ANEW)

@@ -270,6 +270,6 @@ def test_verify_reads_rows_and_not_paths(pipeline: DirectPipeline):
     else:
         write_deltalake(pipeline.home.where.name, table, mode="overwrite")
     assert pipeline.faults() == [
-        "rows: transaction 1 does not match the checksum in its votes",
-        "rows: transaction 3 has 18 rows, but its votes record 20",
+        "rows: transaction 1 does not match the checksum in the ledger",
+        "rows: transaction 3 has 18 rows, but the ledger records 20",
     ]

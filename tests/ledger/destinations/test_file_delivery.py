@@ -257,7 +257,7 @@ def test_missing_ledger_rows_stop_the_delivery(files):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes record"):
+    with pytest.raises(StageMismatch, match="the ledger records"):
         follow(files.ledger, files.spec, files.opens)
     assert files.rows() == before and files.mark().step == 1 and files.hidden("incoming") == []
 

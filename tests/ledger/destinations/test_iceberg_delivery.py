@@ -226,7 +226,7 @@ def test_missing_ledger_rows_stop_the_delivery(iceberg):
             'delete from ratchet_delta."public.rows" where _txid = 2 and (_partition, _offset) = '
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
-    with pytest.raises(StageMismatch, match="its votes record"):
+    with pytest.raises(StageMismatch, match="the ledger records"):
         follow(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == before and iceberg.mark().step == 1
 

@@ -139,7 +139,7 @@ def test_groups_handle_skipped_and_missing_rows(grouped: Change):
     query = sql.SQL("select {} from shuffled order by _partition, _offset, _n limit 1")
     skipped = grouped.conn.execute(query.format(row_ids.expression((), grouped.fields))).fetchone()
     assert list(assembled(replace(grouped, skipped=skipped, rows=ROWS - 1))) == rendered(grouped)[1:]
-    with pytest.raises(StageMismatch, match=f"has {ROWS - 1} rows for it, but its votes record {ROWS}"):
+    with pytest.raises(StageMismatch, match=f"has {ROWS - 1} rows for it, but the ledger records {ROWS}"):
         list(assembled(replace(grouped, skipped=skipped)))
 
 

@@ -240,7 +240,7 @@ def test_repeated_renames_stay_verifiable(line):
         found = conn.execute(text("select _txid, count(x), count(a) from every group by 1 order by 1")).all()
     assert [tuple(row) for row in found] == [(1, 20, 0), (2, 20, 20), (3, 20, 0), (4, 20, 0), (5, 20, 0), (6, 20, 20)]
     line.run('update ratchet_delta."public.every" set x = 99 where _txid = 3 and _offset = 25')
-    assert line.faults(with_sinks(OLD, *both)) == ["every: transaction 3 does not match the checksum in its votes"]
+    assert line.faults(with_sinks(OLD, *both)) == ["every: transaction 3 does not match the checksum in the ledger"]
 
 
 @pytest.mark.slow

@@ -95,7 +95,7 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
         conn.execute(text("update ratchet_delta.\"public.rows\" set b = 'z' where _txid = 2 and _offset = 13"))
         conn.execute(text('update ratchet_delta."public.latest" set a = a + 1 where _txid = 1'))
     found = faults(ledger, WIDER)
-    assert "rows: transaction 2 does not match the checksum in its votes" in found
+    assert "rows: transaction 2 does not match the checksum in the ledger" in found
     assert "latest: the delta of transaction 1 is not the one that was committed" in found
 
 

@@ -96,6 +96,8 @@ class Trial:
             self.armoury.resume(self.line.name)
             self.line.forget()
         faults = [f"not finished within {SECONDS} s: {unrest}"] if unrest else self.line.faults()
+        if timeout and self._armed:
+            print(f"{self.line.name}: the scenario stopped early: {timeout}", flush=True)
         # A kill can derail a scenario, and an armed point that it misses is reported as not reached. A trial without
         # armed points lists the points, so there a timeout would silently shorten the list.
         return [f"the scenario timed out: {timeout}", *faults] if timeout and not self._armed else faults

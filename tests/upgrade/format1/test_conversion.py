@@ -201,9 +201,9 @@ def test_verify_still_finds_rows_that_were_altered_before_the_upgrade(old):
     )
     migrate(old.url(), [RICH])
     assert set(faults(old, RICH)) >= {
-        "rich_rows: transaction 1 does not match the checksum in its votes",
+        "rich_rows: transaction 1 does not match the checksum in the ledger",
         "rich_totals: the delta of transaction 6 is not the one that was committed",
-        "dead_letters: transaction 3 does not match the checksum in its votes",
+        "dead_letters: transaction 3 does not match the checksum in the ledger",
     }
 
 

@@ -180,11 +180,11 @@ def run_protoc(text: str, others: tuple[tuple[str, str], ...], folders: tuple[st
             )
         except subprocess.TimeoutExpired:
             raise IncompleteRead(
-                f"protoc did not compile a schema within {SECONDS} s. The slice will be retried."
+                f"protoc did not compile a schema within {SECONDS} s. The slice can be retried."
             ) from None
         if process.returncode < 0:
             # A signal, for example from the OOM killer, does not mean that the schema is invalid.
-            raise IncompleteRead(f"protoc was terminated by signal {-process.returncode}. The slice will be retried.")
+            raise IncompleteRead(f"protoc was terminated by signal {-process.returncode}. The slice can be retried.")
         if process.returncode or not out.is_file():
             raise InvalidSchema(f"protoc refuses it: {_diagnostics(process, own)}")
         return _strip_source_info(FileDescriptorSet.FromString(out.read_bytes()))

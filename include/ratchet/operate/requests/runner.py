@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
+from time import monotonic
 
 from sqlalchemy import func
 
@@ -213,11 +214,12 @@ class Runner:
         return not progress.pending and request.is_loaded(claim.txid)
 
     def _commit(self, request: Request, claim: Claim, opens: Open) -> None:
-        log = get_logger()
+        log, started = get_logger(), monotonic()
         outcome = commit(self.ledger, self.spec, claim, opens, partial(self.kafka_offsets, None))
         log.info(outcome.message)
         if not isinstance(outcome, Committed):
             return
+        log.info(f"The commit and any deliveries took {monotonic() - started:.2f} s.")
         with self.ledger.begin() as conn:
             row = read_transaction(conn, claim.pipeline, claim.txid, claim.revision, lock=True)
             if row.claim == claim.number and not row.claim_ended:

@@ -43,7 +43,7 @@ def format_status(status: Status) -> list[str]:
     for t in status.in_progress:
         name = name_of(t.txid, t.revision)
         lines.append(
-            f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} voted; {explain_state(status, t)}"
+            f"  {name}: {t.state}, {t.voted} of {counted(t.slices, 'slice')} finished; {explain_state(status, t)}"
         )
     if status.staleness:
         lines += [f"  {line}" for line in staleness.describe(status.pipeline, status.staleness)]
@@ -170,7 +170,7 @@ def explain_state(status: Status, row: Standing) -> str:
                 f"run {retry} to retry it"
             )
         case Waits.VOTES:
-            return f"{counted(row.slices - row.voted, 'slice has not voted', 'slices have not voted')}; {owner}"
+            return f"{counted(row.slices - row.voted, 'slice has not finished', 'slices have not finished')}; {owner}"
         case Waits.RETRY:
             return f"aborted: {clause(row.reason)}; {owner}"
         case Waits.COMMIT:

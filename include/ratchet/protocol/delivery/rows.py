@@ -194,7 +194,7 @@ def _check_deltas(
     if actual != rows:
         raise StageMismatch(
             f"{target.pipeline}: {target.destination}: {'.'.join(sink.home)} has {counted(actual, 'row')} for the "
-            f"undelivered transactions, but their votes record {rows:,} (see `ratchet verify`); nothing was sent. Run "
+            f"undelivered transactions, but the ledger records {rows:,} (see `ratchet verify`); nothing was sent. Run "
             f"`{_rebuild_command(target)}` to send the current state, or "
             f"`{command_for('detach', target.pipeline, target.destination)}` to continue without the destination."
         )
