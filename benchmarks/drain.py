@@ -24,7 +24,7 @@ from ratchet.ledger.work import Claim, Run
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.delivery.deliver import Open, nowhere
+from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import NothingToDo, take_try
 from ratchet.source.kafka import Kafka
@@ -46,7 +46,7 @@ SESSION = "bench"
 class _Servers(Servers):
     """Opens direct destinations in the same way as the commit."""
 
-    opens: Open = nowhere
+    opens: Open = no_connections
 
     def open(self, destination: Destination, owner: Owner) -> Reach:
         return self.opens(destination, owner)
@@ -64,7 +64,7 @@ class Drain:
     spark_url: str
     spec: Pipeline
     until: dict[int, int] | None = None
-    opens: Open = nowhere
+    opens: Open = no_connections
     seconds: dict[str, float] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
@@ -175,7 +175,7 @@ def drained(
     transform: str | None = None,
     until: dict[int, int] | None = None,
     spec: Pipeline | None = None,
-    opens: Open = nowhere,
+    opens: Open = no_connections,
 ) -> tuple[float, Drain]:
     """Seconds of a pipeline from its first begin to its last commit, and the drain; a fresh one unless `spec` is it.
 

@@ -9,7 +9,7 @@ import sys
 
 from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.kafka.sent import Sent, spec_of
 
 POINTS = "before the mark", "before the commit", "behind the commit"
@@ -29,7 +29,7 @@ def main(url: str, properties: str, topic: str, point: str) -> None:
         TransactionalProducer.commit = lambda self: (commit(self), killed())
     with Ledger(url) as ledger:
         sent = Sent(ledger, json.loads(properties), spec_of(topic))
-        follow(ledger, sent.spec, sent.opens)
+        deliver_pending(ledger, sent.spec, sent.opens)
 
 
 if __name__ == "__main__":

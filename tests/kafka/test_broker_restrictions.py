@@ -17,7 +17,7 @@ from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.source.topics import limit, make_topic
 
 from .sent import records_of, sending, spec_of
@@ -111,5 +111,5 @@ def test_the_marks_topic_is_created_with_the_settings_that_a_policy_allows(ledge
             sent.run("a")
         assert "grant" not in str(raised.value).lower() and "segment.bytes" not in str(raised.value)
         (tmp_path / "cleanup.policy").unlink()
-        follow(ledger, sent.spec, sent.opens)
+        deliver_pending(ledger, sent.spec, sent.opens)
         sent.is_whole()

@@ -29,7 +29,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.subscription import MARKS
 from tests.ledger.staging import do, start, state
 from tests.until import until
@@ -54,7 +54,7 @@ def test_a_topic_has_the_rows_of_its_sink_and_those_of_a_key_in_order(sent):
     assert record.said == {"pipeline": "line", "txid": 1, "source": 1, "partition": 1, "offset": 5, "n": 0}
     # Nothing is left to do, and nobody is asked.
     sent.opened.clear()
-    assert follow(sent.ledger, sent.spec, sent.opens) == [] and sent.opened == []
+    assert deliver_pending(sent.ledger, sent.spec, sent.opens) == [] and sent.opened == []
 
 
 @pytest.mark.invariant("I1")

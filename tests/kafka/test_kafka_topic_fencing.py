@@ -19,7 +19,7 @@ from ratchet.destinations.port import Undecided
 from ratchet.errors import DestinationUnreachable, LedgerUnreachable, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.ledger.destinations.following import Late, at_once
 from tests.until import until
 
@@ -37,7 +37,7 @@ def test_whoever_comes_after_one_that_was_killed_ends_what_it_has_begun(sent, po
     assert done.returncode == -signal.SIGKILL
     left = [record for record in sent.records("read_uncommitted") if record.place[0] == 2]
     assert len(left) == 20 and len(sent.records()) == (40 if point == "behind the commit" else 20)
-    follow(sent.ledger, sent.spec, sent.opens)
+    deliver_pending(sent.ledger, sent.spec, sent.opens)
     sent.is_whole()
     again = [record for record in sent.records("read_uncommitted") if record.place[0] == 2]
     assert len(again) == (20 if point == "behind the commit" else 40)
@@ -80,7 +80,7 @@ def test_a_follower_that_was_stopped_before_it_sends_changes_nothing_when_others
         sent.run("a")
     sent.only_commit("b")
     late = Late(sent.ledger, sent.spec, sent.opens)
-    follow(sent.ledger, sent.spec, sent.opens)
+    deliver_pending(sent.ledger, sent.spec, sent.opens)
     late.end()
     assert late.said == [False]
     sent.is_whole()
@@ -122,7 +122,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     def go() -> None:
         try:
             with Ledger(sent.ledger.url) as own:
-                follow(own, sent.spec, sent.opens)
+                deliver_pending(own, sent.spec, sent.opens)
         except LedgerUnreachable as error:
             ended.append(error)
 
@@ -131,7 +131,7 @@ def test_a_follower_that_was_stopped_while_it_sends_loses_its_turn_and_is_fenced
     assert is_there.wait(60)
     # For that one alone: whoever goes on may take longer on a machine that is busy.
     monkeypatch.setattr(send_lock, "SILENT_SECONDS", 120)
-    follow(sent.ledger, sent.spec, sent.opens)
+    deliver_pending(sent.ledger, sent.spec, sent.opens)
     go_on.set()
     late.join(60)
     assert len(ended) == 1
@@ -183,7 +183,7 @@ def test_a_second_sender_waits_for_a_slow_delivery_instead_of_fencing_it(sent, m
         real(self)
 
     monkeypatch.setattr(TransactionalProducer, "commit", slow)
-    follow(sent.ledger, sent.spec, sent.opens)
+    deliver_pending(sent.ledger, sent.spec, sent.opens)
     second.join(60)
     assert len(sent.records("read_uncommitted")) == len(sent.records()) == 40
 
@@ -216,7 +216,7 @@ def test_whoever_only_looks_ends_nothing_that_another_has_begun(sent, monkeypatc
 
     def go() -> None:
         with Ledger(sent.ledger.url) as own:
-            ended.extend(follow(own, sent.spec, sent.opens))
+            ended.extend(deliver_pending(own, sent.spec, sent.opens))
 
     sending = threading.Thread(target=go)
     sending.start()

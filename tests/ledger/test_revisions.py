@@ -240,7 +240,7 @@ def test_compaction_goes_by_steps_and_what_one_had_no_time_for_is_left_to_the_ne
     monkeypatch.setattr(compaction, "STEP_RECORDS", 5)
     assert "transactions 3 to 3," in compact(ledger, keep)
     monkeypatch.setattr(compaction, "STEPS_SECONDS", 30)
-    assert "transactions 4 to 4 " in compact(ledger, keep)
+    assert "transactions 4 to 4," in compact(ledger, keep)
     assert compact(ledger, keep) is None
     assert contents(ledger, SPEC) == before
     is_whole(ledger, *begun)

@@ -34,7 +34,7 @@ from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
@@ -181,7 +181,7 @@ class Deployment(ExitStack):
             else:
                 blocker = runner.work(self._process, self.open, between=self.observe)
                 assert blocker is None, f"the only run waits for {blocker}"
-                follow(self.ledger, self.spec, self.open)
+                deliver_pending(self.ledger, self.spec, self.open)
         finally:
             outcome = finish(self.ledger, self.spec, runner.run, runner.request())
             self.observe()

@@ -113,7 +113,7 @@ def reattach(box, how):
 
 
 def undelivered():
-    return patch("ratchet.protocol.commit.follow", return_value=[])
+    return patch("ratchet.protocol.commit.deliver_pending", return_value=[])
 
 
 @stores(*ALL)

@@ -115,7 +115,7 @@ def test_a_deletion_that_may_be_gone_before_it_is_read_stops_the_line_until_a_pe
         asked(topic, "second")
     offsets = partial(rig.client.offsets, topic.spec.source)
     said = lines_of(accept_loss(rig.ledger, topic.spec, offsets, "a stays", "somebody"))
-    assert "may be missing, and the deadline for reading tombstones restarts now" in said[0]
+    assert "may be missing, and accepting the loss restarts the deadline" in said[0]
     topic.take("second")
     assert topic.rows() == {**topic.last, "a": "a"}
     # A slice that is read too late has no vote, and keeps that in mind.

@@ -201,7 +201,7 @@ def test_statements_that_do_not_fit_their_pipeline_are_refused(changes, said):
         ),
         (
             lambda: spec_of(print),
-            "Pipeline.transform: expected .module:function. or Sql.*, got builtin_function_or_method",
+            'Pipeline.transform: expected "module:function" or Sql(…), got builtin_function_or_method',
         ),
         (lambda: spec_of("select 1 from records"), "Pipeline.transform: 'select 1 from records' is not"),
     ],

@@ -133,7 +133,7 @@ def test_the_result_does_not_depend_on_where_batches_end(values, ends):
     ("columns", "said"),
     [
         ("a int, c string", "'rows' needs column 'c', which topic 't' does not declare"),
-        ("a string, b string", "'rows' declares column 'a' string, and topic 't' int"),
+        ("a string, b string", "'rows' declares column 'a' as string, but topic 't' declares it as int"),
     ],
 )
 def test_without_a_transform_the_source_must_have_every_column(columns, said):

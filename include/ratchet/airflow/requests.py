@@ -26,7 +26,7 @@ from ratchet.logs import about, get_logger
 from ratchet.operate.effects import effects_of_commits
 from ratchet.operate.requests.outcome import finish, own_commits
 from ratchet.protocol.begin_result import Begun
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.pipeline import Pipeline
 
 RECHECK_SECONDS = 60
@@ -88,7 +88,7 @@ def work(
 def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> None:
     """Finish the deliveries, and update the sinks' assets with the run's commits."""
     with log_progress("delivering to destinations"):
-        deliveries = follow(ledger, spec, connections.opener(spec))
+        deliveries = deliver_pending(ledger, spec, connections.opener(spec))
     for line in deliveries:
         get_logger().info(line)
     with ledger.begin() as conn:

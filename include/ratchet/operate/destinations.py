@@ -20,7 +20,7 @@ from ratchet.ledger.work import counted, utc
 from ratchet.operate import direct_sinks
 from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
-from ratchet.protocol.delivery.deliver import Open, follow, opened, undisturbed
+from ratchet.protocol.delivery.deliver import Open, deliver_pending, exclude_deliveries, open_destination
 from ratchet.protocol.delivery.rows import all_rows
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
@@ -144,8 +144,8 @@ def attach(
             destination = known_destination(conn, spec.name, address)
         # Read the marker first, then the rows and the last sequence number in one snapshot. Otherwise a later commit's
         # rows could be attributed to an earlier one.
-        with opened(spec, opens, destination) as (sink, _, client):
-            with undisturbed(ledger, client, destination):
+        with open_destination(spec, opens, destination) as (sink, _, client):
+            with exclude_deliveries(ledger, client, destination):
                 marker = client.mark()
             store = Store(destination, client, marker, ownership.check_rows(destination, client, marker))
             if how is How.ON and marker is not None and store.presence is Presence.MISSING:
@@ -230,7 +230,7 @@ def attach(
             )
             direct_sinks.record_surplus(conn, destination, surplus, who)
         try:
-            sent = [] if dry_run else follow(ledger, spec, opens)
+            sent = [] if dry_run else deliver_pending(ledger, spec, opens)
         except RatchetError as error:
             with ledger.begin() as conn:
                 current, destination = _lock_destination(conn, spec.name, address)

@@ -19,7 +19,7 @@ from ratchet.operate.destinations import known_destination
 from ratchet.operate.erase import Erased, check_published, record
 from ratchet.operate.verify_reading import reading, scan, source_lookup
 from ratchet.protocol.applied import newest_applied, voted_of
-from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
+from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of
@@ -105,7 +105,7 @@ def _stored(
     columns, other = {column for layout in layouts.values() for column in layout.hashed}, RowLayout(POSITION)
     # A table that is missing or was replaced must not pass for a deletion.
     peek_marker(ledger, spec, opens, destination)
-    with opened(spec, opens, destination) as (_, _, client), client.open_reader() as version:
+    with open_destination(spec, opens, destination) as (_, _, client), client.open_reader() as version:
         if version is None:
             return None
         with reading(f"{spec.name}: {address}", private=spec.private):

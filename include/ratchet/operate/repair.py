@@ -9,7 +9,7 @@ from ratchet.destinations.delta_lake import DeltaLake
 from ratchet.errors import IllegalMove
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import known_destination
-from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
+from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ def repair(ledger: Ledger, spec: Pipeline, opens: Open, *, dry_run: bool = False
     started = [row for row in rows if peek_marker(ledger, spec, opens, row) is not None]
     tables: list[RepairedTable] = []
     for row in started:
-        with opened(spec, opens, row) as (_, _, client):
+        with open_destination(spec, opens, row) as (_, _, client):
             tables.append(RepairedTable(row.destination, *cast("DeltaLakeClient", client).repair(dry_run=dry_run)))
     return Repaired(spec.name, tuple(tables), dry_run)
 

@@ -27,7 +27,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
 from ratchet.operate.naming import resolve_partition
 from ratchet.protocol.delivery import rows as delivery_rows
-from ratchet.protocol.delivery.deliver import Open, declared, find_refused
+from ratchet.protocol.delivery.deliver import Open, find_declaration, find_refused
 from ratchet.protocol.delivery.refused_row import references
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.port import Check
@@ -169,7 +169,7 @@ def _matches(
 
 def _candidates(conn: Connection, spec: Pipeline, line: Line, destination: DestinationRow) -> Iterator[Content]:
     """Yield the next delivery and, for a detached destination, the rows that a rebuild would send."""
-    sink, declaration = declared(spec, destination)
+    sink, declaration = find_declaration(spec, destination)
     with suppress(*(() if destination.is_attached else (StageMismatch,))):
         pending = delivery_rows.next_change(
             conn, destination, sink, declaration, Mark(destination.step, destination.token)

@@ -14,7 +14,7 @@ from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on
 from ratchet.protocol.compact import compact
 from ratchet.protocol.deadlines import abort_overdue
-from ratchet.protocol.delivery.deliver import Open, follow, nowhere
+from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.expire import expire
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.orphans import discard_finished
@@ -23,7 +23,7 @@ from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import Pipeline
 
 
-def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = nowhere) -> Iterator[str]:
+def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no_connections) -> Iterator[str]:
     """Do what is due in the ledger, and say it in lines.
 
     1. Abort epochs that are past their deadline.
@@ -44,7 +44,7 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     with ledger.begin() as conn:
         behind = steps.is_behind(conn, spec.name)
     if behind:
-        yield from follow(ledger, spec, opens)
+        yield from deliver_pending(ledger, spec, opens)
     # Step 4
     moved = move_on(ledger, spec)
     if moved.committed:

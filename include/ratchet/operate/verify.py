@@ -25,7 +25,7 @@ from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verify_direct import verify_direct
 from ratchet.protocol.applied import are_applied, voted
-from ratchet.protocol.delivery.deliver import Open, nowhere
+from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
@@ -47,7 +47,7 @@ _RECOMPUTED_AT_ONCE = 100
 
 
 def verify(
-    ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None, opens: Open = nowhere
+    ledger: Ledger, spec: Pipeline, since: int = 1, say: Say = lambda _: None, opens: Open = no_connections
 ) -> list[Check]:
     """Hold a pipeline's history, ranges, sinks and dead letters against the ledger, in one snapshot.
 

@@ -24,7 +24,7 @@ from ratchet.operate.verify_contents import Contents
 from ratchet.operate.verify_pinning import NotComparable, Pinned, pin
 from ratchet.operate.verify_reading import changed_after, foreign_rows, reading
 from ratchet.protocol.applied import voted
-from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
+from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.sinks import retention
 from ratchet.sinks.port import Check
 from ratchet.sinks.stored_sums import Sums
@@ -60,7 +60,7 @@ def tally(
                 yield Check(f"{address}: commit marker", int(not busy), (), busy)
                 continue
             with (
-                opened(spec, opens, destination) as (sink, _, client),
+                open_destination(spec, opens, destination) as (sink, _, client),
                 pin(ledger, client, sink, destination) as pinned,
             ):
                 check = _check(ledger, spec, pinned, destination.step, since, say, contents)

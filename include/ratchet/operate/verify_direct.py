@@ -19,7 +19,7 @@ from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.verify_losses import remainders
 from ratchet.operate.verify_reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
 from ratchet.protocol.applied import voted
-from ratchet.protocol.delivery.deliver import Open, opened, peek_marker
+from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.delivery.rows import to_publish
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
@@ -62,7 +62,7 @@ def verify_direct(
     faults, uncommitted = Faults(), _Committed(0, 0, RowLayout(POSITION))
     columns = {column for layout in {vote.layout for vote in votes.values()} for column in layout.hashed}
     try:
-        with opened(spec, opens, destination) as (_, _, client), client.open_reader() as version:
+        with open_destination(spec, opens, destination) as (_, _, client), client.open_reader() as version:
             if version is None:
                 peek_marker(ledger, spec, opens, destination)
                 title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"

@@ -15,7 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import next_txid
 from ratchet.ledger.work import Run, counted, utc
 from ratchet.protocol import claims, due, halts, tombstones
-from ratchet.protocol.begin_result import Begun, Skip, Skipped, given
+from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.offsets import start as start_offsets
@@ -210,7 +210,7 @@ def _allocate(
     detail |= {"to be read before": window.until.isoformat()} if window else {}
     history.record(conn, row, who=str(run), move=str(State.OPEN), detail=detail)
     warnings = filter(None, (offsets.held_back(only_hanging=True), offsets.describe_future_records()))
-    return given(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
+    return build_result(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
 
 
 def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wants: RunLimits) -> str:

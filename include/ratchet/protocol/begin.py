@@ -36,7 +36,7 @@ from ratchet.protocol.allocate import (
     load_for,
     note_planned,
 )
-from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, given
+from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, build_result
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.deadlines import abort_overdue
 from ratchet.protocol.offsets import generations
@@ -235,7 +235,7 @@ def _replayed(conn: Connection, spec: Pipeline, claim: Claim, wanted: Replay, *l
     why = f"{what} requested by {wanted.who}: {wanted.reason}"
     if wanted.code_hash != spec.code_hash:
         why += f"; it was requested with code version {wanted.code_hash} but runs with {spec.code_hash}"
-    return given(conn, spec, claim, "replayed", "; ".join((why, *lost)))
+    return build_result(conn, spec, claim, "replayed", "; ".join((why, *lost)))
 
 
 def _for_request(
@@ -258,7 +258,7 @@ def _for_request(
             return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
         if not row.claim_ended and not is_waiting:
-            return given(conn, spec, row.token, "resumed", "already started by this run")
+            return build_result(conn, spec, row.token, "resumed", "already started by this run")
     if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
         return adopted
     if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:
@@ -307,7 +307,7 @@ def _resume(
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )
-    return given(conn, spec, claim, "revised", why)
+    return build_result(conn, spec, claim, "revised", why)
 
 
 def _is_requested(conn: Connection, revision: Transaction) -> bool:
@@ -346,7 +346,7 @@ def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Bind
             raise Fenced(f"{what} was adopted by run {row.run_id}, which will finish it")
         if row.claim_ended:
             raise Fenced(f"{what}: this run has already ended. Clear the run to retry it")
-        return given(conn, spec, mine.token, "resumed", "already started by this run")
+        return build_result(conn, spec, mine.token, "resumed", "already started by this run")
     if row.state == State.VOIDED:
         return Skipped(Skip.VOIDED, f"{what} is voided: {row.reason}")
     if (row.dag_id, row.run_id) != (run.dag_id, run.run_id):
@@ -419,7 +419,7 @@ def _taken(
         if row.code_hash == spec.code_hash:
             if gone or (row.state == State.PREPARED and tombstones.overdue(conn, spec, row)):
                 why = f"{clause(why)}; {decoders.accept(conn, row, run)}"
-            return given(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
+            return build_result(conn, spec, claims.take(conn, spec, row, run, afresh=afresh), how, why)
         said = (
             f"{row} was started with code version {row.code_hash}, but this process has {spec.code_hash}, and Kafka "
             "no longer has"
@@ -442,4 +442,4 @@ def _taken(
                 f"it, or skip its records with `ratchet void {spec.name} {row.txid} --reason …`"
             )
     claim = claims.take(conn, spec, row, run, afresh=afresh)
-    return given(conn, spec, claim, how, why)
+    return build_result(conn, spec, claim, how, why)

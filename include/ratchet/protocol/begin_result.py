@@ -64,7 +64,7 @@ class Skipped:
     message: str
 
 
-def given(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) -> Begun:
+def build_result(conn: Connection, spec: Pipeline, claim: Claim, how: How, why: str) -> Begun:
     """Build the result for a run that holds the claim. `why` explains in the log how it got the transaction."""
     line = read_line(conn, spec.name)
     assert line is not None, "a foreign key guarantees that the pipeline exists"

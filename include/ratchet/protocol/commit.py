@@ -41,7 +41,7 @@ from ratchet.logs import get_logger
 from ratchet.protocol import decoders, direct, orphans, repair, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.committers import Committers
-from ratchet.protocol.delivery.deliver import Open, follow, nowhere
+from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
@@ -86,7 +86,7 @@ class Advanced:
 
 
 def commit(
-    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = nowhere, logs: Logs | None = None
+    ledger: Ledger, spec: Pipeline, claim: Claim, opens: Open = no_connections, logs: Logs | None = None
 ) -> Committed | Waits:
     """Commit the claim's transaction if it is its turn, and the prepared ones right behind it; or its revision.
 
@@ -124,7 +124,7 @@ def commit(
         raise commit_failed(ledger, spec, claim, error) from error
     try:
         # Step 8
-        sent = follow(ledger, spec, opens) if isinstance(outcome, Committed) else []
+        sent = deliver_pending(ledger, spec, opens) if isinstance(outcome, Committed) else []
     finally:
         # Step 9
         if has_left:
@@ -192,7 +192,7 @@ def _commit_in_turn(
         # Step 7 was the end of the block.
         done += advanced.committed
         if advanced.behind is not None:
-            for summary in follow(ledger, spec, opens):
+            for summary in deliver_pending(ledger, spec, opens):
                 get_logger().info(summary)
         elif advanced.leftovers is not None:
             orphans.clear(ledger, advanced.leftovers)
@@ -399,7 +399,7 @@ def _commit_revision(
         except _IsAwaited:
             continue
         except _IsBehind:
-            for summary in follow(ledger, spec, opens):
+            for summary in deliver_pending(ledger, spec, opens):
                 get_logger().info(summary)
         except Failed as failure:
             cause = failure.__cause__

@@ -21,7 +21,7 @@ from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
 from ratchet.protocol.delivery import rows as delivery_rows
-from ratchet.protocol.delivery.deliver import Open, current_mark, opened, peek_marker, printable
+from ratchet.protocol.delivery.deliver import Open, current_mark, open_destination, peek_marker, printable
 from ratchet.protocol.failures import record_commit_failure
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.plan import voted_and_gone
@@ -147,7 +147,7 @@ def _targets(ledger: Ledger, spec: Pipeline, opens: Open) -> Generator[list[_Tar
                 row = steps.destination(conn, spec.name, sink.destinations[0].address)
             if row is None:
                 raise NotMigrated(f"{spec.name}: sink {sink.name!r} is not in the ledger. Run `ratchet migrate`.")
-            _, _, publisher = stack.enter_context(opened(spec, opens, row))
+            _, _, publisher = stack.enter_context(open_destination(spec, opens, row))
             assert isinstance(publisher, Publisher), "the spec was validated"
             targets.append(_Target(sink, row, publisher))
         yield targets

@@ -279,7 +279,7 @@ class DirectPipeline:
 
     def decide(self, begun: Begun) -> None:
         """A commit task that dies between the decision and the publication."""
-        with patch("ratchet.protocol.commit.follow", return_value=[]):
+        with patch("ratchet.protocol.commit.deliver_pending", return_value=[]):
             self.commit(begun)
 
     def run(self, transform: Transform = first) -> Begun:

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from ratchet.destinations.port import Destination, Outside, Owner
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import Open, follow
+from ratchet.protocol.delivery.deliver import Open, deliver_pending
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -25,7 +25,7 @@ class Late:
 
     def __post_init__(self) -> None:
         self._is_there, self._go_on = threading.Event(), threading.Event()
-        self._thread = threading.Thread(target=follow, args=(self.ledger, self.spec, self._stopped))
+        self._thread = threading.Thread(target=deliver_pending, args=(self.ledger, self.spec, self._stopped))
         self._thread.start()
         assert self._is_there.wait(60)
 
@@ -57,7 +57,7 @@ def at_once(ledger: Ledger, spec: Pipeline, opens: Open, followers: int = 4) -> 
         with Ledger(ledger.url) as own:
             gate.wait()
             try:
-                follow(own, spec, opens)
+                deliver_pending(own, spec, opens)
             except Exception as error:
                 failed.append(error)
 

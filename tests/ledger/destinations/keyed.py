@@ -11,7 +11,7 @@ from sqlalchemy import text
 from ratchet import Accumulate, Pipeline, Upsert
 from ratchet.destinations.port import Destination
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.parts import DeclaredSink
 from tests.proof.reference import LATEST, NEWEST, RICH, TOTALS, Made, shown
 
@@ -79,7 +79,7 @@ class KeyedWalk(LineWalk):
         return shown(sink)
 
     def check(self) -> None:
-        self.until(follow, self.ledger, self.spec)
+        self.until(deliver_pending, self.ledger, self.spec)
         for to, sink in self.to.items():
             names = self.columns(to, sink)
             with self.ledger.begin() as conn:

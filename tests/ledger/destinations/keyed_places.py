@@ -23,7 +23,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
-from ratchet.protocol.delivery.deliver import opened
+from ratchet.protocol.delivery.deliver import open_destination
 
 from ..staging import SPEC, Log, do, start
 from .elsewhere import Elsewhere
@@ -144,5 +144,5 @@ class Keyed:
     def mark(self) -> Mark | None:
         with self.ledger.begin() as conn:
             (of,) = steps.destinations_of(conn, "line")
-        with opened(self.spec, self.opens, of) as (_, _, outside):
+        with open_destination(self.spec, self.opens, of) as (_, _, outside):
             return outside.mark()

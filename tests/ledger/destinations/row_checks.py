@@ -18,7 +18,7 @@ from ratchet.destinations.port import NONE, Destination, Mark, Owner, Registries
 from ratchet.errors import RatchetError
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.delivery.deliver import nowhere
+from ratchet.protocol.delivery.deliver import no_connections
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.lookup import sink_of
 
@@ -67,7 +67,7 @@ class Candidates:
         self.ledger, self.sink = ledger, sink_of(spec, "candidates")
         self.owner = Owner(spec.name, self.sink.name, self.sink.declared)
         self.rows = self._normalized(
-            commit_rows(ledger, spec, Log(beginning={0: 0}, stable={0: len(rows)}), rows, nowhere)
+            commit_rows(ledger, spec, Log(beginning={0: 0}, stable={0: len(rows)}), rows, no_connections)
         )
 
     def rejected(self, to: Destination, by: str = "") -> set[int]:

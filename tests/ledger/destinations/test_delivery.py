@@ -19,7 +19,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit, move_on
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..proxy import Loss, Proxy
 from ..staging import SPEC, always_active, appended, prepare, start, state
@@ -36,7 +36,7 @@ def test_destination_gets_rows_and_a_marker(ledger, log, elsewhere):
     assert mark == [("public", "copied", "line", "rows", 3, 3)]
     # Nothing is left to do, and nobody is asked.
     elsewhere.opened.clear()
-    assert follow(ledger, SENT, elsewhere.opens) == [] and elsewhere.opened == []
+    assert deliver_pending(ledger, SENT, elsewhere.opens) == [] and elsewhere.opened == []
 
 
 @pytest.mark.invariant("I1", "I2")

@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 from ratchet.destinations import content
 from ratchet.errors import LedgerUnreachable
 from ratchet.protocol.delivery import report
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from .conformance import Source
 from .direct import DeltaHome, IcebergHome, second
@@ -22,7 +22,7 @@ from .keyed_places import Keyed, Place, row
 
 def test_summary_has_delta_version(on_disk):
     on_disk.decide("a")
-    summaries = untimed(follow(on_disk.ledger, on_disk.spec, on_disk.opens))
+    summaries = untimed(deliver_pending(on_disk.ledger, on_disk.spec, on_disk.opens))
     rows, version = len(on_disk.rows()), on_disk.delta().version()
     assert summaries == [f"delivered {rows} rows to {on_disk.address} (table version {version})"]
 
@@ -30,7 +30,7 @@ def test_summary_has_delta_version(on_disk):
 def test_summary_has_iceberg_snapshot(in_postgresql):
     table = in_postgresql
     table.decided("a", drop=3)
-    summaries = untimed(follow(table.ledger, table.spec, table.opens))
+    summaries = untimed(deliver_pending(table.ledger, table.spec, table.opens))
     rows, snapshot = len(table.rows()), table.loaded().metadata.current_snapshot_id
     assert summaries == [f"delivered {rows} rows to {table.address} (snapshot {snapshot})"]
 
@@ -50,7 +50,7 @@ def test_keyed_summary_counts_changed_keys(kind, bare, elsewhere, log, tmp_path)
     keyed = Keyed.made(bare, Place.of(kind, elsewhere, tmp_path), log)
     keyed.run("a", {0: row("x"), 1: row("y"), 2: row("z"), 3: row("w")})
     keyed.decided("b", {0: row("x", 2), 1: row("x", 3), 2: row("y", 2, gone=True)})
-    summaries = untimed(follow(bare, keyed.spec, keyed.opens))
+    summaries = untimed(deliver_pending(bare, keyed.spec, keyed.opens))
     version = f" (table version {DeltaTable(keyed.place.to.name).version()})" if kind == "delta" else ""
     assert summaries == [f"delivered 2 rows to {keyed.address}{version}"]
 
@@ -59,8 +59,8 @@ def test_retry_does_not_count_delivered_rows(ledger, log, elsewhere):
     without(ledger, log, "a")
     lost_after_delivery = patch("ratchet.ledger.steps.reached", side_effect=[None, LedgerUnreachable("lost")])
     with lost_after_delivery, pytest.raises(LedgerUnreachable):
-        follow(ledger, SENT, elsewhere.opens)
-    assert follow(ledger, SENT, elsewhere.opens) == ["warehouse:copied had already received 1 commit"]
+        deliver_pending(ledger, SENT, elsewhere.opens)
+    assert deliver_pending(ledger, SENT, elsewhere.opens) == ["warehouse:copied had already received 1 commit"]
 
 
 def test_commit_logs_delivery_of_earlier_commit(ledger, log, elsewhere):

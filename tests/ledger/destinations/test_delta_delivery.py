@@ -25,7 +25,7 @@ from ratchet.errors import (
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended, prepare, start
 from .lakes import LakeOf
@@ -89,7 +89,7 @@ def test_one_concurrent_delivery_succeeds(lake):
         def bring(gate=gate, said=said, failed=failed) -> None:
             gate.wait()
             try:
-                said.extend(follow(lake.ledger, spec, lake.opens))
+                said.extend(deliver_pending(lake.ledger, spec, lake.opens))
             except Exception as error:
                 failed.append(error)
 
@@ -158,7 +158,7 @@ _KILLED = """
 import os, signal, sys
 from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.ledger.destinations.lakes import LakeOf, Where
 import json
 url, name, options, where = sys.argv[1:]
@@ -174,7 +174,7 @@ if where == "before": lake.arrow_rows = half
 else: lake.write_deltalake = written
 with Ledger(url) as ledger:
     of = LakeOf(ledger, Where(name, json.loads(options)), None)
-    follow(ledger, of.spec, of.opens)
+    deliver_pending(ledger, of.spec, of.opens)
 """
 
 
@@ -194,7 +194,7 @@ def test_killed_delivery_is_atomic(lake, moment, comes):
     done = subprocess.run(given, cwd=root, check=False, capture_output=True, text=True)
     assert done.returncode == -signal.SIGKILL, done.stderr
     assert lake.mark().step == comes and lake.steps() == [(1, True)]
-    follow(lake.ledger, spec, lake.opens)
+    deliver_pending(lake.ledger, spec, lake.opens)
     assert lake.rows() == appended(lake.ledger) and lake.steps() == [(2, True)]
 
 
@@ -213,7 +213,7 @@ def test_missing_ledger_rows_stop_the_delivery(lake):
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
     with pytest.raises(StageMismatch, match="the ledger records"):
-        follow(lake.ledger, spec, lake.opens)
+        deliver_pending(lake.ledger, spec, lake.opens)
     assert lake.rows() == before and lake.mark().step == 1
 
 
@@ -301,5 +301,5 @@ def test_unwritable_directory_is_an_outage(on_disk):
     with pytest.raises(DestinationUnreachable, match=f"rows: {on_disk.address}: "):
         on_disk.run("a")
     above.unlink()
-    follow(on_disk.ledger, on_disk.spec, on_disk.opens)
+    deliver_pending(on_disk.ledger, on_disk.spec, on_disk.opens)
     assert on_disk.rows() == appended(on_disk.ledger) != []

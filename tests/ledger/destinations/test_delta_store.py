@@ -20,7 +20,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsE
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.protocol.votes import cast_vote
 from tests.s3proxy import Bucket
 
@@ -83,7 +83,7 @@ _SENDER = """
 import json, sys
 from ratchet.destinations.delta_lake import client as lake
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.ledger.destinations.lakes import LakeOf, Where
 url, name, options = sys.argv[1:]
 write, apply, said = lake.write_deltalake, lake.DeltaLakeClient.apply, []
@@ -99,7 +99,7 @@ with Ledger(url) as ledger:
     of = LakeOf(ledger, Where(name, json.loads(options)), None)
     for _ in sys.stdin:
         said.clear()
-        follow(ledger, of.spec, of.opens)
+        deliver_pending(ledger, of.spec, of.opens)
         print(json.dumps(said), flush=True)
 """
 
@@ -161,7 +161,7 @@ def test_late_and_concurrent_deliveries_apply_once(in_store):
         late = both[0]
         late.tell()
         assert late.said() == "ready"
-        follow(in_store.ledger, in_store.spec, in_store.opens)
+        deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
         in_store.run("f")
         before, version = in_store.rows(), in_store.delta().version()
         late.tell()
@@ -184,7 +184,7 @@ def test_commit_with_a_lost_response_applies_once(in_store, by_proxy, between, h
             if revised:
                 by_proxy.run("a", clear_number=1, drop=2)
             else:
-                follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+                deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
             told = False
         except DestinationUnreachable as error:
             assert "Committed rows will be delivered" in str(error)
@@ -200,7 +200,7 @@ def test_commit_with_a_lost_response_applies_once(in_store, by_proxy, between, h
             Loss.RESET: (True, 0),
             Loss.SILENT: (True, 0),
         }[how]
-        follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+        deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
         assert in_store.rows() == appended(in_store.ledger) != []
         assert in_store.mark().step == number and in_store.steps() == [(number, True)]
 
@@ -213,10 +213,10 @@ def test_creation_survives_a_lost_response(in_store, by_proxy, between, how):
     for version in (0, 1):
         between.lose(how, rf"/_delta_log/{version:020}\.json$").go_on.set()
         try:
-            follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+            deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
         except DestinationUnreachable:
             assert how in (Loss.RESET, Loss.SILENT)
-    follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+    deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
     assert in_store.rows() == appended(in_store.ledger) != [] and in_store.mark().step == 1
 
 
@@ -228,13 +228,13 @@ def test_delayed_commit_applies_at_most_once(in_store, by_proxy, between):
         by_proxy.decide(run)
         plan = between.lose(Loss.HELD, COMMIT)
         with pytest.raises(DestinationUnreachable):
-            follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+            deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
         if other_is_first:
-            follow(in_store.ledger, in_store.spec, in_store.opens)
+            deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
         plan.go_on.set()
         assert plan.done.wait(60)
         assert [status for _, path, status in between.seen if path == plan.met[0]] == [412 if other_is_first else 200]
-        follow(in_store.ledger, in_store.spec, in_store.opens)
+        deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
         assert in_store.rows() == appended(in_store.ledger) and in_store.mark().step == (3 if other_is_first else 2)
 
 
@@ -266,9 +266,9 @@ def test_failed_checkpoint_loses_no_rows(bare, log, bucket, between, how):
     by_proxy = LakeOf(bare, Where.within(bucket, between.url), log)
     plan = between.lose(how, r"/_delta_log/.*checkpoint", times=2)
     with suppress(DestinationRefused, DestinationUnreachable):
-        follow(bare, by_proxy.spec, by_proxy.opens)
+        deliver_pending(bare, by_proxy.spec, by_proxy.opens)
     assert plan.met and lake.mark().step == 2
-    follow(bare, by_proxy.spec, by_proxy.opens)
+    deliver_pending(bare, by_proxy.spec, by_proxy.opens)
     lake.run("c")
     assert lake.rows() == appended(bare) and lake.steps() == [(3, True)]
 
@@ -296,8 +296,8 @@ def test_environment_does_not_alter_delivery(in_store, by_proxy, between, monkey
     by_proxy.decide("b")
     plan = between.lose(Loss.HELD, COMMIT)
     with pytest.raises(DestinationUnreachable):
-        follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
-    follow(in_store.ledger, in_store.spec, in_store.opens)
+        deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+    deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
     plan.go_on.set()
     assert plan.done.wait(60) and [status for _, path, status in between.seen if path == plan.met[0]] == [412]
     assert in_store.rows() == appended(in_store.ledger) != []
@@ -306,12 +306,12 @@ def test_environment_does_not_alter_delivery(in_store, by_proxy, between, monkey
 _KILLED = """
 import json, sys
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.ledger.destinations.lakes import LakeOf, Where
 url, name, options = sys.argv[1:]
 with Ledger(url) as ledger:
     of = LakeOf(ledger, Where(name, json.loads(options)), None, "a bigint, b string")
-    follow(ledger, of.spec, of.opens)
+    deliver_pending(ledger, of.spec, of.opens)
 """
 
 
@@ -339,5 +339,5 @@ def test_abandoned_upload_stays_invisible(bare, log, bucket):
     assert process.returncode == -signal.SIGKILL
     (left,) = bucket.uploads()
     assert left.startswith("lake/rows/part-") and left not in bucket.keys()
-    follow(bare, lake.spec, lake.opens)
+    deliver_pending(bare, lake.spec, lake.opens)
     assert lake.rows() == appended(bare) and bucket.uploads() == [left]

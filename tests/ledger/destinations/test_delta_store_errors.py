@@ -17,7 +17,7 @@ from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Severity, examine
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.s3proxy import LOGIN, PASSWORD, Bucket
 
 from ..running import here
@@ -55,9 +55,9 @@ def test_refused_login_is_redacted_and_retried(in_store, options, said):
     in_store.decide("b")
     wrong = elsewhere(in_store, **options)
     with pytest.raises(DestinationRefused, match=f"line: rows: {in_store.address}: {said}") as raised:
-        follow(wrong.ledger, wrong.spec, wrong.opens)
+        deliver_pending(wrong.ledger, wrong.spec, wrong.opens)
     assert "canary" not in str(raised.value) and "\n" not in str(raised.value) and "\x1b" not in str(raised.value)
-    follow(in_store.ledger, in_store.spec, in_store.opens)
+    deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
     assert in_store.rows() == appended(in_store.ledger)
 
 
@@ -71,7 +71,7 @@ def test_missing_bucket_is_reported_and_retried(bare, log, bucket, object_store)
     ):
         lake.run("a")
     missing.ask("PUT")
-    follow(lake.ledger, lake.spec, lake.opens)
+    deliver_pending(lake.ledger, lake.spec, lake.opens)
     assert lake.rows() == appended(lake.ledger) != []
 
 
@@ -98,9 +98,9 @@ def test_unwritable_store_gets_no_partial_commit(in_store, bucket, how, error, s
         between.lose(how, path, times=100)
         by_proxy = replace(in_store, where=Where.within(bucket, between.url))
         with pytest.raises(error, match=f"the object store returned {said}"):
-            follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+            deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
     assert in_store.rows() == before and in_store.steps() == [(1, True)]
-    follow(in_store.ledger, in_store.spec, in_store.opens)
+    deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
     assert in_store.rows() == appended(in_store.ledger) != before
 
 
@@ -112,9 +112,9 @@ def test_unreachable_store_is_an_outage(in_store):
     with pytest.raises(
         DestinationUnreachable, match="Connection refused .*. Committed rows will be delivered"
     ) as raised:
-        follow(away.ledger, away.spec, away.opens)
+        deliver_pending(away.ledger, away.spec, away.opens)
     assert PASSWORD not in str(raised.value)
-    follow(in_store.ledger, in_store.spec, in_store.opens)
+    deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
     assert in_store.rows() == appended(in_store.ledger)
 
 
@@ -128,7 +128,7 @@ def test_silent_store_times_out(in_store, silent, monkeypatch):
     away = elsewhere(in_store, aws_endpoint=silent, aws_endpoint_url_s3=silent)
     began = time.monotonic()
     with pytest.raises(DestinationUnreachable, match="operation timed out. Committed rows will be delivered"):
-        follow(away.ledger, away.spec, away.opens)
+        deliver_pending(away.ledger, away.spec, away.opens)
     assert time.monotonic() - began < 30
 
 
@@ -179,9 +179,9 @@ def test_store_without_conditional_puts_is_refused(in_store, bucket):
         between.forgets = lambda path: bucket.ask("DELETE", path.split("/", 2)[2])
         by_proxy = replace(in_store, where=Where.within(bucket, between.url))
         with pytest.raises(DestinationRefused, match="the store ignores If-None-Match .*"):
-            follow(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
+            deliver_pending(by_proxy.ledger, by_proxy.spec, by_proxy.opens)
     assert bucket.keys() == []
-    follow(in_store.ledger, in_store.spec, in_store.opens)
+    deliver_pending(in_store.ledger, in_store.spec, in_store.opens)
     assert in_store.rows() == appended(in_store.ledger) != []
     assert all(key.startswith("lake/rows/") and "_ratchet" not in key for key in bucket.keys())
 

@@ -9,7 +9,7 @@ import pytest
 
 from ratchet.operate.destinations import How
 from ratchet.operate.repair import repair
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.upgrade import releases
 
 from .filtered import EVERY_FILTER, FilteredPipeline, inserted
@@ -77,7 +77,7 @@ def test_filters_find_the_old_rows(upgraded, by):
 
 def test_files_that_await_publication(upgraded):
     pipeline = upgraded("into", "begun = pipeline.prepare(inserted); pipeline.decide(begun); pipeline.expect(begun)")
-    follow(pipeline.ledger, pipeline.spec, pipeline.opens)
+    deliver_pending(pipeline.ledger, pipeline.spec, pipeline.opens)
     assert_correct(pipeline)
 
 

@@ -24,7 +24,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..cleanup.test_prune import age
 from ..staging import appended, prepare, start, state
@@ -187,7 +187,7 @@ def test_erase_waits_for_delivery(ledger, log, elsewhere):
     without(ledger, log, "a")
     with pytest.raises(IllegalMove, match="a destination has undelivered rows"):
         erase(ledger, SENT, "rows", {"_offset": "12"}, "asked for", "me")
-    follow(ledger, SENT, elsewhere.opens)
+    deliver_pending(ledger, SENT, elsewhere.opens)
     assert erase(ledger, SENT, "rows", {"_offset": "5"}, "asked for", "me").rows and len(elsewhere.rows()) == 20
 
 
@@ -214,7 +214,7 @@ def test_late_delivery_sends_no_replayed_rows(ledger, log, elsewhere):
             outside.apply = lambda *given: applied.append(given) or apply(*given)
             yield outside
 
-    assert follow(ledger, SENT, stopped) == [] and applied == []
+    assert deliver_pending(ledger, SENT, stopped) == [] and applied == []
     assert elsewhere.step == 1
     back(ledger, elsewhere)
     assert elsewhere.rows() == appended(ledger) and elsewhere.step == 3

@@ -36,7 +36,7 @@ from ratchet.protocol import direct
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Waits
 from ratchet.protocol.compact import compact
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.protocol.pause import why_paused
 
 from ..staging import a_try, always_active, positions
@@ -326,7 +326,7 @@ def test_ledger_copy_sweeps_no_original_files(pipeline: DirectPipeline, database
             begun = pipeline.prepare()
             pipeline.decide(begun)
             assert direct.sweep(backup, pipeline.spec, pipeline.opens) == 0
-            follow(original, pipeline.spec, pipeline.opens)
+            deliver_pending(original, pipeline.spec, pipeline.opens)
             pipeline.expect(begun)
         pipeline.assert_exact()
 
@@ -388,7 +388,7 @@ def test_sweep_keeps_published_objects(pipeline: DirectPipeline, monkeypatch):
     pipeline.decide(begun)
     with monkeypatch.context() as patched:
         patched.setattr(Bucket, "remove", lambda *_: None)
-        follow(pipeline.ledger, pipeline.spec, pipeline.opens)
+        deliver_pending(pipeline.ledger, pipeline.spec, pipeline.opens)
     assert pipeline.home.manifests()
     pipeline.run()
     pipeline.expect(begun)

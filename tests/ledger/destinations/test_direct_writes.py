@@ -27,7 +27,7 @@ from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct
 from ratchet.protocol.commit import Waits
 from ratchet.protocol.delivery import rows as delivery_rows
-from ratchet.protocol.delivery.deliver import opened
+from ratchet.protocol.delivery.deliver import open_destination
 from ratchet.values.arrow import arrow_schema
 
 from ..staging import a_try, always_active, positions
@@ -117,7 +117,7 @@ def test_a_late_publisher_changes_nothing(pipeline: DirectPipeline, monkeypatch,
         pipeline.commit(begun)
         return loaded
 
-    with opened(pipeline.spec, pipeline.opens, of) as (sink, destination, publisher):
+    with open_destination(pipeline.spec, pipeline.opens, of) as (sink, destination, publisher):
         with pipeline.ledger.snapshot() as conn:
             to, staged = delivery_rows.next_change(conn, of, sink, destination, at)
         if rival_comes == "before":

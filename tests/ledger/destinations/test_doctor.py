@@ -11,7 +11,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Finding, Severity, examine
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..proxy import Proxy
 from ..staging import SPEC
@@ -64,7 +64,7 @@ def test_lag_outage_and_moved_marker_are_distinct(ledger, log, elsewhere):
         proxy.refuse(True)
         severity, error, what = one(ledger, Elsewhere(proxy.url).opens)
     assert (severity, error) == (Severity.FAULT, "RAT-601") and ". Committed rows will be delivered" in what
-    follow(ledger, SENT, elsewhere.opens)
+    deliver_pending(ledger, SENT, elsewhere.opens)
     elsewhere.ask("update ratchet_marks.marks set step = 1")
     severity, error, what = one(ledger, elsewhere.opens)
     assert (severity, error) == (Severity.FAULT, "RAT-603") and "its commit marker is at sequence number 1 (" in what

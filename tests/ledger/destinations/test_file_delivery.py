@@ -21,7 +21,7 @@ from ratchet.ledger.connection import driver_of
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended, prepare, start
 from .following import Late, at_once
@@ -133,7 +133,7 @@ def test_changed_marker_cancels_the_delivery(files, monkeypatch, replaces):
 def test_stalled_delivery_changes_nothing(files, then):
     decided(files, "a")
     late = Late(files.ledger, files.spec, files.opens)
-    follow(files.ledger, files.spec, files.opens)
+    deliver_pending(files.ledger, files.spec, files.opens)
     if then == "revised":
         files.run("a", clear_number=1, drop=2)
     files.run("b")
@@ -159,7 +159,7 @@ def test_stalled_publisher_shows_no_later_version(files, monkeypatch, stops):
                 assert go_on.wait(60)
             yield place
 
-    thread = threading.Thread(target=follow, args=(files.ledger, files.spec, files.opens))
+    thread = threading.Thread(target=deliver_pending, args=(files.ledger, files.spec, files.opens))
     monkeypatch.setattr(FilesClient, "_pending_moves", stopped)
     thread.start()
     assert there.wait(60)
@@ -180,7 +180,7 @@ from pathlib import Path
 from ratchet.destinations.files import client as file_tree, log as file_log, rows as file_rows
 from ratchet.destinations.storage.writers import Writers
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.ledger.destinations.lakes import Where
 from tests.ledger.destinations.trees import FilesOf
 url, path, where, number = sys.argv[1:]
@@ -204,7 +204,7 @@ around(Path, "rename", "renaming")
 around(file_tree.FilesClient, "_clean_up", "tidying")
 with Ledger(url) as ledger:
     of = FilesOf(ledger, Where(path), None)
-    follow(ledger, of.spec, of.opens)
+    deliver_pending(ledger, of.spec, of.opens)
 """
 
 
@@ -239,7 +239,7 @@ def test_killed_delivery_is_atomic(files, where, number, comes, seen):
                 outside.look()
         else:
             assert outside.look().step == comes
-    follow(files.ledger, files.spec, files.opens)
+    deliver_pending(files.ledger, files.spec, files.opens)
     assert files.rows() == appended(files.ledger) and files.steps() == [(3, True)]
     files.run("c")
     assert files.rows() == appended(files.ledger)
@@ -258,7 +258,7 @@ def test_missing_ledger_rows_stop_the_delivery(files):
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
     with pytest.raises(StageMismatch, match="the ledger records"):
-        follow(files.ledger, files.spec, files.opens)
+        deliver_pending(files.ledger, files.spec, files.opens)
     assert files.rows() == before and files.mark().step == 1 and files.hidden("incoming") == []
 
 
@@ -324,7 +324,7 @@ def test_unwritable_directory_is_an_outage(files):
     with pytest.raises(DestinationUnreachable, match=f"rows: {files.address}: Not a directory"):
         files.run("a")
     files.path.parent.unlink()
-    follow(files.ledger, files.spec, files.opens)
+    deliver_pending(files.ledger, files.spec, files.opens)
     assert files.rows() == appended(files.ledger) != []
 
 

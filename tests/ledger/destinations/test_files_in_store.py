@@ -14,7 +14,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify_destinations import tally
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended
 from .direct import FilesHome
@@ -79,7 +79,7 @@ def test_an_interrupted_commit_takes_effect_once(files: StoredFiles, monkeypatch
     def interrupted(log, version):
         monkeypatch.setattr(StoreLog, "add", add)
         if failure == "a rival wins":
-            follow(files.ledger, files.spec, files.opens)
+            deliver_pending(files.ledger, files.spec, files.opens)
         elif failure != "killed before":
             assert add(log, version)
         if failure.startswith("killed"):
@@ -89,7 +89,7 @@ def test_an_interrupted_commit_takes_effect_once(files: StoredFiles, monkeypatch
 
     monkeypatch.setattr(StoreLog, "add", interrupted)
     with pytest.raises(DestinationUnreachable) if failure.startswith("killed") else nullcontext():
-        follow(files.ledger, files.spec, files.opens)
+        deliver_pending(files.ledger, files.spec, files.opens)
     files.run("c")
     files.assert_exact()
 

@@ -17,7 +17,7 @@ from ratchet.destinations.iceberg import files as iceberg_files
 from ratchet.errors import DestinationUnreachable, StageMismatch
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..proxy import Loss, Proxy, is_commit
 from ..staging import appended
@@ -30,7 +30,7 @@ _OTHER = """
 import inspect, json, os, signal, sys
 from ratchet.destinations.iceberg import catalog as iceberg_catalog, client as iceberg_table, files as iceberg_files
 from ratchet.ledger.connection import Ledger
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from sqlalchemy.engine import Engine
@@ -66,7 +66,7 @@ if where == "within the commit":
         if statement.startswith("UPDATE iceberg_tables"): ends()
 with Ledger(url) as ledger:
     of = IcebergOf(ledger, properties, None, name=name)
-    print(follow(ledger, of.spec, of.opens))
+    print(deliver_pending(ledger, of.spec, of.opens))
 """
 
 
@@ -164,7 +164,7 @@ def late(iceberg: IcebergOf, step: str, where: str) -> None:
         try:
             assert os.WIFSTOPPED(os.waitpid(process.pid, os.WUNTRACED)[1]), process.stderr.read()
             assert iceberg.mark().step == 1
-            follow(iceberg.ledger, iceberg.spec, iceberg.opens)
+            deliver_pending(iceberg.ledger, iceberg.spec, iceberg.opens)
             # More is committed meanwhile: what it would do is long past.
             iceberg.run("c")
             before, mark, snapshots = iceberg.rows(), iceberg.mark(), len(iceberg.loaded().snapshots())
@@ -192,7 +192,7 @@ def test_killed_delivery_is_atomic(iceberg, where, comes):
     with other(iceberg, where, "SIGKILL") as killed:
         assert killed.wait(60) == -signal.SIGKILL, killed.stderr.read()
     assert iceberg.mark().step == comes and iceberg.steps() == [(1, True)]
-    follow(iceberg.ledger, iceberg.spec, iceberg.opens)
+    deliver_pending(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == appended(iceberg.ledger) and iceberg.steps() == [(2, True)]
 
 
@@ -208,10 +208,10 @@ def test_marker_resolves_a_lost_catalog_response(in_postgresql, how, comes):
         sent = []
         proxy.lose(how, lambda _, text: bool(sent) and is_commit(text) or bool(b"UPDATE" in text and sent.append(1)))
         with pytest.raises(DestinationUnreachable, match="Committed rows will be delivered"):
-            follow(in_postgresql.ledger, in_postgresql.spec, in_postgresql.opens)
+            deliver_pending(in_postgresql.ledger, in_postgresql.spec, in_postgresql.opens)
     in_postgresql.properties["uri"] = straight
     assert in_postgresql.mark().step == comes
-    follow(in_postgresql.ledger, in_postgresql.spec, in_postgresql.opens)
+    deliver_pending(in_postgresql.ledger, in_postgresql.spec, in_postgresql.opens)
     assert in_postgresql.rows() == appended(in_postgresql.ledger) and in_postgresql.steps() == [(2, True)]
 
 
@@ -227,7 +227,7 @@ def test_missing_ledger_rows_stop_the_delivery(iceberg):
             '(select _partition, _offset from ratchet_delta."public.rows" where _txid = 2 limit 1)'
         )
     with pytest.raises(StageMismatch, match="the ledger records"):
-        follow(iceberg.ledger, iceberg.spec, iceberg.opens)
+        deliver_pending(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == before and iceberg.mark().step == 1
 
 

@@ -17,7 +17,7 @@ from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended
 
@@ -47,7 +47,7 @@ def test_a_file_that_cannot_be_rewritten_is_named(in_postgresql, tmp_path):
         iceberg.run("a", clear_number=1, drop=1)
     assert iceberg.mark().step == 2
     iceberg.loaded().manage_snapshots().set_current_snapshot(without_orc).commit()
-    follow(iceberg.ledger, iceberg.spec, iceberg.opens)
+    deliver_pending(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == appended(iceberg.ledger)
 
 

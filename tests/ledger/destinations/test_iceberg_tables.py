@@ -23,7 +23,7 @@ from ratchet.destinations.iceberg.client import SingleAttempt
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended
 from .icebergs import IcebergOf
@@ -215,7 +215,7 @@ def test_concurrent_table_change_adds_rows_once(iceberg, monkeypatch):
     with pytest.raises(DestinationUnreachable, match="another writer changed the table concurrently"):
         iceberg.run("b")
     monkeypatch.undo()
-    follow(iceberg.ledger, iceberg.spec, iceberg.opens)
+    deliver_pending(iceberg.ledger, iceberg.spec, iceberg.opens)
     assert iceberg.rows() == appended(iceberg.ledger)
 
 
@@ -313,7 +313,7 @@ def test_renamed_column_reaches_the_table(in_postgresql):
         with pytest.raises(DestinationRefused, match="has no column b .renamed from a.. Rename it in the destination"):
             iceberg.run("b", of=lambda at: {"b": 1})
         iceberg.loaded().update_schema().rename_column("a", "b").commit()
-        follow(iceberg.ledger, spec, iceberg.opens)
+        deliver_pending(iceberg.ledger, spec, iceberg.opens)
     finally:
         type(iceberg).spec = before
     assert iceberg.rows() == appended(iceberg.ledger)

@@ -14,7 +14,7 @@ from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from .following import Late, at_once
 from .keyed_places import KEY, KINDS, Keyed, Place, row, spec_of
@@ -100,7 +100,7 @@ def test_undelivered_deltas_are_not_compacted(in_table):
     in_table.spec = in_table.spec.model_copy(update={"keep_deltas": timedelta(0)})
     in_table.decided("a", {0: row("x", 1)})
     assert compact(in_table.ledger, in_table.spec) is None
-    follow(in_table.ledger, in_table.spec, in_table.opens)
+    deliver_pending(in_table.ledger, in_table.spec, in_table.opens)
     in_table.is_whole()
     assert compact(in_table.ledger, in_table.spec) is not None
 
@@ -132,8 +132,10 @@ def test_missing_delta_rows_stop_the_delivery(in_table):
     in_table.decided("b", {0: row("x", 2), 1: row("y", 2)})
     with in_table.ledger.begin() as conn:
         conn.execute(text("""delete from ratchet_delta."public.latest" where k = 'y'"""))
-    with pytest.raises(StageMismatch, match="has 1 row for the undelivered .* votes record 2 .see `ratchet verify`"):
-        follow(in_table.ledger, in_table.spec, in_table.opens)
+    with pytest.raises(
+        StageMismatch, match="has 1 row for the undelivered .* the ledger records 2 .see `ratchet verify`"
+    ):
+        deliver_pending(in_table.ledger, in_table.spec, in_table.opens)
     assert in_table.there() == [("x", 1, 1)]
 
 
@@ -152,7 +154,7 @@ def test_missing_commit_stops_the_delivery(in_table):
     with pytest.raises(
         StageMismatch, match="is at commit sequence number 1 of 4, but a later entry is missing from ratchet.steps"
     ):
-        follow(in_table.ledger, in_table.spec, in_table.opens)
+        deliver_pending(in_table.ledger, in_table.spec, in_table.opens)
     assert in_table.there() == [("x", 1, 1)]
 
 
@@ -181,6 +183,6 @@ def test_destination_added_mid_replay_gets_its_keys(bare, elsewhere, log, tmp_pa
     monkeypatch.setattr(Upsert, "replace", beside)
     with pytest.raises(SettingsError, match="the ledger lists warehouse:latest_there as a destination of latest, but"):
         commit(bare, alone, again.claim)
-    follow(bare, spec, keyed.opens)
+    deliver_pending(bare, spec, keyed.opens)
     assert times == [None, 1]
     assert keyed.there() == [("y", 2, 1)] == keyed.state()

@@ -11,7 +11,7 @@ from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationRefused
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.sinks.lookup import sink_of
 from ratchet.values.arrow import arrow_schema
 from tests.oldest.postgres import as_superuser
@@ -89,7 +89,7 @@ def test_older_process_delivers_an_added_column(keyed):
     wider = keyed.with_spec(columns="a bigint, b string")
     migrate(keyed.ledger.url, [wider.spec])
     wider.decided("b", {0: row("x", 2, b="now")})
-    follow(keyed.ledger, keyed.spec, keyed.opens)
+    deliver_pending(keyed.ledger, keyed.spec, keyed.opens)
     wider.names = (*keyed.names, "b")
     assert wider.there() == [("x", 2, 2, "now"), ("y", 1, 1, None)] == wider.state()
     wider.run("c", {0: row("y", 3, b="")})

@@ -11,7 +11,7 @@ from deltalake.table import TableAlterer
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.errors import DestinationRefused
 from ratchet.operate.migrate import migrate
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended
 from .keyed_places import Keyed, Place, row
@@ -79,7 +79,7 @@ def test_statistics_repair_duplicates_no_delivery(on_disk, monkeypatch):
         monkeypatch.undo()
         with monkeypatch.context() as older_release:
             older_release.setattr(DeltaLakeClient, "_correct_statistics", lambda *_: False)
-            overtaken.extend(follow(on_disk.ledger, on_disk.spec, on_disk.opens))
+            overtaken.extend(deliver_pending(on_disk.ledger, on_disk.spec, on_disk.opens))
         alterer.set_table_properties(properties)
 
     monkeypatch.setattr(TableAlterer, "set_table_properties", overtake)

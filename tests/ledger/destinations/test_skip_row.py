@@ -26,7 +26,7 @@ from ratchet.operate.verify import verify
 from ratchet.protocol import notices, row_limits
 from ratchet.protocol.delivery import deliver as delivery
 from ratchet.protocol.delivery import refused_row
-from ratchet.protocol.delivery.deliver import follow, nowhere
+from ratchet.protocol.delivery.deliver import deliver_pending, no_connections
 from ratchet.protocol.halt_report import Halt
 from ratchet.spec.pipeline import Pipeline
 
@@ -49,13 +49,13 @@ def refusal_of(ledger: Ledger) -> Refusal | None:
 
 def refused(ledger: Ledger, elsewhere: Elsewhere, spec: Pipeline = SENT) -> Refusal:
     with pytest.raises(DestinationRefused):
-        follow(ledger, spec, elsewhere.opens)
+        deliver_pending(ledger, spec, elsewhere.opens)
     return refusal_of(ledger)
 
 
 def skip_refused(ledger: Ledger, spec: Pipeline = SENT) -> None:
     (destination,) = status(ledger, "line").destinations
-    skip_row(ledger, spec, destination.destination, destination.refusal.row.id, "ticket 7", "me", nowhere)
+    skip_row(ledger, spec, destination.destination, destination.refusal.row.id, "ticket 7", "me", no_connections)
 
 
 def faults(ledger: Ledger, spec: Pipeline = SENT) -> list[str]:
@@ -107,7 +107,7 @@ def test_on_halt_fires_once_per_refusal(pending, elsewhere):
     assert [(halt.txid, halt.code, halt.row.partition) for halt in halts] == [(2, "RAT-602", 0), (2, "RAT-602", 1)]
     assert halts[0].ways_out[1].command in str(halts[0])
     elsewhere.ask("alter table copied drop constraint odd")
-    follow(pending, SENT, elsewhere.opens)
+    deliver_pending(pending, SENT, elsewhere.opens)
     assert refusal_of(pending) is None and len(elsewhere.rows()) == 39
 
 
@@ -149,11 +149,11 @@ def test_a_row_is_blamed_only_if_it_is_the_cause(pending, elsewhere, statement, 
 @pytest.mark.all
 def test_outage_or_moved_marker_offers_no_skip(pending, elsewhere):
     with pytest.raises(DestinationUnreachable):
-        follow(pending, SENT, Elsewhere(f"{elsewhere.url}_missing").opens)
+        deliver_pending(pending, SENT, Elsewhere(f"{elsewhere.url}_missing").opens)
     assert refusal_of(pending) is None
     elsewhere.ask("update ratchet_marks.marks set token = 1")
     with pytest.raises(MarkMoved):
-        follow(pending, SENT, elsewhere.opens)
+        deliver_pending(pending, SENT, elsewhere.opens)
     (destination,) = status(pending, "line").destinations
     assert destination.refusal.code == "RAT-603" and "skip-row" not in repr(destination.ways_out)
 
@@ -176,7 +176,7 @@ def test_the_operator_finds_or_names_rows(pending, elsewhere, ratchet, monkeypat
     assert "skipped the row from t-1 offset 13" in ratchet(*command)[1]
     assert ratchet(*command, "_offset=15", "--all-matching")[0] == 0
     assert ratchet(*command, "_topic=t", "_partition=0", "_offset=11")[0] == 0
-    follow(pending, SENT, elsewhere.opens)
+    deliver_pending(pending, SENT, elsewhere.opens)
     assert {each[:2] for each in {*appended(pending)} - {*elsewhere.rows()}} == {(1, 13), (0, 15), (1, 15), (0, 11)}
 
 
@@ -199,7 +199,7 @@ def test_rebuild_keeps_skips_unless_cancelled(stuck, log, elsewhere):
     with pytest.raises(DestinationRefused):
         attach(*rebuild, with_skipped=True)
     detach(stuck, "line", ADDRESS, "why", "me")
-    skip_row(stuck, SENT, ADDRESS, {"_partition": "0", "_offset": "2"}, "why", "me", nowhere)
+    skip_row(stuck, SENT, ADDRESS, {"_partition": "0", "_offset": "2"}, "why", "me", no_connections)
     assert "omits 2 skipped rows" in attach(*rebuild).said and len(elsewhere.rows()) == 38
     elsewhere.ask("alter table copied drop constraint odd")
     attach(*rebuild, with_skipped=True)
@@ -222,19 +222,19 @@ def test_refusal_after_a_skip_is_not_recorded(pending, elsewhere):
 
     def opens(destination, owner):
         if elsewhere.opened:
-            skip_row(pending, SENT, ADDRESS, {"_partition": "1", "_offset": "13"}, "why", "me", nowhere)
+            skip_row(pending, SENT, ADDRESS, {"_partition": "1", "_offset": "13"}, "why", "me", no_connections)
         return elsewhere.opens(destination, owner)
 
     elsewhere.opened.clear()
     with pytest.raises(DestinationRefused):
-        follow(pending, SENT, opens)
+        deliver_pending(pending, SENT, opens)
     assert refusal_of(pending) is None
 
 
 @pytest.mark.all
 def test_verify_accepts_only_audited_skips(stuck, elsewhere):
     skip_refused(stuck)
-    follow(stuck, SENT, elsewhere.opens)
+    deliver_pending(stuck, SENT, elsewhere.opens)
     erase(stuck, SENT, "rows", {"_offset": "13"}, "why", "me")
     ((subject, result),) = counted(stuck, SENT, elsewhere.opens).items()
     assert subject.endswith("2; it still has 1 erased row") and result == (40, []) and faults(stuck) == []
@@ -268,7 +268,7 @@ def test_files_and_lakes_are_freed(bare, log, elsewhere, tmp_path: Path, kind):
     assert len(lake.rows()) == 20
     if kind == "delta check":
         # Delta Lake may check constraints only after the last row, which a trial never reaches.
-        skip_row(bare, lake.spec, lake.address, bad, "why", "me", nowhere)
+        skip_row(bare, lake.spec, lake.address, bad, "why", "me", no_connections)
     else:
         skip_refused(bare, lake.spec)
     lake.run("c", of=values)
@@ -305,7 +305,7 @@ def test_skip_covers_one_deletion_and_hides_its_key(bare, log, elsewhere, tmp_pa
         keyed.run("b", {0: row("canary", 2, gone=True), 1: row("y")})
     assert str(refusal_of(bare).row).startswith("the deletion 0-") and "canary" not in repr(status(bare, "line"))
     skip_refused(bare, keyed.spec)
-    follow(bare, keyed.spec, keyed.opens)
+    deliver_pending(bare, keyed.spec, keyed.opens)
     assert keyed.there() == [("canary", 1, 1), ("y", 1, 2)] and "canary" not in repr([*history.each(bare, "line")])
     counts_agree(bare, keyed.spec, keyed.opens)
     elsewhere.ask("drop table child")
@@ -323,8 +323,8 @@ def test_a_total_is_skipped_for_one_destination_only(bare, log, elsewhere, tmp_p
     records = {0: {"k": "x", "at": datetime(2026, 1, 1, tzinfo=UTC), "a": 1}}
     keyed.run("a", records)
     keyed.decided("b", records)
-    skip_row(bare, keyed.spec, keyed.address, {"at": "2026-01-01"}, "why", "me", nowhere)
-    follow(bare, keyed.spec, keyed.opens)
+    skip_row(bare, keyed.spec, keyed.address, {"at": "2026-01-01"}, "why", "me", no_connections)
+    deliver_pending(bare, keyed.spec, keyed.opens)
     assert elsewhere.ask("select l._txid, o._txid from latest_there l, other o") == [(1, 2)]
     counts_agree(bare, keyed.spec, keyed.opens)
 
@@ -356,8 +356,8 @@ def test_a_superseded_deletion_is_no_longer_excused(bare, log, elsewhere, tmp_pa
     keyed = Keyed.made(bare, Place.of("table", elsewhere, tmp_path), log)
     keyed.run("a", {0: row("x"), 1: row("y")})
     keyed.decided("b", {0: row("x", 2, gone=True)})
-    skip_row(bare, keyed.spec, keyed.address, {"k": "x"}, "why", "me", nowhere)
-    follow(bare, keyed.spec, keyed.opens)
+    skip_row(bare, keyed.spec, keyed.address, {"k": "x"}, "why", "me", no_connections)
+    deliver_pending(bare, keyed.spec, keyed.opens)
     counts_agree(bare, keyed.spec, keyed.opens)
     if later == "rebuild":
         attach(bare, keyed.spec, keyed.address, How.ANEW, "why", "me", keyed.opens)

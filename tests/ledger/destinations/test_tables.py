@@ -15,7 +15,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.protocol.votes import cast_vote
 from ratchet.sinks.lookup import sink_of
 
@@ -171,7 +171,7 @@ def test_older_spec_delivers_all_written_columns(ledger, log, elsewhere):
         cast_vote(ledger, wider, work.token, vote_of(wider, work, votes))
     with pytest.raises(SettingsError):
         commit(ledger, wider, begun.claim)
-    assert untimed(follow(ledger, SENT, elsewhere.opens)) == ["delivered 20 rows to warehouse:copied"]
+    assert untimed(deliver_pending(ledger, SENT, elsewhere.opens)) == ["delivered 20 rows to warehouse:copied"]
     assert elsewhere.ask("select b = 'b' || a from copied where _txid = 2 group by 1") == [(True,)]
 
 

@@ -15,7 +15,7 @@ from ratchet.destinations.delta_lake import client as lake
 from ratchet.destinations.files.client import FilesClient
 from ratchet.destinations.files.log import FileLog
 from ratchet.destinations.port import Destination, Owner
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.proof.reference import RICH, ROWS, Made
 
 from .. import releasing
@@ -70,7 +70,7 @@ class Walk(LineWalk):
                 table.cleanup_metadata()
 
     def check(self) -> None:
-        self.until(follow, self.ledger, self.spec)
+        self.until(deliver_pending, self.ledger, self.spec)
         with self.ledger.begin() as conn:
             here = conn.execute(text(f"select {', '.join(COLUMNS)} from {ROWS}")).all()  # noqa: S608
         for to in self.to:

@@ -34,7 +34,7 @@ def ids_in(lake):
 
 def undelivered():
     """Make commit tasks end between the decision and the delivery."""
-    return patch("ratchet.protocol.commit.follow", return_value=[])
+    return patch("ratchet.protocol.commit.deliver_pending", return_value=[])
 
 
 class OperatedSandbox(Sandbox):

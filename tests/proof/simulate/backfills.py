@@ -17,7 +17,7 @@ from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Waits, commit
-from ratchet.protocol.delivery.deliver import follow
+from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.proof.simulate.logs import place_in
 from tests.proof.simulate.seen import Seen
 from tests.proof.simulate.sending import opener
@@ -126,7 +126,7 @@ class _Attempt:
             return result if isinstance(result, Waits) else None
         if blocker := runner.work(process, opens, self._number):
             return blocker
-        follow(ledger, self._spec, opens)
+        deliver_pending(ledger, self._spec, opens)
         return None
 
     def record(self, result: object) -> None:

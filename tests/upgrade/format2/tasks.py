@@ -25,10 +25,10 @@ from ratchet.spec.loading import load_pipeline
 
 try:
     from ratchet.protocol.begin_result import Begun
-    from ratchet.protocol.delivery.deliver import Open, follow
+    from ratchet.protocol.delivery.deliver import Open, deliver_pending
 except ModuleNotFoundError:
     old_delivery = import_module("ratchet.protocol.follow")
-    Open, follow = old_delivery.Open, old_delivery.follow
+    Open, deliver_pending = old_delivery.Open, old_delivery.follow
     Begun = import_module("ratchet.protocol.begun").Begun
 
 
@@ -87,7 +87,7 @@ class DagRun:
 
     def deliver(self) -> None:
         """Send the destinations what is committed, as a retry of the commit task does."""
-        follow(self.ledger, self.spec, command.opener(self.spec))
+        deliver_pending(self.ledger, self.spec, command.opener(self.spec))
 
     def fail(self) -> None:
         settle(self.ledger, self.spec, self.run, succeeded=False, reason="a task failed")

@@ -48,7 +48,7 @@ Open = Callable[[Destination, Owner], Reach]
 """Opens a destination's client through its connection."""
 
 
-def nowhere(destination: Destination, owner: Owner) -> Reach:
+def no_connections(destination: Destination, owner: Owner) -> Reach:
     """The opener for callers that have no connections. Always raises SettingsError."""
     raise SettingsError(
         f"{owner}: {destination.address} has not received earlier commits, and no connection to it is available here. "
@@ -56,7 +56,7 @@ def nowhere(destination: Destination, owner: Owner) -> Reach:
     )
 
 
-def follow(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
+def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
     """Deliver all pending commits to the attached destinations, and return a summary for each one that advanced.
 
     1. Store the destination's first commit marker, if it has none.
@@ -95,7 +95,7 @@ def peek_marker(ledger: Ledger, spec: Pipeline, opens: Open, target: Destination
 
     Returns None if it has no marker yet. Raises MarkMoved, Undecided, and the destination's own errors.
     """
-    with opened(spec, opens, target) as (_, _, client):
+    with open_destination(spec, opens, target) as (_, _, client):
         mark = client.look()
         if mark is None and not target.started:
             ownership.check_rows(target, client, mark)
@@ -106,14 +106,16 @@ def peek_marker(ledger: Ledger, spec: Pipeline, opens: Open, target: Destination
 
 
 @contextmanager
-def opened(spec: Pipeline, opens: Open, target: DestinationRow) -> Generator[tuple[Sink, Destination, Outside]]:
+def open_destination(
+    spec: Pipeline, opens: Open, target: DestinationRow
+) -> Generator[tuple[Sink, Destination, Outside]]:
     """Yield a destination's sink, declaration and open client. Raises SettingsError if the spec lacks it."""
-    sink, destination = declared(spec, target)
+    sink, destination = find_declaration(spec, target)
     with opens(destination, Owner.of(spec, sink)) as client:
         yield sink, destination, client
 
 
-def declared(spec: Pipeline, target: DestinationRow) -> tuple[Sink, Destination]:
+def find_declaration(spec: Pipeline, target: DestinationRow) -> tuple[Sink, Destination]:
     """Look up a destination and its sink in the spec. Raises SettingsError if it is not there."""
     by_address = {each.address: (sink.name, each) for sink in spec.sinks for each in sink.destinations}
     sink_name, destination = by_address.get(target.destination, ("", None))
@@ -135,7 +137,7 @@ def find_refused(
 ) -> RowReference | None:
     """Identify a row of the next delivery that the destination refuses, without delivering anything."""
     at = Mark(target.step, target.token)
-    with opened(spec, opens, target) as (sink, destination, client):
+    with open_destination(spec, opens, target) as (sink, destination, client):
         with ledger.snapshot() as conn:
             pending = delivery_rows.next_change(conn, target, sink, destination, at)
         if pending is None or isinstance(pending[1], Staged) or not client.SUPPORTS_TRIALS:
@@ -192,7 +194,7 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
     at, deadline = Mark(target.step, target.token), monotonic() + SEARCH_SECONDS
     report = DeliveryReport(target.destination)
     try:
-        with opened(spec, opens, target) as (sink, destination, client):
+        with open_destination(spec, opens, target) as (sink, destination, client):
             at = current_mark(ledger, client, target)
             while True:
                 with ledger.begin() as conn:
@@ -212,7 +214,7 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
 
 
 @contextmanager
-def undisturbed(ledger: Ledger, client: Outside, target: DestinationRow) -> Generator[None]:
+def exclude_deliveries(ledger: Ledger, client: Outside, target: DestinationRow) -> Generator[None]:
     """Wait for a delivery in progress if reading the marker would disturb it, and keep others from starting."""
     with ExitStack() as stack:
         if client.EXCLUSIVE:
@@ -222,7 +224,7 @@ def undisturbed(ledger: Ledger, client: Outside, target: DestinationRow) -> Gene
 
 def current_mark(ledger: Ledger, client: Outside, target: DestinationRow) -> Mark:
     """Return the destination's validated commit marker, after storing the first one if it has none."""
-    with undisturbed(ledger, client, target):
+    with exclude_deliveries(ledger, client, target):
         if not target.started:
             with suppress(Undecided):
                 # A write in progress implies a marker, which is checked below.
