@@ -99,6 +99,9 @@ class DeployedPipeline:
 
     def _time(self, name: str, request: Callable[[], object]) -> float:
         expected = {txid: count + 1 for txid, count in self.commits().items()}
+        # Otherwise autovacuum cleans up after the previous measurement during this one.
+        with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn:
+            conn.execute("vacuum analyze")
         checkpoint(self.stack.ledger_url)
         started = datetime.now(UTC)
         request()

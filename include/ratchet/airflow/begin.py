@@ -83,7 +83,7 @@ class BeginOperator(PipelineOperator):
                 name = (
                     begun.period.describe(spec.timezone) if begun.period else counted(len(begun.txids), "transaction")
                 )
-                log.info(f"The process task will process and commit each transaction in turn ({name}).")
+                log.info(f"The process task will work through {name} and commit each transaction.")
                 return [{"slice": None, "name": name, "of": "backfill" if begun.kind == "backfill" else "replay"}]
             claim = begun.claim
             of = f"{claim.txid}, revision {claim.revision}" if claim.revision else f"{claim.txid}"
