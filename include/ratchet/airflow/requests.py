@@ -93,7 +93,7 @@ def announce(context: Any, ledger: Ledger, spec: Pipeline, request: Request) -> 
         get_logger().info(line)
     with ledger.begin() as conn:
         commits = own_commits(conn, request)
-    get_logger().info(f"Commits by this run: {len(commits):,}.")
+    get_logger().info(f"Transactions committed by this run itself: {len(commits):,}.")
     # A group commit may have included the transactions after each load.
     commits += [(txid + n, 0) for txid, revision in commits if not revision for n in range(1, spec.max_in_flight)]
     if commits:

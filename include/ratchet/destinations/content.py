@@ -332,7 +332,7 @@ class Change(Content):
         ((total, *numbers),) = self.matching([sql.SQL("count(*)"), *counts], sql.SQL("true"), 1)
         if self.trial is None:
             self._check(total)
-        parts = {
+        parts: dict[str, Change] = {
             value: replace(self, route=(column, value), rows=rows, on_read=partial(self._report_part, earlier))
             for value, rows, earlier in zip(values, numbers, accumulate(numbers, initial=0), strict=False)
             if rows

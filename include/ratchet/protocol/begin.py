@@ -258,7 +258,7 @@ def _for_request(
             return _taken(conn, spec, line, row, run, kafka, "resumed", "resumed after a clear", afresh=True)
         is_waiting = row.state == State.PREPARED and not row.revision and waits_for(conn, line, row.txid)
         if not row.claim_ended and not is_waiting:
-            return build_result(conn, spec, row.token, "resumed", "already started by this run")
+            return build_result(conn, spec, row.token, "resumed", "assigned to this run")
     if adopted := _adopt(conn, spec, line, run, is_active, kafka, request):
         return adopted
     if queued := replays.begin_next(conn, spec, line, run, txids=request.txids)[0]:

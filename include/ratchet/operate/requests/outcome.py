@@ -59,7 +59,7 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     covered = spans(request.txids) if request.txids else "no committed transaction"
     lines = [f"{_title(spec, request)} covers {covered}."]
     if request.txids and (line := read_line(conn, spec.name)):
-        lines.append(f"Rows that they committed: {_listed(_rows(conn, spec, request.txids))}.")
+        lines.append(f"Rows before the replay: {_listed(_rows(conn, spec, request.txids))}.")
         reasons = {txid: why for txid in request.txids if (why := why_not_replayable(conn, spec, line, txid))}
         if reasons:
             lines.append(f"Not replayable: {spans(reasons)} ({clause(reasons[min(reasons)])}).")

@@ -226,4 +226,4 @@ class Runner:
                 claims.end(conn, self.spec, row, who=str(self.run), why="the run has finished it")
             if claim.revision:
                 queued = len(replays.queued(conn, self.spec.name, request.txids))
-                log.info(f"Still queued for replay: {queued:,} of {len(request.txids):,} transactions.")
+                log.info(f"Replays not started yet: {queued:,} of {len(request.txids):,}.")
