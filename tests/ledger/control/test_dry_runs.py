@@ -56,6 +56,8 @@ def test_dry_run_predicts_and_changes_nothing(ledger, log, move):
     said = replay.lines_of if isinstance(tried, replay.Asked) else lines_of
     done = move(ledger, False)
     wording = {
+        "can be retried": "would be retried",
+        "continues it": "would continue it",
         "is ABORTED": "would be ABORTED",
         "queued a replay": "would queue a replay",
         "is queued": "would be queued",
