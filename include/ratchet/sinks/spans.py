@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
+
+from ratchet.ledger.work import OffsetRange
 
 MAX_RUNS = 1_000
 """A batch that switches partitions more often than this was shuffled and is not worth tracking."""
@@ -50,6 +53,28 @@ class Span:
         self._bounds[partition] = (start, last[0])
         self._last[partition] = last
         return True
+
+
+def outside_ranges(
+    partitions: pa.ChunkedArray, offsets: pa.ChunkedArray, ranges: Iterable[OffsetRange]
+) -> npt.NDArray[np.bool_]:
+    """Return for each position whether it is null or in none of the ranges."""
+    partition, offset = ((c.fill_null(-1) if c.null_count else c).to_numpy() for c in (partitions, offsets))
+    outside = np.ones(len(offset), np.bool_)
+    if not len(offset):
+        return outside
+    # Partition numbers are sparse, a million apart for each topic, so they cannot index an array.
+    order = np.argsort(partition, kind="stable") if (partition[1:] < partition[:-1]).any() else slice(None)
+    partition, offset = partition[order], offset[order]
+    lowest, highest = int(partition[0]), int(partition[-1])
+    for r in ranges:
+        if lowest <= r.partition <= highest:
+            number = partition.dtype.type(r.partition)
+            rows = slice(partition.searchsorted(number), partition.searchsorted(number, "right"))
+            outside[rows] &= (offset[rows] < r.from_offset) | (offset[rows] >= r.until_offset)
+    result = np.empty_like(outside)
+    result[order] = outside
+    return result
 
 
 def are_disjoint(spans: Iterable[Mapping[int, tuple[int, int]]]) -> bool:

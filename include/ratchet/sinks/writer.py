@@ -28,7 +28,7 @@ from ratchet.sinks.checksum import MODULUS, batch_checksum
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.positions import PositionLog
-from ratchet.sinks.spans import Span
+from ratchet.sinks.spans import Span, outside_ranges
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
 from ratchet.values.arrow import arrow_type
@@ -349,19 +349,7 @@ def check_own(sink: Sink, rows: pa.Table, ranges: Sequence[OffsetRange]) -> None
     Rows are combined after this, and then nothing would show it any more.
     """
     partition, offset = rows.column("_partition"), rows.column("_offset")
-    of: dict[int, tuple[int, int]] = {}
-    several: set[int] = set()
-    for r in ranges:
-        # Of a partition there are several where a loss was taken out of the middle.
-        several |= {r.partition} & of.keys()
-        of[r.partition] = (r.from_offset, r.until_offset)
-    # One look-up a row, however many partitions the slice has; what is of none has an empty range.
-    begin, end = np.array([of.get(p, (0, 0)) for p in range(max(of, default=0) + 2)], np.int64).T
-    p = np.minimum((pc.fill_null(partition, -1) if partition.null_count else partition).to_numpy(), len(begin) - 1)
-    o = (pc.fill_null(offset, -1) if offset.null_count else offset).to_numpy()
-    foreign = (p < 0) | (o < begin[p]) | (o >= end[p])
-    for r in (r for r in ranges if r.partition in several):
-        foreign &= ~((p == r.partition) & (o >= r.from_offset) & (o < r.until_offset))
+    foreign = outside_ranges(partition, offset, ranges)
     if not foreign.any():
         return
     at = int(foreign.argmax())
