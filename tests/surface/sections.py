@@ -11,7 +11,7 @@ from typing import Any
 from typer.main import get_command
 
 from ratchet import cli
-from ratchet.telemetry.measures import METRICS
+from ratchet.telemetry import measures
 
 from . import facts, json_schema, python_api
 from .facts import Surface
@@ -83,10 +83,12 @@ def routes() -> Surface:
 
 
 def metrics() -> Surface:
+    # Version 0.1.0 had another name for it.
+    declared = getattr(measures, "METRICS", None) or measures.MEASURES
     return {
         name: {f"is {metric.prometheus} in Prometheus", f"has unit {metric.unit}"}
         | {f"has label {label}" for label in metric.labels}
-        for name, metric in METRICS.items()
+        for name, metric in declared.items()
     }
 
 

@@ -37,7 +37,9 @@ def test_nothing_public_was_removed_or_restricted(tmp_path: Path) -> None:
 
 @pytest.mark.all
 def test_snapshot_contains_the_whole_release(tmp_path: Path) -> None:
-    release = extract(FORMAT_2, tmp_path / "release", "include")
+    release = extract(FORMAT_2, tmp_path / "release", "include", "tests")
+    # The release's conformance suites are part of its surface, but today's code describes it.
+    (release / "tests/surface").symlink_to(CHECKOUT / "tests/surface")
     # Airflow loads the installed distribution's entry point, which the release did not have.
     (release / "include/ratchet/airflow/provider.py").symlink_to(CHECKOUT / "include/ratchet/airflow/provider.py")
     released = describe(release, tmp_path)
