@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 from typing import Any, TypeVar
 
 PER_TOPIC = 1_000_000
@@ -70,12 +71,12 @@ class Topics:
     def __iter__(self) -> Iterator[LineTopic]:
         return iter(self.of)
 
-    @property
+    @cached_property
     def names(self) -> tuple[str, ...]:
         """All names, by number."""
         return tuple(each.name for each in self.of)
 
-    @property
+    @cached_property
     def ids(self) -> dict[str, str]:
         """{name: Kafka's id}, of those whose id is known."""
         return {each.name: each.topic_id for each in self.of if each.topic_id}

@@ -11,6 +11,7 @@ from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
+from ratchet.source.coalescing import coalesce
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
@@ -95,7 +96,7 @@ class Intake:
         limit = None if self.was_committed else self.topic.limits.batch_bytes
         reader = ColumnarSource(self.servers.kafka, origins, batch_bytes=limit).read(ranges)
         try:
-            for batch in reader:
+            for batch in coalesce(reader):
                 tally.read(batch)
                 yield batch
         finally:

@@ -73,7 +73,8 @@ def _partition(of: Mapping[str, Sequence[OffsetRange]]) -> Column:
     number = {topic: number_of(rs[0].partition) for topic, rs in of.items()}
     if not any(number.values()):
         return F.col("partition")
-    of_line = F.lit(0)
-    for topic, its in number.items():
-        of_line = F.when(F.col("topic") == topic, F.lit(its * PER_TOPIC)).otherwise(of_line)
+    # Nested conditions would exceed the recursion limit of a Spark Connect plan with many topics.
+    of_line = F.create_map(*(F.lit(each) for topic, its in number.items() for each in (topic, its * PER_TOPIC)))[
+        F.col("topic")
+    ]
     return (F.col("partition") + of_line).cast("int")
