@@ -99,8 +99,7 @@ class Backlog:
             try:
                 client.offsets(self.topic)
             except UnknownTopic:
-                values = chain.from_iterable(map(self._values, range(0, self.records, _CHUNK)))
-                made = zip(cycle(range(self.partitions)), values)
+                made = zip(cycle(range(self.partitions)), self.values())
                 produce(self.kafka, self.topic, made, self.partitions)
             held = sum(client.offsets(self.topic).stable.values())
         if held != self.records:
@@ -121,31 +120,49 @@ class Backlog:
     @cached_property
     def ids(self) -> np.ndarray:
         """The id of each record."""
-        return _FIRST_ID + np.arange(self.records) % self.part
+        return self.ids_at(np.arange(self.records))
 
     @cached_property
     def scores(self) -> np.ndarray:
         """The score of each record: the same whenever its id comes."""
-        return 100 + self.ids % 900
+        return self.scores_of(self.ids)
 
     @cached_property
     def cents(self) -> np.ndarray:
         """A hundred times the amount of each record."""
-        return 100_000 + np.arange(self.records) * 31 % 900_000
+        return self.fields(np.arange(self.records))[2]
 
     @cached_property
     def accounts(self) -> np.ndarray:
         """The number of each record's account."""
-        return self.ids * 919 % ACCOUNTS
+        return self.fields(np.arange(self.records))[1]
 
-    def _values(self, start: int) -> list[bytes]:
-        """Return the values of the chunk of records that begins at `start`."""
-        numbers = np.arange(start, min(start + _CHUNK, self.records))
+    def ids_at(self, numbers: np.ndarray) -> np.ndarray:
+        return _FIRST_ID + numbers % self.part
+
+    def scores_of(self, ids: np.ndarray) -> np.ndarray:
+        return 100 + ids % 900
+
+    def fields(self, numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
+        """Return the ids, accounts, cents and scores of the records with these numbers."""
+        ids = self.ids_at(numbers)
+        return ids, ids * 919 % ACCOUNTS, 100_000 + numbers * 31 % 900_000, self.scores_of(ids)
+
+    def chunks(self) -> Iterator[np.ndarray]:
+        """Yield the record numbers in chunks, so that memory does not grow with the backlog."""
+        for start in range(0, self.records, _CHUNK):
+            yield np.arange(start, min(start + _CHUNK, self.records))
+
+    def values(self) -> Iterator[bytes]:
+        """Return the value of every record."""
+        return chain.from_iterable(map(self._values, self.chunks()))
+
+    def _values(self, numbers: np.ndarray) -> list[bytes]:
         if self.form == "wide":
             return wide.Orders(numbers).to_json().cast(pa.binary()).to_pylist()
         if self.form == "avro":
             return [self._avro_value(n) for n in numbers.tolist()]
-        ids, accounts, cents, scores = (of[numbers] for of in (self.ids, self.accounts, self.cents, self.scores))
+        ids, accounts, cents, scores = self.fields(numbers)
         digits = (ids, 10_000 + accounts, cents // 100, cents // 10 % 10, cents % 10, scores)
         labels = ('{"id":', ',"account":"a-', '","amount":', ".", "", ',"score":')
         parts = chain.from_iterable(zip(labels, (pa.array(of).cast(pa.string()) for of in digits), strict=True))
@@ -178,18 +195,23 @@ def produce(
     with Kafka(dict(kafka)) as client:
         wanted = {"num_partitions": partitions, "replication_factor": 1, "configs": {"retention.ms": "-1"}}
         client.admin.create_topics({topic: wanted}, wait_for_metadata=True)
+    send(kafka, topic, values, settings)
+
+
+def send(
+    kafka: Mapping[str, str],
+    topic: str,
+    values: Iterable[tuple[int, bytes]],
+    settings: Mapping[str, object] | None = None,
+) -> None:
+    """Add these (partition, value) to an existing topic."""
     brokers = {"bootstrap.servers": kafka["bootstrap.servers"], "queue.buffering.max.messages": _WAITING}
-    producer = Producer({**brokers, **_PRODUCER, **(settings or {})})
-    for partition, value in _patiently(producer, values):
-        producer.produce(topic, value, partition=partition)
+    producer = Producer({**brokers, **_PRODUCER, "delivery.report.only.error": True, **(settings or {})})
+    for partition, value in values:
+        while True:
+            try:
+                producer.produce(topic, value, None, partition)
+                break
+            except BufferError:
+                producer.poll(0.02)
     producer.flush()
-
-
-def _patiently(producer: Producer, values: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
-    """The values, no faster than the producer sends them."""
-    for n, value in enumerate(values):
-        if n % 1_000 == 0:
-            producer.poll(0)
-            while len(producer) > _WAITING // 2:
-                producer.poll(0.1)
-        yield value

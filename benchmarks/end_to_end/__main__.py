@@ -14,7 +14,6 @@ from typing import Any
 
 import psycopg
 
-from benchmarks.backlog import PARTITIONS
 from benchmarks.command import console
 from benchmarks.end_to_end import airflow_runs, flink, report
 from benchmarks.end_to_end.contestants import Contest
@@ -23,7 +22,6 @@ from benchmarks.works import WORKS as THREADED_WORKLOADS
 from ratchet.dev.stack import CHECKOUT, CORES, Stack
 
 HOME = CHECKOUT / ".state" / "bench-airflow"
-_MIN_RECORDS = PARTITIONS * max(workload.divisor for workload in WORKLOADS.values())
 
 
 def main() -> None:
@@ -70,7 +68,8 @@ def main() -> None:
         for name, contestants in entrants.items():
             workload = WORKLOADS[name]
             records = workload.backlog(stack.kafka, options.records, is_warmup=False).records
-            result["works"][name] = report.summarize(workload, records, contest.measure(workload, contestants))
+            for phase, measurements in contest.measure(workload, contestants).items():
+                result["works"][phase] = report.summarize(workload, records, measurements)
             result |= {"minutes": round((time.monotonic() - started) / 60, 1), "peak_memory": stack.peak_memory()}
             # Saving after each workload keeps its results if a later one fails.
             (HOME / "result.json").write_text(json.dumps(result, indent=2))
@@ -86,8 +85,9 @@ def _parse_arguments() -> argparse.Namespace:
             option, type=lambda text: text.split(","), default=list(names), help=f"any of {','.join(names)}"
         )
     options = parser.parse_args()
-    if options.runs < 1 or options.records < _MIN_RECORDS:
-        parser.error(f"--runs must be at least 1, and --records at least {_MIN_RECORDS}.")
+    min_records = max((w.partitions * w.divisor for w in WORKLOADS.values() if w.name in options.works), default=32)
+    if options.runs < 1 or options.records < min_records:
+        parser.error(f"--runs must be at least 1, and --records at least {min_records}.")
     if not set(options.contestants) <= set(CONTESTANTS):
         parser.error(f"Unknown contestant. Choose from {', '.join(CONTESTANTS)}.")
     if not any(set(options.works) <= known.keys() for known in (WORKLOADS, THREADED_WORKLOADS)):

@@ -14,7 +14,7 @@ import psycopg
 from benchmarks import lakes
 from benchmarks.backlog import Backlog
 from benchmarks.end_to_end.cpu import CpuMeter
-from benchmarks.end_to_end.specs import build_spec
+from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
 from benchmarks.end_to_end.workloads import Workload
 from benchmarks.latency import Runs
 from ratchet import Pipeline
@@ -37,7 +37,10 @@ _COMMITTED = """
 
 def spec_arguments(workload: Workload, backlog: Backlog, is_warmup: bool) -> tuple[str, ...]:
     """Return the arguments of `build_spec`."""
-    return workload.pipeline_name(is_warmup), workload.name, backlog.topic, workload.columns, str(LAKES)
+    name = workload.pipeline_name(is_warmup)
+    # A topic that grows between phases is created anew for each turn.
+    topic = OUTPUT_PREFIX + name if len(workload.phases) > 1 else backlog.topic
+    return name, workload.name, topic, workload.columns, str(LAKES)
 
 
 def write_project(folder: Path, workloads: Iterable[Workload], records: int) -> dict[str, str]:
@@ -100,7 +103,9 @@ def drain(stack: Stack, spec: Pipeline, records: int) -> tuple[float, dict[str, 
             parameters,
         ).fetchall()
         [(slices, transactions)] = ledger.execute(
-            "select count(*), count(distinct txid) from ratchet.slices where pipeline = %(pipeline)s", parameters
+            "select count(*), count(distinct txid) from ratchet.slices "
+            "where pipeline = %(pipeline)s and voted_at >= %(since)s",
+            parameters,
         ).fetchall()
     counts = {"tasks": tasks, "DAG runs": dag_runs, "transactions": transactions, "slices": slices}
     return (committed_at - triggered_at).total_seconds(), cpu.seconds, counts

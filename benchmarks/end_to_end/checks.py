@@ -44,7 +44,7 @@ class WrongOutput(Exception):
 def check_table(url: str, table: str, backlog: Backlog) -> None:
     """Raise WrongOutput unless the table holds each record of the backlog once."""
     is_wide = backlog.form == "wide"
-    query = sql.SQL("select count(*), sum(mod(id * ({}), {}))::bigint from {}").format(
+    query = sql.SQL("select count(*), sum(mod(mod(id, {1}) * ({0}), {1}))::bigint from {2}").format(
         _WIDE_CONTENT if is_wide else _NARROW_CONTENT, PRIME, sql.Identifier(table)
     )
     with psycopg.connect(url) as conn:
@@ -84,8 +84,10 @@ def _compare(output: str, actual: tuple[int, int] | None, backlog: Backlog) -> N
         content = orders.total_cents + 1009 * orders.customer_ids + 7919 * orders.item_counts
         checksum = int((orders.ids * (content + orders.created_millis % 1_000_000_007) % PRIME).sum())
     else:
-        kinds = backlog.ids % len(KINDS)
-        checksum = _narrow_checksum(backlog.ids, backlog.cents, backlog.scores, backlog.accounts, kinds)
+        checksum = sum(
+            _narrow_checksum(ids, cents, scores, accounts, ids % len(KINDS))
+            for ids, accounts, cents, scores in map(backlog.fields, backlog.chunks())
+        )
     if actual != (backlog.records, checksum):
         raise WrongOutput(f"{output} has the row count and checksum {actual}, not {(backlog.records, checksum)}.")
 
@@ -93,7 +95,7 @@ def _compare(output: str, actual: tuple[int, int] | None, backlog: Backlog) -> N
 def _narrow_checksum(
     ids: np.ndarray, cents: np.ndarray, scores: np.ndarray, accounts: np.ndarray, kinds: np.ndarray
 ) -> int:
-    return int((ids * (cents + 1009 * scores + 7919 * accounts + 104729 * kinds) % PRIME).sum())
+    return int((ids % PRIME * (cents + 1009 * scores + 7919 * accounts + 104729 * kinds) % PRIME).sum())
 
 
 def _check_sample(conn: psycopg.Connection, table: str, backlog: Backlog) -> None:

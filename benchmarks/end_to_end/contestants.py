@@ -16,12 +16,13 @@ from benchmarks import lakes, wide
 from benchmarks.backlog import CAP, PARTITIONS, Backlog
 from benchmarks.bench import Bench
 from benchmarks.drain import Drain
-from benchmarks.end_to_end import airflow_runs, checks, flink
+from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
+from benchmarks.end_to_end.inputs import RandomKeys
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
-from benchmarks.end_to_end.workloads import FLINK, OTHER_WORKLOADS, RATCHET, STREAMING, THREADS, WORKLOADS, Workload
+from benchmarks.end_to_end.workloads import FLINK, OTHER_WORKLOADS, STREAMING, THREADS, WORKLOADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
-from benchmarks.table import PLAIN_COLUMNS, append, make, renew, spec_of
+from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spec_of
 from benchmarks.works.accumulate import check_totals
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
@@ -29,6 +30,7 @@ from ratchet.operate.drop import drop
 from ratchet.source.kafka import Kafka
 from ratchet.spec.subscription import MARKS
 
+_KAFKA_WORKLOADS = ("kafka", "kafka_to")
 JDBC_BATCH_SIZE = 10_000
 FLINK_ATTEMPTS = 3
 """Flink's XA sink sometimes fails the last checkpoint of a bounded input. Only the successful attempt is timed."""
@@ -43,28 +45,29 @@ class Measurement:
     """CPU seconds of the machine and of each process group."""
     counts: dict[str, int] = field(default_factory=dict)
     """The numbers of Airflow tasks, DAG runs, transactions and slices."""
+    worker_mib: int | None = None
+    """The peak resident memory of the largest Spark Python worker."""
 
 
 class Contest(Bench):
     """A Bench that also has Airflow and Flink."""
 
-    def measure(self, workload: Workload, contestants: Sequence[str]) -> dict[str, list[Measurement]]:
-        """Return each contestant's measurements, without the warm-up."""
+    def measure(self, workload: Workload, contestants: Sequence[str]) -> dict[str, dict[str, list[Measurement]]]:
+        """Return the measurements by phase and contestant, without the warm-up."""
         warmup, backlog = (workload.backlog(self.stack.kafka, self.records, is_warmup) for is_warmup in (True, False))
         self.tell(f"{workload.name}: {backlog.records:,} records")
-        warmup.fill()
-        backlog.fill()
         self._delete_output_topics()
-        measurements: dict[str, list[Measurement]] = {name: [] for name in contestants}
+        measurements: dict[str, dict[str, list[Measurement]]] = {
+            phase: {name: [] for name in contestants} for phase in workload.phases
+        }
 
         def take_turn(name: str, records: Backlog) -> dict[str, float]:
             is_warmup = records is warmup
-            ratchet = partial(self._run_ratchet, is_warmup=is_warmup)
-            run = {RATCHET: ratchet, FLINK: self._run_flink, STREAMING: self._run_streaming, THREADS: self._run_threads}
-            measurement = ratchet(WORKLOADS[name], records) if name in OTHER_WORKLOADS else run[name](workload, records)
+            results = dict(zip(workload.phases, self._run(name, workload, is_warmup), strict=True))
             if not is_warmup:
-                measurements[name].append(measurement)
-            return {name: measurement.seconds}
+                for phase, measurement in results.items():
+                    measurements[phase][name].append(measurement)
+            return {f"{phase}, {name}": measurement.seconds for phase, measurement in results.items()}
 
         self.alternate(backlog, [partial(take_turn, name) for name in contestants], warmup)
         self._delete_output_topics()
@@ -74,15 +77,48 @@ class Contest(Bench):
     def _flink(self) -> flink.Flink:
         return self._guests.enter_context(flink.Flink(self.stack, self.stack.home / "flink"))
 
-    def _run_ratchet(self, workload: Workload, backlog: Backlog, is_warmup: bool) -> Measurement:
-        spec = build_spec(*airflow_runs.spec_arguments(workload, backlog, is_warmup))
+    def _run(self, contestant: str, workload: Workload, is_warmup: bool) -> list[Measurement]:
+        """Return one measurement for each phase of the workload."""
+        has_update = len(workload.phases) > 1
+        if contestant in OTHER_WORKLOADS:
+            workload = WORKLOADS[contestant]
+        backlog = workload.backlog(self.stack.kafka, self.records, is_warmup)
+        phases = [backlog, replace(backlog, version=2)] if has_update else [backlog]
+        for phase in phases:
+            phase.fill()
+        if contestant == FLINK:
+            return self._run_flink(workload, phases)
+        if contestant == STREAMING:
+            return [self._run_streaming(workload, backlog)]
+        if contestant == THREADS:
+            return [self._run_threads(workload, backlog)]
+        return self._run_ratchet(workload, phases, is_warmup)
+
+    def _run_ratchet(self, workload: Workload, phases: Sequence[Backlog], is_warmup: bool) -> list[Measurement]:
+        spec = build_spec(*airflow_runs.spec_arguments(workload, phases[0], is_warmup))
         topic = OUTPUT_PREFIX + spec.name
-        if workload.name == "kafka":
+        is_source = spec.source.name == topic
+        if is_source or workload.name in _KAFKA_WORKLOADS:
             self._create_topic(topic)
         lakes.empty(airflow_runs.LAKES)
         renew(self.url, spec)
-        measurement = Measurement(*airflow_runs.drain(self.stack, spec, backlog.records))
-        if workload.name == "kafka":
+        measurements: list[Measurement] = []
+        for number, backlog in enumerate(phases, 1):
+            if is_source and isinstance(backlog, RandomKeys):
+                backlog.append_to(topic)
+                checkpoint(self.url)
+            memory.reset_peaks(self.stack)
+            figures = airflow_runs.drain(self.stack, spec, number * backlog.records)
+            measurements.append(Measurement(*figures, memory.read_peak(self.stack)))
+            self._check_sink(workload, spec, backlog)
+        self._drop_pipeline(spec)
+        if is_source:
+            self._delete_topics([topic])
+        return measurements
+
+    def _check_sink(self, workload: Workload, spec: Pipeline, backlog: Backlog) -> None:
+        if workload.name in _KAFKA_WORKLOADS:
+            topic = OUTPUT_PREFIX + spec.name
             checks.check_topic(topic, backlog)
             # The next run reuses the topic's name, so the commit marker must go too.
             self._delete_topics([topic, MARKS])
@@ -90,8 +126,6 @@ class Contest(Bench):
             self._check_lake(workload, backlog)
         else:
             self._check_table(workload, spec.sinks[0].name, backlog)
-        self._drop_pipeline(spec)
-        return measurement
 
     def _run_threads(self, workload: Workload, backlog: Backlog) -> Measurement:
         spec = spec_of("threads", replace(backlog, max_records=CAP), append())
@@ -102,22 +136,26 @@ class Contest(Bench):
         self._drop_pipeline(spec)
         return Measurement(seconds, cpu.seconds)
 
-    def _run_flink(self, workload: Workload, backlog: Backlog, attempt: int = 1) -> Measurement:
+    def _run_flink(self, workload: Workload, phases: Sequence[Backlog], attempt: int = 1) -> list[Measurement]:
+        measurements: list[Measurement] = []
         try:
-            measurement = Measurement(*self._flink.run(workload.name, backlog.topic))
+            for backlog in phases:
+                checkpoint(self.url)
+                figures = self._flink.run(workload.name, backlog.topic, keep_table=bool(measurements))
+                measurements.append(Measurement(*figures))
+                self._check_table(workload, flink.TABLE, backlog)
         except flink.JobFailed as error:
             if attempt == FLINK_ATTEMPTS:
                 raise
             self.tell(f"{error} Repeating the run.")
-            return self._run_flink(workload, backlog, attempt + 1)
-        self._check_table(workload, flink.TABLE, backlog)
+            return self._run_flink(workload, phases, attempt + 1)
         flink.roll_back_leftovers(self.url)
         self._execute("drop table {}", flink.TABLE)
-        return measurement
+        return measurements
 
     def _run_streaming(self, workload: Workload, backlog: Backlog) -> Measurement:
         cpu = CpuMeter(self.stack.pids() | {STREAMING: self.driver.pid})
-        if workload.name == "kafka":
+        if workload.name in _KAFKA_WORKLOADS:
             # Spark's cached producers keep asking for their topics, so these stay until the workload ends.
             topic = f"{OUTPUT_PREFIX}{time.time_ns()}"
             self._create_topic(topic)

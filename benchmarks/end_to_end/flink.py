@@ -99,14 +99,15 @@ class Flink:
         self._process.kill()
         self._process.communicate()
 
-    def run(self, workload: str, topic: str) -> tuple[float, dict[str, float]]:
-        """Load the topic into a new TABLE. Returns the seconds and CPU seconds from the first record to the job's end.
+    def run(self, workload: str, topic: str, keep_table: bool = False) -> tuple[float, dict[str, float]]:
+        """Load the topic into TABLE. Returns the seconds and CPU seconds from the first record to the job's end.
 
         Raises:
             JobFailed: The job failed.
         """
         roll_back_leftovers(self._stack.ledger_url)
-        make(self._stack.ledger_url, {TABLE: _COLUMNS[workload]})
+        if not keep_table:
+            make(self._stack.ledger_url, {TABLE: _COLUMNS[workload]})
         print(workload, topic, TABLE, file=self._process.stdin, flush=True)
         self._await("STARTED")
         with CpuMeter(self._stack.pids() | {"flink": self._process.pid}) as cpu:

@@ -11,14 +11,13 @@ from rich.table import Table
 
 from benchmarks.end_to_end.contestants import Measurement
 from benchmarks.end_to_end.cpu import MACHINE
-from benchmarks.end_to_end.workloads import STRETCH_AIM, STRETCH_RECORDS, Workload
+from benchmarks.end_to_end.workloads import Workload
 
 
 def summarize(workload: Workload, records: int, measurements: dict[str, list[Measurement]]) -> dict[str, Any]:
     """Return a workload's entry in result.json. An aim is evaluated only if both of its contestants ran."""
     seconds = {name: [run.seconds for run in runs] for name, runs in measurements.items()}
-    aims = workload.aims + ([STRETCH_AIM] if workload.name == "append" and records >= STRETCH_RECORDS else [])
-    ratios = {aim: aim.value(seconds) for aim in aims if {aim.of, aim.beside} <= seconds.keys()}
+    ratios = {aim: aim.value(seconds) for aim in workload.aims if {aim.of, aim.beside} <= seconds.keys()}
     return {
         "records": records,
         "runs": {name: [asdict(run) for run in runs] for name, runs in measurements.items()},
@@ -31,7 +30,7 @@ def show(console: Console, result: dict[str, Any]) -> None:
     """Print the throughput, the profile and the aims."""
     title = f"Medians of {result['runs']} run(s), measured in {result['minutes']} minutes"
     throughput = Table(
-        "workload", "records", "contestant", "each run (s)", "seconds", "records/s", "CPU s", title=title
+        "workload", "records", "contestant", "each run (s)", "seconds", "records/s", "CPU s", "worker MiB", title=title
     )
     profile = Table("workload", "contestant", "Airflow", "CPU seconds by process group", title="Profile (medians)")
     aims = Table("workload", "aim", "measured", "met", title="Aims")
@@ -41,7 +40,8 @@ def show(console: Console, result: dict[str, Any]) -> None:
             seconds, cpu = summary["median"][contestant], _medians([run["cpu"] for run in runs])
             each = " ".join(f"{run['seconds']:.1f}" for run in runs)
             figures = f"{seconds:.1f}", f"{records / seconds:,.0f}", f"{cpu.pop(MACHINE):.1f}"
-            throughput.add_row(workload, f"{records:,}", contestant, each, *figures)
+            peak = max(run["worker_mib"] or 0 for run in runs)
+            throughput.add_row(workload, f"{records:,}", contestant, each, *figures, str(peak or ""))
             counts = ", ".join(f"{name} {n:g}" for name, n in _medians([run["counts"] for run in runs]).items())
             groups = sorted(cpu.items(), key=lambda group: -group[1])
             usage = ", ".join(f"{name} {used:.1f}" for name, used in groups if used >= 0.05)

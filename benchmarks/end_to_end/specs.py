@@ -9,7 +9,7 @@ from benchmarks import lakes
 from ratchet import Accumulate, Append, First, Json, KafkaTopic, Pipeline, Topic, Upsert
 
 OUTPUT_PREFIX = "bench_output_"
-"""The prefix of the topics that contestants write to."""
+"""The prefix of the topics that are written during a turn."""
 
 
 def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: str) -> Pipeline:
@@ -23,10 +23,14 @@ def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: 
         case "first":
             sink = First(table, key="id bigint", columns=columns.removeprefix("id bigint, "))
         case "kafka":
+            sink = Append(table, columns=columns, into=KafkaTopic(OUTPUT_PREFIX + name, key="account"))
+        case "kafka_to":
             sink = Append(table, columns=columns, to=KafkaTopic(OUTPUT_PREFIX + name, key="account"))
         case "parquet" | "delta" | "iceberg":
             sink = Append(table, columns=columns, into=lakes.destination(workload, lake_folder))
         case _:
             sink = Append(table, columns=columns)
     transform = f"benchmarks.end_to_end.transforms:{name}" if workload == "dataframe" else None
-    return Pipeline(name=name, source=Topic(topic, value=Json(columns)), transform=transform, sinks=[sink])
+    value = Json(columns)
+    source = Topic(pattern=rf"{topic}\d+", value=value) if workload == "topics" else Topic(topic, value=value)
+    return Pipeline(name=name, source=source, transform=transform, sinks=[sink])

@@ -7,15 +7,13 @@ from dataclasses import dataclass
 from benchmarks import wide
 from benchmarks.backlog import COLUMNS, PARTITIONS, Backlog, Form
 from benchmarks.bench import WARM_RECORDS, Aim
+from benchmarks.end_to_end.inputs import ManyTopics, RandomKeys
 
-DELTA, UPSERT = OTHER_WORKLOADS = ("delta", "upsert")
+DELTA, UPSERT, ONE_TOPIC = OTHER_WORKLOADS = ("delta", "upsert", "partitions")
 """Contestants that are ratchet through Airflow with another workload."""
 RATCHET, FLINK, STREAMING, THREADS = "ratchet", "flink", "streaming", "threads"
 """ratchet through Airflow, Flink, Structured Streaming, and ratchet with threads for Airflow."""
 CONTESTANTS = (RATCHET, FLINK, STREAMING, THREADS, *OTHER_WORKLOADS)
-STRETCH_RECORDS = 40_000_000
-STRETCH_AIM = Aim(RATCHET, "times as fast as", 2, FLINK)
-"""An additional target for `append`, from STRETCH_RECORDS on."""
 
 
 @dataclass(frozen=True)
@@ -28,6 +26,13 @@ class Workload:
     divisor: int = 1
     """The workload uses RECORDS divided by this number."""
     form: Form = "json"
+    source: type[Backlog] = Backlog
+    partitions: int = PARTITIONS
+
+    @property
+    def phases(self) -> tuple[str, ...]:
+        """The names of the results. `upsert` loads an empty table, and then updates every key."""
+        return (self.name, "update") if self.name == UPSERT else (self.name,)
 
     @property
     def contestants(self) -> tuple[str, ...]:
@@ -49,11 +54,11 @@ class Workload:
         """Describe the input topic without filling it. Structured Streaming reads it as one micro-batch."""
         if is_warmup:
             records = min(records, WARM_RECORDS)
-        # Upsert's warm-up is not divided, so all narrow workloads share one warm-up topic.
+        # A narrow warm-up is not divided, so that workloads share its topic.
         if not is_warmup or self.form == "wide":
             records //= self.divisor
-        records -= records % PARTITIONS
-        return Backlog(kafka, records, form=self.form, max_records=records)
+        records -= records % self.partitions
+        return self.source(kafka, records, partitions=self.partitions, form=self.form, max_records=records)
 
 
 WORKLOADS = {
@@ -62,12 +67,15 @@ WORKLOADS = {
         Workload("append", {FLINK: 1.5, THREADS: 0.8}),
         Workload("dataframe", {STREAMING: 1.5}),
         Workload("wide", {STREAMING: 3}, divisor=8, form="wide"),
-        Workload("accumulate", {FLINK: 1}),
-        Workload("upsert", {FLINK: 1}, divisor=4),
-        Workload("first", {UPSERT: 1}, divisor=4),
+        Workload("accumulate", {FLINK: 1.2}),
+        Workload("upsert", {FLINK: 0.8}, divisor=4, source=RandomKeys),
+        Workload("first", {UPSERT: 1}, divisor=4, source=RandomKeys),
         Workload("parquet", {STREAMING: 2.5}),
         Workload("delta", {STREAMING: 2.5}),
         Workload("iceberg", {DELTA: 0.834}),
-        Workload("kafka", {STREAMING: 1}),
+        Workload("kafka", {STREAMING: 1.5}),
+        Workload("kafka_to", {STREAMING: 1}),
+        Workload("partitions", {}, divisor=4, partitions=100),
+        Workload("topics", {ONE_TOPIC: 0.8}, divisor=4, source=ManyTopics, partitions=100),
     )
 }

@@ -63,11 +63,13 @@ def test_every_workload_is_measured_through_airflow_beside_its_peers() -> None:
     process = subprocess.run(command, cwd=CHECKOUT, capture_output=True, text=True, timeout=SECONDS)
     assert process.returncode == 0, process.stdout + process.stderr
     results = json.loads((CHECKOUT / ".state" / "bench-airflow" / "result.json").read_text())["works"]
-    assert list(results) == list(WORKLOADS)
-    for name, workload in WORKLOADS.items():
+    phases = {phase: workload for workload in WORKLOADS.values() for phase in workload.phases}
+    assert list(results) == list(phases)
+    for name, workload in phases.items():
         runs = results[name]["runs"]
         assert list(runs) == list(workload.contestants)
         assert all(run["seconds"] > 0 and run["cpu"]["machine"] > 0 for (run,) in runs.values())
         assert runs["ratchet"][0]["counts"]["tasks"] >= 3
         assert runs["ratchet"][0]["cpu"]["scheduler"] > 0
+        assert runs["ratchet"][0]["worker_mib"] > 50
         assert [aim["aim"] for aim in results[name]["aims"]] == [str(aim) for aim in workload.aims]
