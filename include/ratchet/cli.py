@@ -47,6 +47,7 @@ from ratchet.commands.exporter import exporter
 from ratchet.commands.files import files
 from ratchet.commands.init import init
 from ratchet.commands.lag import lag
+from ratchet.commands.optimize import optimize
 from ratchet.commands.origin import origin
 from ratchet.commands.output import print_lines
 from ratchet.commands.pause_at import pause_at
@@ -78,7 +79,7 @@ app = typer.Typer(no_args_is_help=True, help="Exactly-once transactions over Kaf
 app.add_typer(stack_app, name="stack")
 _OF_OTHER_MODULES = (
     init, columns, verify, preview, doctor, plan, show, lag, where, origin, dlq, release, pause_at, resume, detach,
-    attach, skip_row, repair, files, erase, prune, drop, exporter, archive, demo, status, replay,
+    attach, skip_row, repair, optimize, files, erase, prune, drop, exporter, archive, demo, status, replay,
 )  # fmt: skip
 for command in _OF_OTHER_MODULES:
     app.command()(command)

@@ -11,7 +11,9 @@ from airflow.sdk.exceptions import AirflowFailException
 from ratchet.airflow.arguments import fault
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.maintenance import maintenance_dag
+from ratchet.airflow.optimize import optimize_dag
 from ratchet.airflow.run import START
+from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.spec.loading import load_pipeline, modules, read_specs
 
 MAINTENANCE = "ratchet_maintenance"
@@ -19,7 +21,7 @@ BROKEN_SPECS = "ratchet_broken_specs"
 
 
 def create_dags() -> dict[str, DAG]:
-    """Return a DAG for each pipeline and the maintenance DAG, by DAG id. No server is contacted.
+    """Return a DAG for each pipeline, for maintenance and for any lake upkeep, by DAG id. No server is contacted.
 
     An import error would remove all of the file's DAGs, so invalid specs are reported by a failing DAG,
     `ratchet_broken_specs`, which exists only while there are any. A running task builds only its own DAG.
@@ -27,6 +29,8 @@ def create_dags() -> dict[str, DAG]:
     wanted = get_parsing_context().dag_id
     if wanted == MAINTENANCE:
         return {MAINTENANCE: _maintenance_dag()}
+    if wanted == OPTIMIZE_DAG:
+        return {OPTIMIZE_DAG: optimize_dag()}
     if wanted and wanted != BROKEN_SPECS:
         return {wanted: make_dag(load_pipeline(wanted))}
     dags = {MAINTENANCE: _maintenance_dag()}
@@ -45,6 +49,8 @@ def create_dags() -> dict[str, DAG]:
                 problem = f"Airflow rejects its DAG: {error}"
         if problem is not None:
             problems.append(f"{name}: {problem}")
+    if any(map(with_upkeep, specs.values())):
+        dags[OPTIMIZE_DAG] = optimize_dag()
     if problems or wanted:
         dags[BROKEN_SPECS] = _broken_specs_dag(problems)
     return dags

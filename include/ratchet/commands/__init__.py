@@ -1,8 +1,8 @@
 """Subcommands of the `ratchet` command.
 
 These commands each have a module of the same name here, with `_` for `-`: archive, attach, columns, demo, detach,
-dlq, doctor, drop, erase, exporter, init, lag, origin, pause-at, plan, preview, prune, release, repair, replay, resume,
-show, skip-row, status, validate, verify, where.
+dlq, doctor, drop, erase, exporter, init, lag, optimize, origin, pause-at, plan, preview, prune, release, repair,
+replay, resume, show, skip-row, status, validate, verify, where.
 
 `ratchet.cli` registers them, and itself defines abort, accept-loss, explain, history, migrate, repartitioned,
 retry and void. The `stack` commands are in `ratchet.dev.stack.cli`.

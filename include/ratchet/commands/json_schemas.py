@@ -47,6 +47,7 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.erase import Erased
     from ratchet.operate.migrate import Migrated
     from ratchet.operate.next_plan import Upcoming
+    from ratchet.operate.optimize import Optimized
     from ratchet.operate.outcome import Outcome
     from ratchet.operate.project.columns import Compared
     from ratchet.operate.prune import Pruned
@@ -74,6 +75,7 @@ def answers() -> dict[str, Any]:
         "replay": Asked | list[Difference] | ReplayPlan,
         "release": Released | list[Trial],
         "repair": Repaired,
+        "optimize": Optimized,
         "skip-row": SkippedRows,
         "status": list[Status],
         "history": list[Event],

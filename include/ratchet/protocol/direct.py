@@ -103,7 +103,8 @@ def sweep(ledger: Ledger, spec: Pipeline, opens: Open) -> int:
         return 0
     removed, finished = 0, partial(_finished, ledger, spec, opens)
     with _sweep_failure_logged(), _targets(ledger, spec, opens) as targets:
-        for each in targets:
+        # A lake's cleanup error belongs to `ratchet optimize`.
+        for each in (target for target in targets if target.sink.destinations[0].has_own_staging):
             with _sweep_failure_logged(), _sweep_failure_stored(ledger, each.destination):
                 removed += each.publisher.sweep(partial(finished, each.destination))
     return removed

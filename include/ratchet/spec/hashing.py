@@ -20,6 +20,7 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits",
     "DeclaredSink": "indexes keep renamed to",
+    "Lake": "upkeep",
     "Committer": "timeout revisable",
     "UserClassConfig": "timeout revisable",
 }

@@ -25,6 +25,7 @@ from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
 from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
+from ratchet.operate.optimize import optimize
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct
@@ -138,6 +139,10 @@ class Sandbox:
     def maintain(self) -> None:
         """Deliver what destinations lack, and abort the prepared work that can never commit."""
         list(upkeep(self._ledger, self.spec, _is_active, self._open))
+
+    def optimize(self) -> None:
+        """Run `ratchet optimize` on the lake tables, which needs `deliver=True`."""
+        optimize(self._ledger, self.spec, self._open)
 
     def verify(self) -> list[str]:
         """Return the faults that `ratchet verify` would report."""

@@ -9,24 +9,26 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from datetime import datetime, timedelta
 from functools import cached_property, partial
 from threading import Lock
 from typing import Literal, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
-from deltalake import CommitProperties, DeltaTable, QueryBuilder, Transaction, write_deltalake
+from deltalake import CommitProperties, DeltaTable, PostCommitHookProperties, QueryBuilder, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.delta_lake import int96, relocation
+from ratchet.destinations.delta_lake import compaction, int96, log, relocation, vacuum
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.files import all_files, of_transaction, with_foreign_rows
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns, merge_properties
 from ratchet.destinations.delta_lake.storage import Storage
+from ratchet.destinations.lake import LakeClient, UpkeepCounts
 from ratchet.destinations.partition_paths import NULL_PARTITION
-from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
+from ratchet.destinations.port import Mark, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
 from ratchet.destinations.storage.s3 import ObjectStore
@@ -42,6 +44,8 @@ _ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
 _CONVERSIONS = 32
 """The maximum number of files to convert in one commit, so that a task that times out has still made progress."""
+MANY_FILES = 500
+"""The number of files awaiting compaction that `doctor` reports."""
 T = TypeVar("T")
 _WriteFunction = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
 """Writes rows as one table version. The flag states whether the table has exactly their columns."""
@@ -51,7 +55,7 @@ class ConcurrentChange(DestinationUnreachable):
     """A user or a concurrent table creation changed the table without moving the marker."""
 
 
-class DeltaLakeClient(Outside):
+class DeltaLakeClient(LakeClient):
     """A Delta Lake table in a directory or an object store."""
 
     RECORDS_OWNER = True
@@ -65,6 +69,8 @@ class DeltaLakeClient(Outside):
         self._store, self._storage = store, Storage.of(config.name, store)
         self._step = f"ratchet:{owner.pipeline}:{owner.sink}"
         self._token = f"{self._step}:token"
+        # Otherwise delta-rs lists the whole log after every commit.
+        self._hooks = PostCommitHookProperties(cleanup_expired_logs=False if config.upkeep else None)
 
     def mark(self) -> Mark | None:
         with self._translating_errors():
@@ -124,6 +130,75 @@ class DeltaLakeClient(Outside):
                 pass
             return statistics, files
 
+    def optimize(self, pending: timedelta, *, dry_run: bool = False) -> UpkeepCounts:
+        with self._translating_errors():
+            table = self._table_for_upkeep()
+            # A file that delta-rs has failed to remove must not be merged with its replacement.
+            if not dry_run and retry_conflicts(lambda: self._relocate(self._existing_table())):
+                table = self._table_for_upkeep()
+            obsolete, groups = vacuum.obsolete_files(table, pending), compaction.plan(table)
+            planned = sum(len(group.files) for group in groups)
+            if dry_run:
+                return UpkeepCounts(planned, len(groups), deleted_files=len(obsolete))
+            self._volume.remove(obsolete)
+            committed: list[compaction.Rewrite] = []
+            for rewrites in compaction.rewrite(table, self._volume, groups):
+                committed += retry_conflicts(partial(self._commit_rewrites, rewrites))
+            if committed:
+                table = self._existing_table()
+                table.create_checkpoint()
+            if table.metadata().configuration.get("delta.enableExpiredLogCleanup", "true").lower() == "true":
+                table.cleanup_metadata()
+            compacted = sum(len(each.group.files) for each in committed)
+            written = sum(len(each.written) for each in committed)
+            return UpkeepCounts(compacted, written, planned - compacted, len(obsolete))
+
+    def upkeep_backlog(self, before: datetime) -> str | None:
+        with self._translating_errors():
+            table = self._table_for_upkeep() if self._config.upkeep else self._existing_table()
+            cutoff = before.timestamp() * 1000
+            older = (sum(file.modified_ms <= cutoff for file in group.files) for group in compaction.plan(table))
+            # One file of each group may be the result of the last compaction.
+            count = sum(each for each in older if each > 1)
+            return f"{count:,} small files" if count >= MANY_FILES else None
+
+    def _table_for_upkeep(self) -> DeltaTable:
+        """Load the table. Raises DestinationRefused if upkeep would not follow its features or settings."""
+        table = self._existing_table()
+        properties, protocol = table.metadata().configuration, table.protocol()
+        features = sorted({*(protocol.reader_features or ()), *(protocol.writer_features or ())} - compaction.FEATURES)
+        if properties.get("delta.columnMapping.mode", "none").lower() != "none":
+            features.append("column mapping")
+        if features:
+            raise DestinationRefused(
+                f"{self._where} uses {', '.join(features)}, which upkeep does not support. Leave upkeep off, and run "
+                "OPTIMIZE and VACUUM with another engine."
+            )
+        if names := vacuum.unreadable_retentions(properties):
+            raise DestinationRefused(
+                f"{self._where}: upkeep cannot interpret {names[0]} = {properties[names[0]]!r}. Set that table "
+                "property in the form 'interval 30 days'."
+            )
+        self._string_partitions(table)
+        return table
+
+    def _commit_rewrites(self, rewrites: Sequence[compaction.Rewrite]) -> list[compaction.Rewrite]:
+        """Commit and return the rewrites whose inputs are all still live. The others' files are left to the vacuum."""
+        table = self._table_for_upkeep()
+        live = set(all_files(table)["path"].to_pylist())
+        valid = [each for each in rewrites if all(file.path in live for file in each.group.files)]
+        if not valid:
+            # An earlier attempt may have succeeded without a response.
+            return [each for each in rewrites if any(relocation.encode(file.path) in live for file in each.written)]
+        if self._correct_statistics(table, (), [file.metadata["stats"] for each in valid for file in each.written]):
+            return self._commit_rewrites(rewrites)
+        if not log.commit(self._volume, table.version() + 1, compaction.actions_of(table, valid)):
+            raise ConcurrentChange(
+                f"{self._where}: other writers kept committing ahead of the compaction. Run "
+                f"`ratchet optimize {self._owner.pipeline}` again."
+            )
+        return valid
+
     def _repair_once(self) -> bool:
         """Make one correction, and return whether there was any to make."""
         table = self._existing_table()
@@ -145,7 +220,7 @@ class DeltaLakeClient(Outside):
         if isinstance(change, Puts):
             return self._write(table, at, to, change, self._merge) and self._ensure_mark(at, to)
         predicate = f"_txid = {change.txid}" if change.replaces else None
-        return self._write(table, at, to, change, partial(_write_rows, predicate=predicate))
+        return self._write(table, at, to, change, partial(_write_rows, predicate=predicate, hooks=self._hooks))
 
     def _restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         table = self._ensure_table()
@@ -158,7 +233,9 @@ class DeltaLakeClient(Outside):
         if self._relocate(table, with_foreign_rows(all_files(table))):
             return self._restart(at, to, content)
         # Rows that users inserted have no txid, and are kept.
-        return self._write(table, at, to, content, partial(_write_rows, predicate="_txid is not null"))
+        return self._write(
+            table, at, to, content, partial(_write_rows, predicate="_txid is not null", hooks=self._hooks)
+        )
 
     def _prepare_for(self, table: DeltaTable, change: Change | Puts) -> bool:
         """Make one correction that the change needs, and return whether there was any to make."""
@@ -329,6 +406,7 @@ class DeltaLakeClient(Outside):
             merge_schema=not same_columns,
             writer_properties=merge_properties(table, reader.schema),
             commit_properties=commit_properties,
+            post_commithook_properties=self._hooks,
         )
         merging = merging.when_matched_delete("puts._txid is null")
         merging = merging.when_matched_update({c: v for c, v in values.items() if c not in keys})
@@ -488,12 +566,20 @@ def _write_rows(
     same_columns: bool,
     commit_properties: CommitProperties,
     predicate: str | None,
+    hooks: PostCommitHookProperties,
 ) -> None:
     """Append rows, replacing those that match the predicate if there is one."""
     # Tables with column mapping accept rows only without schema merging.
     schema_mode = None if same_columns else "merge"
     if predicate is None:
-        write_deltalake(table, reader, mode="append", schema_mode=schema_mode, commit_properties=commit_properties)
+        write_deltalake(
+            table,
+            reader,
+            mode="append",
+            schema_mode=schema_mode,
+            commit_properties=commit_properties,
+            post_commithook_properties=hooks,
+        )
     else:
         write_deltalake(
             table,
@@ -502,4 +588,5 @@ def _write_rows(
             predicate=predicate,
             schema_mode=schema_mode,
             commit_properties=commit_properties,
+            post_commithook_properties=hooks,
         )

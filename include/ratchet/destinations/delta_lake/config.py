@@ -8,14 +8,14 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
-from ratchet.destinations.port import Destination
+from ratchet.destinations.lake import Lake
 from ratchet.destinations.storage.local import normalize_directory, partition_problem
 from ratchet.destinations.storage.s3 import check_connection, is_in_store, normalize_url
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
 
-class DeltaLakeConfig(Destination, ABC, frozen=True):
+class DeltaLakeConfig(Lake, ABC, frozen=True):
     """The settings of `DeltaLake`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True

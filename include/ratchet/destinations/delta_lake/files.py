@@ -12,6 +12,14 @@ def all_files(table: DeltaTable) -> pa.Table:
     return pa.table(table.get_add_actions()).flatten()
 
 
+def logged_partition(partition: dict[str, object]) -> dict[str, str | None]:
+    """Return partition values in the form that the Delta log uses."""
+    return {
+        name: None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
+        for name, value in partition.items()
+    }
+
+
 def of_transaction(files: pa.Table, txid: int) -> pa.Table:
     """Select the files that may have rows of a transaction."""
     if "min._txid" not in files.column_names:

@@ -11,7 +11,6 @@ import time
 from contextlib import ExitStack
 from functools import partial
 from secrets import token_hex
-from typing import Any
 from urllib.parse import unquote
 
 import pyarrow as pa
@@ -23,7 +22,7 @@ from deltalake.transaction import AddAction, RemoveAction
 
 from ratchet.destinations import manifests
 from ratchet.destinations.delta_lake.client import ConcurrentChange, DeltaLakeClient, retry_conflicts
-from ratchet.destinations.delta_lake.files import all_files, of_transaction
+from ratchet.destinations.delta_lake.files import all_files, logged_partition, of_transaction
 from ratchet.destinations.delta_lake.relocation import with_misread_bounds
 from ratchet.destinations.delta_lake.staging import WRITTEN_FOR, DeltaStaging, statistics_of, to_json
 from ratchet.destinations.direct import Publisher, Staged
@@ -111,6 +110,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
                 schema=table.schema(),
                 partition_by=table.metadata().partition_columns,
                 commit_properties=properties,
+                post_commithook_properties=self._hooks,
             )
         except CommitFailedError as error:
             return self._handle_failed_commit(version, at, error)
@@ -162,7 +162,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             return [], []
         for action in files.select(["path", "size_bytes", *(f"partition.{name}" for name in columns)]).to_pylist():
             path = unquote(action["path"])
-            partition = _as_logged({name: action[f"partition.{name}"] for name in columns})
+            partition = logged_partition({name: action[f"partition.{name}"] for name in columns})
             direct = WRITTEN_FOR.search(path)
             if direct and int(direct[1]) != txid:
                 continue
@@ -204,11 +204,3 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
 def _statistics(file: DataFile) -> str:
     # The manifest may come from an earlier release, which escaped non-ASCII characters.
     return to_json(json.loads(file.metadata["stats"]))
-
-
-def _as_logged(partition: dict[str, Any]) -> dict[str, str | None]:
-    """Return partition values in the form that the Delta log uses."""
-    return {
-        name: None if value is None else str(value).lower() if isinstance(value, bool) else str(value)
-        for name, value in partition.items()
-    }

@@ -86,7 +86,7 @@ def _bounds(kind: pa.DataType, chunks: list[pq.Statistics]) -> tuple[object, obj
             return low, high
         if pa.types.is_date(kind):
             return _date(low).isoformat(), _date(high).isoformat()
-        if pa.types.is_timestamp(kind):
+        if isinstance(kind, pa.TimestampType) and kind.tz:
             # The log has milliseconds, so round outwards. Readers allow for a maximum that was rounded down.
             return _timestamp(low // 1000), _timestamp(min(-(-high // 1000), max(high // 1000, _LAST_MILLISECOND)))
     except OverflowError:

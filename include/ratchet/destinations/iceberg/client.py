@@ -7,8 +7,10 @@ pyiceberg's own retry is bypassed, because the marker must be compared again fir
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from datetime import UTC, datetime, timedelta
 from typing import Self
 
 from pyiceberg.catalog import Catalog
@@ -38,6 +40,7 @@ from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
+from ratchet.destinations.iceberg import expiry
 from ratchet.destinations.iceberg.catalog import create_catalog_tables, has_tables, opened
 from ratchet.destinations.iceberg.config import IcebergConfig, Part
 from ratchet.destinations.iceberg.deletes import Deletion, KeyDeletion, TransactionDeletion
@@ -50,7 +53,8 @@ from ratchet.destinations.iceberg.types import (
     schema_of,
     written_schema,
 )
-from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
+from ratchet.destinations.lake import LakeClient, UpkeepCounts
+from ratchet.destinations.port import Mark, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.sinks.types import TXID
@@ -60,9 +64,11 @@ PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner. Snapshot summaries have them too, with the txid."""
 ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
+MANY_SNAPSHOTS = 200
+"""The number of snapshots awaiting expiry that `doctor` reports."""
 
 
-class IcebergClient(Outside):
+class IcebergClient(LakeClient):
     """A table in an Iceberg catalog."""
 
     RECORDS_OWNER = True
@@ -125,9 +131,7 @@ class IcebergClient(Outside):
         from ratchet.destinations.iceberg.reader import IcebergReader
 
         with self._translating_errors():
-            table = self._table()
-            if table is None:
-                raise DestinationRefused(f"{self._where}: {self.GONE}")
+            table = self._existing_table()
             mark = read_mark(table)
         yield mark, IcebergReader(table)
 
@@ -136,6 +140,46 @@ class IcebergClient(Outside):
             self._ensure_table()
             # Rows that users inserted have no txid, and are kept.
             return self._write(at, to, content, None if content is None else TransactionDeletion(None))
+
+    def optimize(self, pending: timedelta, *, dry_run: bool = False) -> UpkeepCounts:
+        with self._translating_errors():
+            expired = conflicts = 0
+            while conflicts < ATTEMPTS:
+                table = self._table_for_upkeep()
+                snapshots = expiry.expirable(table.metadata, datetime.now(UTC))
+                try:
+                    if snapshots and not dry_run:
+                        expiry.expire(table, snapshots[: expiry.BATCH])
+                except CommitFailedException:
+                    conflicts += 1
+                    continue
+                if dry_run or len(snapshots) <= expiry.BATCH:
+                    return UpkeepCounts(expired_snapshots=expired + len(snapshots))
+                expired, conflicts = expired + expiry.BATCH, 0
+            raise DestinationUnreachable(
+                f"{self._where}: other writers kept committing ahead of the snapshot expiry. Run "
+                f"`ratchet optimize {self._owner.pipeline}` again, and pause the pipeline first if this persists."
+            )
+
+    def upkeep_backlog(self, before: datetime) -> str | None:
+        with self._translating_errors():
+            table = self._table_for_upkeep() if self._config.upkeep else self._existing_table()
+            count = len(expiry.expirable(table.metadata, before))
+            return f"{count:,} obsolete snapshots" if count >= MANY_SNAPSHOTS else None
+
+    def _table_for_upkeep(self) -> Table:
+        table = self._existing_table()
+        if table.properties.get("gc.enabled", "true").lower() != "true":
+            raise DestinationRefused(
+                f"{self._where} forbids snapshot expiry. Unset its property gc.enabled, or leave upkeep off."
+            )
+        return table
+
+    def _existing_table(self) -> Table:
+        table = self._table()
+        if table is None:
+            raise DestinationRefused(f"{self._where}: {self.GONE}")
+        return table
 
     def _table(self) -> Table | None:
         """Load the current table. Raises DestinationRefused for another owner or an unsupported format version."""
@@ -301,6 +345,16 @@ class IcebergClient(Outside):
 class SingleAttempt(Transaction):
     """A transaction that is never rebased onto concurrent commits."""
 
+    _cached: tuple[TableMetadata, int, TableMetadata] | None = None
+
+    @property
+    def table_metadata(self) -> TableMetadata:
+        """The metadata with the staged updates. pyiceberg would copy every snapshot on each of its many accesses."""
+        base, updates = self._table.metadata, len(self._updates)
+        if self._cached is None or self._cached[0] is not base or self._cached[1] != updates:
+            self._cached = base, updates, super().table_metadata if updates else base
+        return self._cached[2]
+
     def commit_once(self) -> None:
         """Commit, or raise CommitFailedException if the table has changed."""
         metadata = self._table.metadata
@@ -354,9 +408,20 @@ def _new_snapshot(transaction: Transaction, summary: dict[str, str], *, overwrit
 
 class _Append(_MergeAppendFiles):
     def _process_manifests(self, manifests: list[ManifestFile]) -> list[ManifestFile]:
+        """Merge only manifests of similar size. pyiceberg would rewrite the entries of all files each time."""
         # An earlier partition spec may refer to a dropped column, and its manifests can then not be written.
         current = self._transaction.table_metadata.default_spec_id
-        merged = super()._process_manifests([each for each in manifests if each.partition_spec_id == current])
+        tiers = defaultdict[int, list[ManifestFile]](list)
+        for each in manifests:
+            if each.partition_spec_id == current:
+                files = (each.added_files_count or 0) + (each.existing_files_count or 0)
+                # Below 100 files, and then by powers of ten.
+                tiers[max(0, len(str(files)) - 2)].append(each)
+        merged: list[ManifestFile] = []
+        for tier in sorted(tiers):
+            if tier:
+                self._min_count_to_merge = min(self._min_count_to_merge, 10)
+            merged += super()._process_manifests(tiers[tier])
         return merged + [each for each in manifests if each.partition_spec_id != current]
 
 

@@ -10,7 +10,7 @@ from typing import ClassVar, Literal
 
 from pydantic import field_validator
 
-from ratchet.destinations.port import Destination
+from ratchet.destinations.lake import Lake
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Integer, String, Timestamp, Type, Uuid
@@ -69,7 +69,7 @@ def parse_partition(expression: str) -> Part:
     )
 
 
-class IcebergConfig(Destination, ABC, frozen=True):
+class IcebergConfig(Lake, ABC, frozen=True):
     """The settings of `Iceberg`, without any dependency on its client."""
 
     can_revise: ClassVar[bool] = True

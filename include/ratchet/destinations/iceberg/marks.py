@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from pyiceberg.expressions import GreaterThanOrEqual
-from pyiceberg.manifest import DataFile
+from pyiceberg.manifest import DataFile, ManifestContent
 from pyiceberg.serializers import FromInputFile
 from pyiceberg.table import Table
 from pyiceberg.table.snapshots import Snapshot, ancestors_of
@@ -31,9 +31,9 @@ def read_mark(table: Table) -> Mark | None:
     if mark is None:
         return None
     for oldest in ancestors_of(table.current_snapshot(), table.metadata):
-        if inherited := _mark_in(oldest):
+        if inherited := mark_in(oldest):
             return inherited
-    if oldest is not None and (inherited := next(filter(None, map(_mark_in, _expired_ancestors(table, oldest))), None)):
+    if oldest is not None and (inherited := next(filter(None, map(mark_in, _expired_ancestors(table, oldest))), None)):
         return inherited
     if oldest is None or not _may_descend(table, oldest, mark) or _lacks_newest_rows(table, oldest):
         return None
@@ -45,8 +45,18 @@ def rollback_evidence(table: Table, added: Sequence[DataFile], dropped: Sequence
     newest, previous = _newest_txid(table, added), int(table.properties.get(NEWEST_TXID, 0))
     if newest < previous and TXID.name in table.schema().column_names:
         # A replay, a deletion or an empty commit: the newest rows may be in files that stay.
-        newest = max(newest, _newest_txid(table, _files_since(table, newest + 1) - set(dropped)))
+        newest = max(newest, _newest_remaining(table, set(dropped), previous))
     return {SEQUENCE: str(table.metadata.next_sequence_number()), NEWEST_TXID: str(newest)}
+
+
+def _newest_remaining(table: Table, dropped: set[DataFile], limit: int) -> int:
+    """Return the highest txid in the files that stay. The search begins with the newest and ends at `limit`."""
+    snapshot, newest = table.current_snapshot(), 0
+    for manifest in sorted(snapshot.manifests(table.io) if snapshot else (), key=lambda each: -each.sequence_number):
+        if manifest.content == ManifestContent.DATA and newest < limit:
+            files = {entry.data_file for entry in manifest.fetch_manifest_entry(table.io)}
+            newest = max(newest, _newest_txid(table, files - dropped))
+    return newest
 
 
 def _expired_ancestors(table: Table, oldest: Snapshot) -> Iterator[Snapshot]:
@@ -68,7 +78,7 @@ def _may_descend(table: Table, oldest: Snapshot, mark: Mark) -> bool:
     """Whether the marker's snapshot can be an ancestor of `oldest`, where the retained history begins."""
     first = oldest.sequence_number or 0
     for snapshot in table.snapshots():
-        if _mark_in(snapshot) == mark:
+        if mark_in(snapshot) == mark:
             # Replacing a table starts a history without a parent.
             return oldest.parent_snapshot_id is not None and (snapshot.sequence_number or 0) < first
     if SEQUENCE in table.properties:
@@ -112,5 +122,6 @@ def _parse(values: Mapping[str, str]) -> Mark | None:
     return Mark(int(values[STEP]), int(values[TOKEN])) if STEP in values and TOKEN in values else None
 
 
-def _mark_in(snapshot: Snapshot) -> Mark | None:
+def mark_in(snapshot: Snapshot) -> Mark | None:
+    """Return the marker in a snapshot's summary, or None if another writer made the snapshot."""
     return _parse(snapshot.summary.additional_properties) if snapshot.summary else None

@@ -25,7 +25,6 @@ from ratchet.destinations.iceberg.types import name_of
 from ratchet.destinations.manifests import TableLayout
 from ratchet.destinations.port import Mark
 from ratchet.destinations.storage.writers import DataFile
-from ratchet.errors import DestinationRefused
 from ratchet.sinks.staging import Staging
 
 _CATALOG_SECRETS = "uri", "credential", "token"
@@ -73,12 +72,6 @@ class IcebergPublisher(IcebergClient, Publisher):
                 manifests.after_publishing(volume, staged, files, self._where)
                 return True
             raise self._conflict()
-
-    def _existing_table(self) -> Table:
-        table = self._table()
-        if table is None:
-            raise DestinationRefused(f"{self._where}: {self.GONE}")
-        return table
 
     def _with_columns(self) -> Table:
         """Return the table, after a commit that adds the sink's missing columns if there are any."""

@@ -11,6 +11,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
+from ratchet.operate.doctor.lakes import upkeep_findings
 from ratchet.operate.snapshot.status import Reached, status
 from ratchet.operate.snapshot.words import describe_destination
 from ratchet.protocol.delivery.deliver import Open, peek_marker
@@ -61,6 +62,8 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
     else:
         position = f"is at sequence number {mark.step} of {state.last}" if mark else "has received no commits yet"
         yield from late or [ok(CODE, f"{address} (sink {state.sink}) is reachable and {position}")]
+        if mark:
+            yield from upkeep_findings(spec, state, opens, snapshot.at)
 
 
 def _mark(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> Mark | None:

@@ -15,6 +15,7 @@ from urllib.request import Request, urlopen
 from packaging.requirements import Requirement
 
 from ratchet import extras
+from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
@@ -128,6 +129,8 @@ def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
     for spec in specs:
         yield Check("dag", partial(_dag, api, spec.name), spec.name, needs)
         yield Check("pool", partial(_pool, api, spec), spec.name, needs)
+        if with_upkeep(spec):
+            yield Check("dag", partial(_dag, api, OPTIMIZE_DAG), spec.name, needs)
 
 
 def _health(api: Api) -> Iterator[Finding]:

@@ -52,6 +52,7 @@ CODES = {
     "tables": "The sink tables match the spec",
     "topic": "The topic exists and is readable, and its cleanup policy matches the spec",
     "topic-id": "The topic's id matches the one in the ledger",
+    "upkeep": "No lake table has failed its upkeep or accumulated small files or snapshots",
     "user-code": "Each committer and destination class can be imported and has the right signature",
 }
 """The condition that each code checks. Users' alerts may depend on these codes."""

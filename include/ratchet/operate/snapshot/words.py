@@ -28,7 +28,7 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  GIVEN UP: {line}" for line in describe_given_up(status)]
     lines += [f"  REFUSED: {refusal}" for refusal in describe_refusals(status)]
     lines += [
-        f"  CLEANUP FAILED: {each.cleanup_error} Obsolete staged data remains until a retry succeeds."
+        f"  CLEANUP FAILED: {each.cleanup_error} Obsolete data remains until a retry succeeds."
         for each in status.destinations
         if each.cleanup_error and each.detached_at is None
     ]

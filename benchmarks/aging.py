@@ -1,0 +1,129 @@
+"""Measures how the cost of a small commit grows with a lake table's age.
+
+A Sandbox commits 100 rows in four partitions at a time with `into=`, and optimizes the table every 125 commits, which
+is hourly at 3,000 runs a day. The aged table then takes turns with a new one for one such cycle. Costs are the mean CPU
+time of this process, so they include the occasional manifest merge or checkpoint, but not PostgreSQL.
+"""
+
+from __future__ import annotations
+
+import argparse
+import time
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import mean, median
+from tempfile import TemporaryDirectory
+
+from deltalake import DeltaTable
+from pyiceberg.catalog.sql import SqlCatalog
+
+from ratchet import Append, DeltaLake, Iceberg, Json, Pipeline, Topic
+from ratchet.testing import Endpoint, Sandbox
+
+COMMITS = {"delta": 1_000, "iceberg": 3_000}
+COLUMNS, ROWS = "id bigint, region string, amount decimal(12,2)", 100
+MAX_GROWTH = 1.5
+
+
+@dataclass
+class Table:
+    """A pipeline and its table. `commit` and `optimize` return their CPU time in milliseconds."""
+
+    kind: str
+    folder: Path
+    sandbox: Sandbox
+    upkeep: bool
+    commits: int = 0
+
+    def commit(self) -> float:
+        records = [{"id": self.commits * ROWS + n, "region": f"r{n % 4}", "amount": 1.25} for n in range(ROWS)]
+        self.commits += 1
+        start = time.process_time()
+        self.sandbox.commit(records)
+        return (time.process_time() - start) * 1000
+
+    def optimize(self) -> float:
+        self.sandbox.maintain()
+        start = time.process_time()
+        if self.upkeep:
+            self.sandbox.optimize()
+        return (time.process_time() - start) * 1000
+
+    def describe(self) -> str:
+        sizes = [path.stat().st_size for path in self.folder.rglob("*") if path.is_file()]
+        stored = f"{len(sizes):,} stored files of {sum(sizes) / 1e6:.0f} MB"
+        if self.kind == "delta":
+            return f"{len(DeltaTable(self.folder / 't').file_uris()):,} live files, {stored}"
+        with SqlCatalog("lake", **catalog_properties(self.folder)) as catalog:
+            table = catalog.load_table("a.t")
+        snapshots = table.snapshots()
+        return f"{len(snapshots):,} snapshots, {len(snapshots[-1].manifests(table.io))} manifests, {stored}"
+
+
+def catalog_properties(folder: Path) -> dict[str, str]:
+    return {"type": "sql", "uri": f"sqlite:///{folder}/catalog.db", "warehouse": f"file://{folder}/t"}
+
+
+@contextmanager
+def create_table(kind: str, upkeep: bool, server: str | None = None) -> Generator[Table]:
+    """Yield a table after its first commit, which creates it and is not timed."""
+    with TemporaryDirectory(prefix="ratchet-aging-") as folder:
+        into = {
+            "delta": DeltaLake(f"{folder}/t", partition_by=("region",), upkeep=upkeep),
+            "iceberg": Iceberg("a.t", catalog="lake", partition_by=("region",), upkeep=upkeep),
+        }[kind]
+        sink = Append("orders", columns=COLUMNS, into=into)
+        spec = Pipeline(name="aging", source=Topic("t", value=Json(COLUMNS)), sinks=[sink])
+        endpoints = {"lake": Endpoint("", extra=catalog_properties(Path(folder)))}
+        with Sandbox(spec, server, deliver=True, endpoints=endpoints) as sandbox:
+            table = Table(kind, Path(folder), sandbox, upkeep)
+            table.commit()
+            yield table
+
+
+def measure(kind: str, commits: int, cycle: int, upkeep: bool) -> float:
+    """Age a table, and return the cost of its commits and upkeep relative to a new table's commits alone."""
+    with create_table(kind, upkeep) as aged:
+        while aged.commits < commits:
+            costs = [aged.commit() for _ in range(min(cycle - aged.commits % cycle, commits - aged.commits))]
+            report(f"after {aged.commits:,}", aged, costs, aged.optimize())
+        with create_table(kind, upkeep, aged.sandbox.url) as new:
+            pairs = [(aged.commit(), new.commit()) for _ in range(cycle)]
+            aged_costs, new_costs, upkeep_cost = [a for a, _ in pairs], [n for _, n in pairs], aged.optimize()
+            report("aged", aged, aged_costs, upkeep_cost)
+            report("new", new, new_costs, new.optimize())
+        growth = (sum(aged_costs) + upkeep_cost) / sum(new_costs)
+        print(
+            f"{kind}: after {commits:,} commits, a commit costs {sum(aged_costs) / sum(new_costs):.2f} times that of a "
+            f"new table, or {growth:.2f} times with its share of upkeep",
+            flush=True,
+        )
+        if faults := aged.sandbox.verify():
+            raise SystemExit(f"{kind}: the table is wrong: {faults}")
+        print(f"{kind}: verified {aged.commits * ROWS:,} rows", flush=True)
+    return growth
+
+
+def report(label: str, table: Table, costs: list[float], upkeep_cost: float) -> None:
+    print(
+        f"{table.kind} {label}: {mean(costs):.0f} CPU ms per commit (median {median(costs):.0f}), "
+        f"upkeep {upkeep_cost / len(costs):.1f} more; {table.describe()}",
+        flush=True,
+    )
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("kind", choices=COMMITS)
+    parser.add_argument("--commits", type=int, help="by default 1,000 for delta and 3,000 for iceberg")
+    parser.add_argument("--cycle", type=int, default=125, help="the commits between two upkeeps")
+    parser.add_argument("--upkeep", action=argparse.BooleanOptionalAction, default=True)
+    options = parser.parse_args()
+    if measure(options.kind, options.commits or COMMITS[options.kind], options.cycle, options.upkeep) > MAX_GROWTH:
+        raise SystemExit(f"{options.kind}: the target of {MAX_GROWTH} was missed")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,23 @@
+"""`ratchet optimize`: do the upkeep of lake tables."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from ratchet.commands.context import DRY_RUN, JSON, NAME, ledger_of_environment, opener, print_done
+
+
+def optimize(
+    name: Annotated[str, NAME],
+    dry_run: Annotated[bool, DRY_RUN] = False,
+    as_json: Annotated[bool, JSON] = False,
+) -> None:
+    """Compact and vacuum a pipeline's Delta Lake tables, and expire old snapshots of its Iceberg tables."""
+    from ratchet.operate.optimize import describe
+    from ratchet.operate.optimize import optimize as run
+    from ratchet.spec.loading import load_pipeline
+
+    spec = load_pipeline(name)
+    with ledger_of_environment() as ledger:
+        result = run(ledger, spec, opener(spec), dry_run=dry_run)
+    print_done(result, [describe(table, dry_run=dry_run) for table in result.tables], as_json)

@@ -1,0 +1,61 @@
+"""The upkeep interface of Delta Lake and Iceberg tables."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING
+
+from pydantic import StrictBool
+
+from ratchet.destinations.port import Destination, Outside
+
+if TYPE_CHECKING:
+    from ratchet.spec.pipeline import Pipeline
+
+OPTIMIZE_DAG = "ratchet-optimize"
+"""The id of the DAG that does the upkeep. No pipeline's name has a hyphen."""
+
+
+class Lake(Destination, ABC, frozen=True):
+    """A destination whose client is a `LakeClient`."""
+
+    upkeep: StrictBool = False
+    """Whether Airflow runs [`ratchet optimize`](../guides/destinations.md#maintain-lake-tables) on the table every
+    hour, which removes its old versions."""
+
+
+@dataclass(frozen=True)
+class UpkeepCounts:
+    """The work that upkeep did on one table, or would do."""
+
+    compacted_files: int = 0
+    """The small data files that were replaced."""
+    written_files: int = 0
+    """The data files that replaced them."""
+    postponed_files: int = 0
+    """The small data files whose compaction was discarded, because another writer replaced some of them first."""
+    deleted_files: int = 0
+    """The unreferenced files that were deleted from storage."""
+    expired_snapshots: int = 0
+
+
+class LakeClient(Outside, ABC):
+    """A client whose table accumulates files or snapshots."""
+
+    @abstractmethod
+    def optimize(self, pending: timedelta, *, dry_run: bool = False) -> UpkeepCounts:
+        """Do the table's upkeep without changing its rows or marker. Any other writer may run at the same time.
+
+        `pending` is the age of the oldest attempt whose files may still be published.
+        """
+
+    @abstractmethod
+    def upkeep_backlog(self, before: datetime) -> str | None:
+        """Describe the files or snapshots from before a time that await upkeep, or return None if there are few."""
+
+
+def with_upkeep(spec: Pipeline) -> list[Lake]:
+    """Return the pipeline's destinations that Airflow optimizes."""
+    return [each for sink in spec.sinks for each in sink.destinations if isinstance(each, Lake) and each.upkeep]
