@@ -57,6 +57,8 @@ class BeginOperator(PipelineOperator):
                 runner = runner_of(context, ledger, spec, brokers, kafka)
                 try:
                     _request_period(context, runner, kafka)
+                    if run.clear_number:
+                        runner.check_not_pruned(context["dag_run"].run_after)
                     begun = runner.begin(
                         context["dag_run"].data_interval_end,
                         drains=is_follow_up(context),
@@ -107,7 +109,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     spec, params, log = runner.spec, context["params"], get_logger()
     dates = explicit_period(context, spec)
     period = dates or backfill_period(context, spec)
-    if period is None or runner.request():
+    if period is None or runner.has_own_request(requested_at(context), is_retry=context["ti"].try_number > 1):
         return
     from ratchet.operate.requests.outcome import preview
     from ratchet.operate.time_scan import scan

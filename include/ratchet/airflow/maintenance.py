@@ -35,6 +35,8 @@ PIPELINES_PER_TASK = 500
 """A task looks at so many; of one that is idle it knows so by a few queries over all of them."""
 PASS_SECONDS = 240.0
 """After so long a task begins nothing more that can wait for the next minute's."""
+PRUNE_SECONDS = 20.0
+"""No further pipeline is pruned after this long, so that the next minute's recovery starts on time."""
 SILENT = 3
 """After so many pipelines for which Kafka did not answer it is not asked for the others: each takes ten seconds."""
 LOCK_SECONDS = 5.0
@@ -46,6 +48,7 @@ Every minute, for each pipeline, this DAG:
 - aborts attempts that have timed out, and frees the transactions of runs that are no longer active;
 - removes the staged data of finished transactions, compacts deltas older than `keep_deltas`, and deletes rows past
   their sink's retention;
+- prunes history older than `keep_history`;
 - copies the committed offsets to the consumer group `ratchet-NAME` for monitoring tools;
 - checks how long the tombstones of a compacted topic remain readable;
 - starts a run for an abandoned transaction, a queued replay, or a backlog that no active run is loading.
@@ -159,6 +162,24 @@ class Pass:
             for spec in some:
                 with self._for(spec):
                     self._clean(ledger, spec)
+            pruning = [spec for spec in specs if spec.keep_history is not None]
+            for owner in {spec.ledger_owner for spec in pruning}:
+                self._prune(ledger, owner or connection, [spec for spec in pruning if spec.ledger_owner == owner])
+
+    def _prune(self, ledger: Ledger, connection: str, specs: list[Pipeline]) -> None:
+        from ratchet.ledger.connection import Ledger
+        from ratchet.operate import auto_prune
+
+        with self._for_all(specs), Ledger(connections.ledger_url(connection), lock_seconds=LOCK_SECONDS) as owner:
+            # Report a wrong connection now, rather than when the first transaction is old enough.
+            auto_prune.check_connection(owner, ledger, connection)
+            deadline = min(self._until, monotonic() + PRUNE_SECONDS)
+            due = auto_prune.find_due(owner, specs)
+            for spec in random.sample(due, k=len(due)):
+                if monotonic() < deadline:
+                    with self._for(spec):
+                        for line in auto_prune.prune_step(owner, spec):
+                            get_logger().info(line)
 
     def _start_wanted(self, specs: list[Pipeline], standings: dict[str, PipelinePosition]) -> None:
         for spec in specs:

@@ -15,7 +15,7 @@ def prune(
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
-    """Delete ledger history older than keep_deltas, without changing the sinks."""
+    """Delete ledger history older than keep_history, or else keep_deltas, without changing the sinks."""
     from ratchet.operate.prune import lines_of
     from ratchet.operate.prune import prune as run
     from ratchet.spec.loading import load_pipeline

@@ -69,7 +69,10 @@ def store(conn: Connection, request: Request) -> None:
     c = requests.c
     earlier = c.pipeline == request.pipeline, c.run_id == request.run_id, c.clear_number < request.clear_number
     conn.execute(update(requests).where(*earlier, c.ended_at.is_(None)).values(ended_at=func.clock_timestamp()))
-    conn.execute(insert(requests).values(asdict(request)).on_conflict_do_nothing())
+    # A request that ended before this one was made belongs to a deleted run with the same id.
+    new = insert(requests).values(asdict(request))
+    is_obsolete = c.ended_at < new.excluded.since
+    conn.execute(new.on_conflict_do_update(index_elements=requests.primary_key, set_=new.excluded, where=is_obsolete))
 
 
 def change(conn: Connection, request: Request, **values: object) -> Request:

@@ -1,7 +1,7 @@
 """`ratchet prune`: delete old transactions from the ledger, without changing the sinks.
 
-Runs are kept, so that a late or cleared task finds its transaction finished. Accepted losses and source generations are
-kept too. A row in `prunes` records the deleted range and the hash that anchors the remaining history.
+Accepted losses and source generations are kept, and so are runs unless the spec has `keep_history`. A row in `prunes`
+records the deleted range and the hash that anchors the remaining history.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass
+from datetime import datetime
 
 from sqlalchemy import (
     ColumnElement,
@@ -16,6 +17,7 @@ from sqlalchemy import (
     Table,
     and_,
     delete,
+    exists,
     func,
     insert,
     literal_column,
@@ -26,7 +28,7 @@ from sqlalchemy import (
     update,
 )
 
-from ratchet.errors import IllegalMove
+from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, Prune
@@ -38,18 +40,20 @@ from ratchet.ledger.schema import (
     ranges,
     replays,
     requests,
+    runs,
     slices,
     stages,
     steps,
-    time_ranges,
     transactions,
     writers,
 )
 from ratchet.ledger.states import State
 from ratchet.ledger.steps import delivered_until, published_until
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
-from ratchet.ledger.work import counted
+from ratchet.ledger.work import Run, counted
+from ratchet.operate.attention import is_compacted
 from ratchet.operate.roles import check_owner
+from ratchet.protocol import claims, time_ranges
 from ratchet.protocol.compact import old_until
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import sinks_of
@@ -59,6 +63,8 @@ KEPT = 1_000
 """The number of recent transactions that are never pruned. A gate looks back at most this far."""
 BATCH = 1_000
 """The number of transactions to delete in one database transaction."""
+MARKER_LEAD = 100
+"""The number of commits kept after a destination's recorded position, which its marker can be ahead of."""
 FIRST_SEEN = ranges.c.txid == literal_column("0")
 
 
@@ -95,8 +101,9 @@ def prune(
     say: Callable[[str], None] = lambda _: None,
     *,
     dry_run: bool = False,
+    batches: int | None = None,
 ) -> Pruned:
-    """Prune the transactions that can no longer be replayed, except the newest.
+    """Prune the transactions that can no longer be replayed, except the newest, in at most that many `batches`.
 
     1. Under the commit lock, record the last txid to prune and the hash of the last pruned commit. From then on, only
        pruning reads those rows.
@@ -110,22 +117,25 @@ def prune(
     with ledger.begin(dry_run=dry_run) as conn:
         # Step 1
         check_owner(conn, "can prune a pipeline's history")
-        progress = _start_prune(conn, spec, reason, who)
+        progress = _start_prune(conn, spec, reason, who, batches)
         stranded = _stranded(conn, progress)
     if dry_run:
         # Count after releasing the commit lock.
         with ledger.snapshot() as conn:
             counts = {table.name: _count(conn, table, progress) for table in (events, ranges, slices, transactions)}
+            if spec.keep_history is not None:
+                counts[runs.name] = _count(conn, runs, progress)
         return Pruned(spec.name, progress.first_txid, progress.last_txid, counts, dry_run=True, stranded=stranded)
     with ledger.begin() as conn:
         # With stale statistics, PostgreSQL may scan a whole partition's ranges for each range's successor.
         conn.execute(text("analyze ratchet.ranges"))
     # Step 2
-    while progress.finished_at is None:
+    limit = progress.last_txid if batches is None else progress.reached + batches * BATCH
+    while progress.finished_at is None and progress.reached < limit:
         with ledger.begin() as conn:
-            progress = _delete_batch(conn, progress.id)
+            progress = _delete_batch(conn, spec, progress.id)
         say(f"{spec.name}: pruned up to transaction {progress.reached:,} of {progress.last_txid:,}")
-    return Pruned(spec.name, progress.first_txid, progress.last_txid, dict(progress.rows), stranded=stranded)
+    return Pruned(spec.name, progress.first_txid, progress.reached, dict(progress.rows), stranded=stranded)
 
 
 def newest(conn: Connection, pipeline: str) -> Prune | None:
@@ -134,7 +144,19 @@ def newest(conn: Connection, pipeline: str) -> Prune | None:
     return Prune.one_or_none(conn.execute(query))
 
 
-def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str) -> Prune:
+def check_cleared_run(conn: Connection, pipeline: str, run: Run, run_after: datetime) -> None:
+    """Refuse a cleared run whose row may have been pruned. It would load new records and appear to have replayed."""
+    c = prunes.c
+    is_old = exists().where(c.pipeline == pipeline, c.rows.has_key("runs"), c.committed_before > run_after)
+    is_known = claims.binding_of(conn, run) or claims.earlier_binding(conn, run)
+    if not is_known and conn.execute(select(is_old)).scalar_one():
+        raise NotRevisable(
+            f"{pipeline}: run {run.run_id} is older than the history that pruning has kept, so it cannot be replayed; "
+            "any previous result remains. To load new records, trigger a new run"
+        )
+
+
+def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batches: int | None) -> Prune:
     # A concurrent replay either commits first or finds that its transaction is too old.
     lock_rows(conn, spec.name)
     line = lock_pipeline(conn, spec.name)
@@ -143,16 +165,16 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str) -> Pru
     before = newest(conn, spec.name)
     if before is not None and before.finished_at is None:
         return before
-    merges = any(sink.is_compacted for sink in sinks_of(spec))
-    until = _last_prunable(conn, spec, line, merges=merges)
+    until = last_prunable(conn, spec, line, batches)
     if until <= line.pruned:
+        setting = "keep_deltas" if spec.keep_history is None else "keep_history"
         raise IllegalMove(
             f"{spec.name}: no transaction after {line.pruned} can be pruned, so nothing was changed. A transaction is "
-            f"kept while it is newer than keep_deltas, is not compacted, is among the newest {KEPT:,}, has Append "
+            f"kept while it is newer than {setting}, is not compacted, is among the newest {KEPT:,}, has Append "
             "rows that are yet to expire, or has unfinished or undelivered work."
         )
     values = {"pruned": until}
-    if not merges:
+    if not is_compacted(spec):
         # Compaction never runs for this pipeline, so pruning sets the replay horizon.
         values |= {"compacted": max(line.compacted, until), "merged": max(line.merged, until)}
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
@@ -177,11 +199,17 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str) -> Pru
     return Prune.one(inserted)
 
 
-def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool) -> int:
-    """Return the highest txid that can be pruned."""
+def last_prunable(conn: Connection, spec: Pipeline, line: Line, batches: int | None) -> int:
+    """Return the highest txid that can be pruned in at most that many batches."""
     c = transactions.c
     in_pipeline = c.pipeline == spec.name
-    until = min(line.merged if merges else old_until(conn, line, line.compacted, spec.keep_deltas), line.head - KEPT)
+    until = min(line.head - KEPT, line.head if batches is None else line.pruned + batches * BATCH)
+    if is_compacted(spec):
+        until = min(until, line.merged)
+    if spec.keep_history is not None:
+        until = old_until(conn, line, line.pruned, spec.keep_history, until)
+    elif not is_compacted(spec):
+        until = old_until(conn, line, line.compacted, spec.keep_deltas, until)
     committed = (
         select(c.txid).where(in_pipeline, c.revision == 0, c.state == State.COMMITTED).order_by(c.txid.desc()).limit(1)
     )
@@ -194,7 +222,7 @@ def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool
         select(func.min(writers.c.txid)).where(writers.c.pipeline == spec.name),
         select(func.min(stages.c.txid)).where(stages.c.pipeline == spec.name),
         # The run that gives up a queued replay records that in the transaction's history.
-        select(func.min(replays.c.txid)).where(replays.c.pipeline == spec.name),
+        select(func.min(replays.c.txid)).where(replays.c.pipeline == spec.name, replays.c.given_up.is_(None)),
     )
     blocked_txids = [conn.execute(query).scalar_one() for query in blockers]
     # Expiry needs the commit times, which pruning deletes.
@@ -203,7 +231,7 @@ def _last_prunable(conn: Connection, spec: Pipeline, line: Line, *, merges: bool
     return min([until, *(txid - 1 for txid in blocked_txids if txid is not None), *expired])
 
 
-def _delete_batch(conn: Connection, number: int) -> Prune:
+def _delete_batch(conn: Connection, spec: Pipeline, number: int) -> Prune:
     """Delete the next batch of transactions. The last batch also deletes the commit events before the border."""
     progress = Prune.one_or_none(conn.execute(select(prunes).where(prunes.c.id == number).with_for_update()))
     if progress is None:
@@ -216,14 +244,19 @@ def _delete_batch(conn: Connection, number: int) -> Prune:
     def take(table: Table, *where: ColumnElement[bool]) -> None:
         rows[table.name] += conn.execute(delete(table).where(*where)).rowcount
 
+    time_ranges.prune(conn, spec, progress, until)
     for table in (transactions, slices):
         take(table, *_between(table, progress, progress.reached, until))
-    conn.execute(delete(time_ranges).where(*_between(time_ranges, progress, progress.reached, until)))
-    # Keep the commit that matches a destination's marker, and the later ones that await delivery.
-    oldest_marker = (
-        select(func.min(destinations.c.step)).where(destinations.c.pipeline == progress.pipeline).scalar_subquery()
-    )
-    conn.execute(delete(steps).where(*_between(steps, progress, progress.reached, until), steps.c.step < oldest_marker))
+    conn.execute(delete(replays).where(*_between(replays, progress, 0, until)))
+    if spec.keep_history is not None:
+        # The limit spreads out the runs that were left by prunes without keep_history.
+        old_runs = select(*runs.primary_key).where(*_old_runs(progress, until)).limit(10 * BATCH)
+        take(runs, tuple_(*runs.primary_key).in_(old_runs))
+    # Keep the commits that identify a destination's marker. One that lacks a pruned commit cannot catch up.
+    d = destinations.c
+    is_marker = exists().where(d.pipeline == spec.name, steps.c.step.between(d.step, d.step + MARKER_LEAD))
+    last_step = select(pipelines.c.step).where(pipelines.c.pipeline == spec.name).scalar_subquery()
+    conn.execute(delete(steps).where(*_between(steps, progress, 0, until), ~is_marker, steps.c.step < last_step))
     rows[ranges.name] += _move_starts(conn, progress, until)
     take(ranges, *_between(ranges, progress, progress.reached, until))
     # Revisions are committed among later transactions, and their commits are part of the chain.
@@ -267,6 +300,11 @@ def _between(table: Table, progress: Prune, after: int, until: int) -> tuple[Col
     return table.c.pipeline == progress.pipeline, table.c.txid > after, table.c.txid <= until
 
 
+def _old_runs(progress: Prune, until: int) -> tuple[ColumnElement[bool], ...]:
+    # A later run, such as a replay, stays until `check_cleared_run` can recognize it by its age.
+    return *_between(runs, progress, 0, until), runs.c.began_at < progress.committed_before
+
+
 def _stranded(conn: Connection, progress: Prune) -> tuple[str, ...]:
     c = destinations.c
     lacking = select(steps.c.step).where(*_between(steps, progress, 0, progress.last_txid), steps.c.step > c.step)
@@ -276,6 +314,8 @@ def _stranded(conn: Connection, progress: Prune) -> tuple[str, ...]:
 
 def _count(conn: Connection, table: Table, progress: Prune) -> int:
     where = _between(table, progress, progress.reached, progress.last_txid)
+    if table is runs:
+        where = _old_runs(progress, progress.last_txid)
     if table is events:
         # Commits go by their position in the hash chain, not by their txid.
         commits = and_(events.c.pipeline == progress.pipeline, history.IS_COMMIT, events.c.id < progress.border)

@@ -95,17 +95,19 @@ def step(conn: Connection, pipeline: str, after: int, until: int) -> int:
     return most if beyond is None else max(after + 1, beyond - 1)
 
 
-def old_until(conn: Connection, line: Line, after: int, age: timedelta) -> int:
+def old_until(conn: Connection, line: Line, after: int, age: timedelta, limit: int | None = None) -> int:
     """The last txid before the first one behind `after` that is unfinished, unpublished, or committed less long ago.
 
-    Of what is pruned that is known for each prune alone.
+    Of what is pruned that is known for each prune alone. The search ends at `limit`.
     """
     c, p = transactions.c, prunes.c
+    limit = line.head if limit is None else limit
     since = func.clock_timestamp() - age
     left = select(c.txid).where(
         c.pipeline == line.pipeline,
         c.revision == 0,
         c.txid > after,
+        c.txid <= limit,
         c.state.not_in([State.COMMITTED, State.VOIDED]) | (func.coalesce(c.committed_at, c.opened_at) > since),
     )
     # Without statistics, PostgreSQL 15 reads every row for min().
@@ -114,5 +116,5 @@ def old_until(conn: Connection, line: Line, after: int, age: timedelta) -> int:
         p.pipeline == line.pipeline, p.last_txid > after, p.committed_before > since
     )
     first = conn.execute(select(func.least(left.scalar_subquery(), gone.scalar_subquery()))).scalar_one()
-    published = steps.published_until(conn, line) if line.step else line.head
+    published = min(limit, steps.published_until(conn, line) if line.step else line.head)
     return published if first is None else min(published, first - 1)

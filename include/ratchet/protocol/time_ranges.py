@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Connection, and_, exists, func, or_, select
+from sqlalchemy import Connection, and_, delete, exists, func, or_, select
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.ledger.period import Period
-from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.rows import Line, Prune, Transaction
 from ratchet.ledger.schema import prunes, slices, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.spec.pipeline import Pipeline
@@ -38,6 +38,22 @@ def store_from_votes(conn: Connection, row: Transaction) -> None:
     conn.execute(insert(time_ranges).from_select(time_ranges.c.keys(), query).on_conflict_do_nothing())
 
 
+def prune(conn: Connection, spec: Pipeline, progress: Prune, until: int) -> None:
+    """Delete the time ranges up to a txid, before their transactions are deleted.
+
+    Records can be dated after their commit. If any is later than the prune's own time, txid 0 keeps the latest.
+    """
+    t, r = transactions.c, time_ranges.c
+    batch = r.pipeline == spec.name, r.txid.between(1, until)
+    query = select(func.max(func.least(r.latest, t.txn_time + spec.max_future)))
+    query = query.where(*batch, t.pipeline == r.pipeline, t.txid == r.txid, r.latest > progress.committed_before)
+    if latest := conn.execute(query).scalar():
+        anchor = insert(time_ranges).values(pipeline=spec.name, txid=0, latest=latest)
+        later = {"latest": func.greatest(r.latest, latest)}
+        conn.execute(anchor.on_conflict_do_update(index_elements=[r.pipeline, r.txid], set_=later))
+    conn.execute(delete(time_ranges).where(*batch))
+
+
 def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:
     """Find a period's transactions with a txid above `after`.
 
@@ -55,6 +71,7 @@ def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, af
     )
     rows = conn.execute(query.order_by(t.txid)).all()
     pruned = exists().where(prunes.c.pipeline == spec.name, prunes.c.committed_before >= period.start)
+    pruned |= exists().where(r.pipeline == spec.name, r.txid <= line.pruned, r.latest >= period.start)
     return Overlap(
         tuple(row.txid for row in rows if row.state == State.COMMITTED and row.is_known),
         tuple(row.txid for row in rows if row.state == State.VOIDED and row.is_known),

@@ -68,6 +68,9 @@ class Pipeline(Declaration, frozen=True):
     """After so many failed claims of one transaction, outages not counted, the line halts."""
     keep_deltas: Annotated[timedelta, Field(ge=timedelta(0))] = timedelta(days=30)
     """How long a committed transaction can be revised; older deltas are merged."""
+    keep_history: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=365_000))] | None = None
+    """The age at which the maintenance DAG [prunes](../operations/retention.md#prune-the-ledger) transactions and runs
+    from the ledger. It must be at least `keep_deltas`. By default nothing is pruned automatically."""
     gates: list[SerializeAsAny[InstanceOf[DeclaredGate]]] = []
     """The checks on prepared rows before each commit."""
     committers: list[InstanceOf[Committer]] = []
@@ -89,6 +92,8 @@ class Pipeline(Declaration, frozen=True):
     """The id of the Airflow connection to Spark."""
     ledger: str = "ratchet_ledger"
     """The id of the Airflow connection to the ledger's database."""
+    ledger_owner: str | None = None
+    """The id of the Airflow connection that prunes for `keep_history`, if `ledger` does not log in as the owner."""
     tags: list[str] = []
     """Tags of the DAG."""
     airflow: DagArguments = DagArguments()
@@ -172,6 +177,13 @@ class Pipeline(Declaration, frozen=True):
             yield ("gates: two gates have the same name")
         if len({committer.function for committer in self.committers}) < len(self.committers):
             yield "committers: a function is listed twice, so it would apply each batch twice"
+        if self.keep_history is not None and self.keep_history < self.keep_deltas:
+            yield (
+                f"keep_history: is shorter than keep_deltas ({self.keep_deltas}), and a replay needs the history. "
+                "Increase it, or lower keep_deltas"
+            )
+        if self.ledger_owner is not None and self.keep_history is None:
+            yield "ledger_owner: applies only to automatic pruning. Set keep_history, or remove it"
         if self.runs is not None and self.schedule is not None:
             yield ("runs: cannot be combined with schedule. Remove one of them")
         if self.runs is not None and self.runs.min_records > self.max_records:

@@ -106,7 +106,7 @@ def test_verify_finds_altered_state_after_a_prune(aged):
 
 def test_drop_during_a_prune_is_reported(aged):
     with aged.begin() as conn, pytest.raises(IllegalMove, match="the pipeline was dropped while it was being pruned"):
-        _delete_batch(conn, 17)
+        _delete_batch(conn, SPEC, 17)
 
 
 @pytest.mark.slow

@@ -115,8 +115,10 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
     if not request.is_loaded(line.head):
         yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or 'clear this whole run to load them')}."
     if request.period:
-        later = overlapping(conn, spec, line, request.period, after=request.head).committed
-        later = sorted(set(later) - set(request.txids))
+        overlap = overlapping(conn, spec, line, request.period, after=request.head)
+        if overlap.pruned and line.pruned > request.head and not request.failure:
+            yield "Transactions were pruned during this run, so its result is unchecked. Increase keep_history."
+        later = sorted(set(overlap.committed) - set(request.txids))
         earlier = set(later) - up_to_date(conn, spec, later, request.since)
         stale = {
             txid for txid in earlier if txid <= request.until_txid and not why_not_replayable(conn, spec, line, txid)

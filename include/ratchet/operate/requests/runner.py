@@ -60,6 +60,29 @@ class Runner:
             migrations.check(conn)
             return requests.of_run(conn, self.spec.name, self.run)
 
+    def has_own_request(self, created: datetime | None, *, is_retry: bool) -> bool:
+        """Whether the run has stored a request, as opposed to a deleted run with the same id.
+
+        A Backfill's run ids consist of its dates, so they recur after `airflow db clean`. `created` is when Airflow
+        created the task instance.
+        """
+        request = self.request()
+        if request is None or request.since is None or created is None:
+            return request is not None
+        if request.ended_at is None and not is_retry and request.since < created:
+            # The run was deleted before it settled.
+            with self.ledger.begin() as conn:
+                request = requests.change(conn, request, ended_at=request.since)
+        return request.ended_at is None or request.ended_at >= created
+
+    def check_not_pruned(self, run_after: datetime) -> None:
+        """Raise NotRevisable if pruning may have deleted the record of what this cleared run did."""
+        from ratchet.operate.prune import check_cleared_run
+
+        if self.request() is None:
+            with self.ledger.snapshot() as conn:
+                check_cleared_run(conn, self.spec.name, self.run, run_after)
+
     def plan_period(self, period: Period, since: datetime | None, *, load: bool) -> Request:
         """Return the request for a period without storing it. With `load`, it includes unread records."""
         ends = self._ends(period) if load else None

@@ -1,0 +1,75 @@
+"""Automatic pruning: the maintenance DAG deletes history that is older than the spec's `keep_history`."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Sequence
+
+from sqlalchemy import func, select, text
+
+from ratchet.errors import SettingsError
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.transactions import read_line
+from ratchet.operate import prune
+from ratchet.operate.roles import check_owner
+from ratchet.sinks.schema import validation
+from ratchet.spec.pipeline import Pipeline
+
+MAX_BATCHES = 5
+"""The most batches that one maintenance run deletes for a pipeline."""
+
+_DUE = text("""
+    select p.pipeline
+    from unnest(cast(:names as text[]), cast(:ages as interval[])) as spec (pipeline, age)
+    join ratchet.pipelines p using (pipeline)
+    join ratchet.heads h using (pipeline)
+    where (select r.finished_at is null from ratchet.prunes r where r.pipeline = p.pipeline order by r.id desc limit 1)
+    or exists (
+        select from ratchet.transactions t
+        where t.pipeline = p.pipeline and t.txid = p.pruned + :batch and t.revision = 0 and t.txid <= h.txid - :kept
+        and coalesce(t.committed_at, t.opened_at) <= clock_timestamp() - spec.age
+    )
+""")
+
+
+def check_connection(owner: Ledger, ledger: Ledger, connection: str) -> None:
+    """Raise SettingsError unless `owner` reaches the same database as `ledger`, and as its owner."""
+    remedy = "Set the spec's ledger_owner to an Airflow connection that logs in to the ledger's database as its owner."
+    # Unlike any stored id, an advisory lock distinguishes a database from its copies.
+    lock = select(func.pg_try_advisory_xact_lock(secrets.randbits(63)))
+    with ledger.begin() as holder, owner.begin() as conn:
+        holder.execute(lock)
+        if conn.execute(lock).scalar_one():
+            raise SettingsError(f"connection {connection!r} is for another database, so nothing was pruned. {remedy}")
+        try:
+            check_owner(conn, "can prune")
+        except SettingsError:
+            raise SettingsError(f"connection {connection!r} is not allowed to prune history. {remedy}") from None
+
+
+def find_due(ledger: Ledger, specs: Sequence[Pipeline]) -> list[Pipeline]:
+    """Select, in one query, the pipelines with an unfinished prune or a whole batch of old transactions."""
+    ages = {spec.name: spec.keep_history for spec in specs if spec.keep_history is not None}
+    parameters = {"names": [*ages], "ages": [*ages.values()], "batch": prune.BATCH, "kept": prune.KEPT}
+    with ledger.begin() as conn:
+        due = set(conn.execute(_DUE, parameters).scalars())
+    return [spec for spec in specs if spec.name in due]
+
+
+def prune_step(ledger: Ledger, spec: Pipeline) -> list[str]:
+    """Delete up to `MAX_BATCHES` of a pipeline that is due, and return lines for the log."""
+    with ledger.begin() as conn:
+        line, latest = read_line(conn, spec.name), prune.newest(conn, spec.name)
+        if line is None:
+            return []
+        if mismatch := validation.find_mismatch(conn, spec):
+            return [f"{spec.name}: pruning was skipped: {mismatch}"]
+        if latest is None or latest.finished_at is not None:
+            # Each prune takes the commit lock and leaves an audit row, so wait for a whole batch.
+            until = prune.last_prunable(conn, spec, line, batches=1)
+            if until < line.pruned + prune.BATCH:
+                return [
+                    f"{spec.name}: pruning waits for transaction {max(until, line.pruned) + 1}, which is not "
+                    "compacted, has Append rows that are yet to expire, or has unfinished or undelivered work"
+                ]
+    return prune.lines_of(prune.prune(ledger, spec, "older than keep_history", "maintenance", batches=MAX_BATCHES))

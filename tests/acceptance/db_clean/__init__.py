@@ -1,0 +1,1 @@
+"""The pipelines that run beside `airflow db clean`."""

@@ -1,0 +1,3 @@
+from tests.acceptance.pipelines import monthly
+
+PIPELINE = monthly.PIPELINE

@@ -1,0 +1,3 @@
+from tests.acceptance.pipelines import warm
+
+PIPELINE = warm.PIPELINE
