@@ -58,6 +58,25 @@ def test_every_truncation_and_missing_byte_is_read_exactly(columns: str) -> None
     check(columns, [RECORD[:at] for at in places] + [RECORD[:at] + RECORD[at + 1 :] for at in places])
 
 
+@pytest.mark.parametrize(
+    "model",
+    [
+        b'{"a":12,"o":{"x":"text","l":[1,2]},"undeclared":[true,{"a":5}],"s":"z"}',
+        b' { "o" : null , "a" : 1 , "a" : null } ',
+        b'{"o":{"x":"first"},"s":"","o":{"l":[]}}',
+    ],
+    ids=["nested", "null_object", "duplicate_object"],
+)
+def test_a_record_that_resembles_its_predecessor_is_read_exactly(model: bytes) -> None:
+    places = range(len(model) + 1)
+    edits = (b"", b'"', b"0", b",", b"}", b" ", b"s")
+    variants = [model[:at] + edit + model[at + cut :] for at in places for edit in edits for cut in (0, 1)]
+    variants += [model[:at] for at in places] + [model.replace(b"null", new) for new in (b"1234", b'{"x":"y"}')]
+    # Enough matches between the variants keep the comparison of layouts switched on.
+    values = [value for variant in variants for value in (*[model] * 4, variant)] + [model]
+    assert check("a int, s string, x string from o.x, l array<int> from o.l", values) > 4 * len(variants)
+
+
 @pytest.mark.parametrize("template", [b'{"u":"%s"}', b'{"u":"a%s plus padding"}', b'{"u":"\\%s"}', b'{"u":1%s}'])
 def test_every_byte_is_checked_in_an_undeclared_field(template: bytes) -> None:
     assert 0 < check("a int", [template % bytes([byte]) for byte in range(256)]) < 256

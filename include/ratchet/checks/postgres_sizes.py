@@ -53,6 +53,11 @@ class TupleSize(Rule, frozen=True):
     def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
         kinds = {column.name: column.type for column in columns}
         fields = [(rows.column(f), kinds[f]) if f in kinds else f for f in self.fields]
+        if (
+            self._header(has_nulls=True) + sum(self._widest(f) + 7 for f in fields if not isinstance(f, str))
+            <= self.limit
+        ):
+            return
         bound = np.full(rows.num_rows, self._header(has_nulls=True), np.int64)
         for field in fields:
             if isinstance(field, tuple):
@@ -72,6 +77,17 @@ class TupleSize(Rule, frozen=True):
                 total = _aligned(total, alignment) + size
             if total > self.limit:
                 yield index, self._reason()
+
+    def _widest(self, field: int | tuple[pa.ChunkedArray, types.Type]) -> int:
+        """Return a size that no value of the field exceeds, without its alignment."""
+        if isinstance(field, int):
+            return field
+        values, kind = field
+        if fixed := fixed_size(kind):
+            return fixed[0]
+        if isinstance(kind, types.String | types.Binary):
+            return (pc.max(pc.binary_length(values)).as_py() or 0) + 4
+        return _largest(kind) or self.largest_value
 
     def _bound(self, start: Any, values: pa.ChunkedArray, kind: types.Type) -> Any:
         """Return, for all rows at once, an offset that the end of the value cannot exceed."""

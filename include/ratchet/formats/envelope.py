@@ -172,7 +172,7 @@ class Envelope:
         values, parents = batch.column("_value"), decoded.parents.to_numpy()
         if np.diff(parents).all():
             return decoded, np.zeros(batch.num_rows, np.int64)
-        present = np.flatnonzero(values.is_valid().to_numpy(zero_copy_only=False))
+        present = _present(values)
         rows = np.bincount(present[parents], minlength=batch.num_rows)
         repeated = np.where(rows > 1, rows, 0) * (key_and_header_bytes(batch) + self._repeat_value * lengths(values))
         if self._checks:
@@ -185,8 +185,8 @@ class Envelope:
         batch = _dated(batch)
         values = batch.column("_value")
         key, parts = self._key(batch), self._record_parts(batch)
-        present = np.flatnonzero(values.is_valid().to_numpy(zero_copy_only=False))
-        if self._tombstones == "dead_letter" and not self._by_format:
+        present = _present(values)
+        if values.null_count and self._tombstones == "dead_letter" and not self._by_format:
             errors |= dict.fromkeys(np.flatnonzero(values.is_null().to_numpy(zero_copy_only=False)).tolist(), TOMBSTONE)
         if decoded.errors.null_count < len(decoded.errors):
             wrong = np.flatnonzero(decoded.errors.is_valid().to_numpy(zero_copy_only=False))
@@ -241,7 +241,9 @@ class Envelope:
         self, decoded: Decoded, present: Rows, values: pa.Array, errors: dict[int, str]
     ) -> tuple[pa.RecordBatch, Rows, Any]:
         """Return the value columns, each row's record index and a deletion mask, in record order."""
-        parents = present[decoded.parents.to_numpy()]
+        parents = decoded.parents.to_numpy().astype(np.int64)
+        if values.null_count:
+            parents = present[parents]
         columns = decoded.columns
         deleted = np.zeros(len(parents), bool)
         if decoded.deleted is not None:
@@ -284,7 +286,7 @@ class Envelope:
         return _PerRecord(arrays, errors, frozenset(arrays), None, cut)
 
     def _key_by_decoder(self, decoded: Decoded, keys: pa.BinaryArray, errors: dict[int, str]) -> _PerRecord:
-        present = np.flatnonzero(keys.is_valid().to_numpy(zero_copy_only=False))
+        present = _present(keys)
         places: list[int | None] = [None] * len(keys)
         for row, parent in enumerate(decoded.parents.to_pylist()):
             places[present[parent]] = row
@@ -410,10 +412,11 @@ def _base64(held: bytes) -> str:
 def _dated(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Replace out-of-range record timestamps with null."""
     times = batch.column("_timestamp").cast(RECORD.field("timestamp").type)
-    micros = times.cast(pa.int64())
-    odd = pc.or_(pc.less(micros, _FIRST_MICROS), pc.greater(micros, _LAST_MICROS))
-    if not pc.any(odd).as_py():
+    micros = times.view(pa.int64())
+    ends = pc.min_max(micros).as_py().values()
+    if all(end is None or _FIRST_MICROS <= end <= _LAST_MICROS for end in ends):
         return batch
+    odd = pc.or_(pc.less(micros, _FIRST_MICROS), pc.greater(micros, _LAST_MICROS))
     at = batch.schema.get_field_index("_timestamp")
     kept = pc.if_else(odd, pa.scalar(None, times.type), times)
     return batch.set_column(at, pa.field("_timestamp", times.type), kept)
@@ -422,7 +425,7 @@ def _dated(batch: pa.RecordBatch) -> pa.RecordBatch:
 def _record(batch: pa.RecordBatch) -> pa.StructArray:
     """Build `_record` from each record's original bytes and timestamp."""
     headers = batch.column("_headers")
-    if pc.sum(pc.list_value_length(headers)).as_py():
+    if headers.null_count < len(headers) and pc.sum(pc.list_value_length(headers)).as_py():
         text = pa.array(map(headers_json, headers.to_pylist()), pa.string())
     else:
         text = pa.nulls(batch.num_rows, pa.string())
@@ -449,14 +452,28 @@ def _hidden(
 
 def _taken(array: pa.Array, parents: Rows) -> pa.Array:
     """Select cells by record index, without copying if the selection is the whole array."""
-    is_whole = len(parents) == len(array) and bool((parents == np.arange(len(parents))).all())
+    if not len(parents):
+        return pa.nulls(0, array.type)
+    is_whole = len(parents) == len(array) and _is_ascending(parents)
     return array if is_whole else array.take(pa.array(parents))
+
+
+def _is_ascending(parents: Rows) -> bool:
+    """Return whether the rows are in record order and no record has several."""
+    return bool((parents[1:] > parents[:-1]).all())
+
+
+def _present(array: pa.Array) -> Rows:
+    """Return the indexes of the values that are not null."""
+    if not array.null_count:
+        return np.arange(len(array))
+    return np.flatnonzero(array.is_valid().to_numpy(zero_copy_only=False))
 
 
 def _numbers(parents: Rows) -> Any:
     """Return each row's zero-based index within its record."""
-    if not len(parents):
-        return np.zeros(0, np.int32)
+    if _is_ascending(parents):
+        return np.zeros(len(parents), np.int32)
     starts = np.flatnonzero(np.diff(parents, prepend=parents[0] - 1))
     counts = np.diff(np.append(starts, len(parents)))
     return (np.arange(len(parents)) - np.repeat(starts, counts)).astype(np.int32)

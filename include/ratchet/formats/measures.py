@@ -17,7 +17,10 @@ _CHUNK = 2**20
 
 def lengths(array: pa.Array) -> Counts:
     """Return the number of bytes of each value, or 0 for null."""
-    return pc.binary_length(array).fill_null(0).to_numpy().astype(np.int64)
+    if array.null_count == len(array):
+        return np.zeros(len(array), np.int64)
+    sizes = pc.binary_length(array)
+    return (sizes.fill_null(0) if sizes.null_count else sizes).to_numpy().astype(np.int64)
 
 
 def key_and_header_bytes(batch: pa.RecordBatch) -> Counts:

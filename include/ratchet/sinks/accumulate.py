@@ -158,9 +158,10 @@ class Accumulate(Keyed, frozen=True):
         import pyarrow as pa
 
         from ratchet.sinks.forms import written_type
+        from ratchet.values.arrow import repeated
 
         values = [rows[c.name] for part in ("key", *PARTS) for c in self.columns_of(part)]
-        values += [pa.repeat(1, rows.num_rows)] if self.count else []
+        values += [repeated(1, pa.int64(), rows.num_rows)] if self.count else []
         values += [] if self.key else [pa.repeat(True, rows.num_rows)]
         state = {c.name: v.cast(written_type(c.type), safe=False) for c, v in zip(self.written, values, strict=True)}
         return pa.table({**state, **{c.name: rows[c.name] for c in POSITION}})

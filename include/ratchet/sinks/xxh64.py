@@ -27,7 +27,7 @@ Integers = NDArray[np.int32] | NDArray[np.int64]
 
 
 def inlined(function: F) -> F:
-    return register_jitable(function)
+    return cast(F, register_jitable(_nrt=False, forceinline=True)(function))
 
 
 def compiled(*arguments: tuple[types.Type, ...]) -> Callable[[F], F]:
@@ -41,10 +41,10 @@ def compiled(*arguments: tuple[types.Type, ...]) -> Callable[[F], F]:
 
     def decorate(function: F) -> F:
         try:
-            return cast(F, numba.njit(signatures, nogil=True, cache=True)(function))
+            return cast(F, numba.njit(signatures, nogil=True, _nrt=False, cache=True)(function))
         except Exception:
             # No directory can be written, the disk is full, a file is damaged; another error comes again.
-            return cast(F, numba.njit(signatures, nogil=True)(function))
+            return cast(F, numba.njit(signatures, nogil=True, _nrt=False)(function))
 
     return decorate
 

@@ -7,6 +7,7 @@ connection to Spark.
 
 from __future__ import annotations
 
+import ctypes
 import gc
 import importlib
 import os
@@ -29,6 +30,8 @@ LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", 
 """The modules that nearly every task imports."""
 _RELOADABLE = ("ratchet.", "jobs.", "pipelines.", "ratchet_jobs.", "ratchet_pipelines.")
 """Packages whose code may change while a server runs, wherever they are installed."""
+_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
+"""Parameters of glibc's `mallopt`."""
 
 Main = Callable[[BinaryIO, BinaryIO], None]
 
@@ -41,6 +44,7 @@ def main(arguments: list[str]) -> None:
     module, *replaced = arguments
     os.environ[RELOADS] = "1"
     started = int(replaced[1]) if replaced else _now() - _age()
+    _keep_freed_memory()
     for library in LIBRARIES:
         importlib.import_module(library)
     worker: Any = importlib.import_module(module)
@@ -55,6 +59,13 @@ def main(arguments: list[str]) -> None:
     else:
         _defer_hangups()
         daemon.manager()
+
+
+def _keep_freed_memory() -> None:
+    """Let malloc reuse one batch's buffers for the next. Fresh pages from the kernel cost a tenth of a task."""
+    if mallopt := getattr(ctypes.CDLL(None), "mallopt", None):
+        mallopt(_M_MMAP_THRESHOLD, 32 * 2**20)
+        mallopt(_M_TRIM_THRESHOLD, 96 * 2**20)
 
 
 def _defer_hangups() -> None:

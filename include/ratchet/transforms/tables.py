@@ -23,7 +23,7 @@ from ratchet.transforms.result import (
     other_type,
     raised,
 )
-from ratchet.values.arrow import arrow_type
+from ratchet.values.arrow import arrow_type, repeated
 
 _SAME = {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}
 """Other forms of the same values."""
@@ -94,7 +94,7 @@ class TableTransform:
 
 def records(rows: pa.RecordBatch, txn_time: datetime) -> pa.Table:
     """Good records as a transform is given them, with the time of their transaction."""
-    time = pa.repeat(pa.scalar(txn_time, pa.timestamp("us", "UTC")), rows.num_rows)
+    time = repeated(txn_time, pa.timestamp("us", "UTC"), rows.num_rows)
     return pa.Table.from_batches([rows]).append_column("_txn_time", time)
 
 
@@ -138,8 +138,9 @@ def _values_at(rows: pa.Table, records: pa.Table) -> pa.ChunkedArray:
 def _or_default(table: pa.Table, column: Column, otherwise: object) -> pa.ChunkedArray:
     kind = arrow_type(column.type)
     if column.name not in table.column_names:
-        return pa.chunked_array([pa.repeat(pa.scalar(otherwise, kind), table.num_rows)])
-    return pc.fill_null(table.column(column.name).cast(kind), otherwise)
+        return pa.chunked_array([repeated(otherwise, kind, table.num_rows)])
+    values = table.column(column.name).cast(kind)
+    return pc.fill_null(values, otherwise) if values.null_count else values
 
 
 def _said(actual: pa.DataType) -> str:

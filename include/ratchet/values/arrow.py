@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import numpy as np
 import pyarrow as pa
 
 from ratchet.spec.columns import Column
@@ -56,3 +57,14 @@ def arrow_type(kind: Type) -> pa.DataType:
 def arrow_schema(columns: tuple[Column, ...]) -> pa.Schema:
     """The Arrow schema of declared columns."""
     return pa.schema([pa.field(c.name, arrow_type(c.type)) for c in columns])
+
+
+def repeated(value: object, kind: pa.DataType, count: int) -> pa.Array:
+    """Return an array of one value, which is not null."""
+    scalar = pa.scalar(value, kind)
+    # NumPy fills an array of integers several times faster than pa.repeat.
+    if pa.types.is_timestamp(kind):
+        return repeated(scalar.value, pa.int64(), count).view(kind)
+    if pa.types.is_signed_integer(kind):
+        return pa.Array.from_buffers(kind, count, [None, pa.py_buffer(np.full(count, value, f"i{kind.byte_width}"))])
+    return pa.repeat(scalar, count)

@@ -39,9 +39,9 @@ if TYPE_CHECKING:
 
 MAX_DEPTH = 500
 """Maximum nesting of arrays and objects."""
-CHUNK = 32_768
+CHUNK = 2**17
 """The most values that are scanned in one call."""
-_CHUNK_CELLS, _MIN_CHUNK = 2**18, 4096
+_CHUNK_CELLS, _MIN_CHUNK = 2**20, 4096
 """With many columns a call takes fewer values, because the scanner keeps a span for each cell."""
 SCAN_AFTER_BYTES = 2**20
 """A process decodes this much with `read` before it loads the scanner, so that a little input does not pay for that.
@@ -214,11 +214,12 @@ def _concatenate(parts: list[Decoded]) -> Decoded:
     for part in parts:
         parents.append(pc.add(part.parents, pa.scalar(before, pa.int32())))
         before += len(part.errors)
+    has_errors = any(part.errors.null_count < len(part.errors) for part in parts)
     form = parts[0].columns.schema
     arrays = [pa.concat_arrays([part.columns.column(i) for part in parts]) for i in range(len(form))]
     return Decoded(
         pa.RecordBatch.from_arrays(arrays, schema=form),
         pa.concat_arrays(parents),
-        pa.concat_arrays([part.errors for part in parts]),
+        pa.concat_arrays([part.errors for part in parts]) if has_errors else pa.nulls(before, pa.string()),
         cut=sum(part.cut for part in parts),
     )

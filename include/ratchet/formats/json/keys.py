@@ -12,6 +12,8 @@ from ratchet.formats.json import scanner
 
 Spans = NDArray[np.int32]
 """One row per cell, with the offsets at which its JSON value starts and ends. They are equal for a missing field."""
+_LAYOUT_STEPS = 1_024
+"""An object with more scalars than this always gets a full scan."""
 
 
 class KeyTree:
@@ -28,7 +30,10 @@ class KeyTree:
         """Return the spans of each path's field, and a mask of the objects that failed the scan."""
         fields, invalid = np.zeros((len(self._nodes), len(objects), 2), np.int32), np.zeros(len(objects), np.uint8)
         key, stack = np.empty(self._key_bytes, np.uint8), np.empty((self._max_depth, 2), np.int64)
-        scanner.scan_objects(data, objects, self._nodes, self._names, self._buckets, key, stack, fields, invalid)
+        layout = np.empty((_LAYOUT_STEPS, 4), np.int64)
+        scanner.scan_objects(
+            data, objects, self._nodes, self._names, self._buckets, key, stack, layout, fields, invalid
+        )
         return [fields[node] for node in self._path_nodes], invalid.view(bool)
 
 

@@ -5,6 +5,9 @@ and depth of undeclared fields too. A span is the pair of offsets at which a JSO
 
 The declared paths form a tree of keys, which is a table with one row per node in depth-first order, root first. A hash
 table finds a node by its parent and its key. Importing this module loads or compiles machine code.
+
+Consecutive objects usually differ only in their scalars. A full scan therefore records the object's layout, and the
+next objects are first compared with it, which needs no key lookups.
 """
 
 from __future__ import annotations
@@ -41,6 +44,13 @@ _trailing_zeros: Any = trailing_zeros
 
 PARENT, NAME, NAME_LENGTH, SUBTREE_END = range(4)
 """Columns of the node table. NAME is an offset in the names. SUBTREE_END is the node after the last descendant."""
+
+_KIND, _NODE, _START, _END = range(4)
+"""Columns of a layout, which has one step for each scalar and each bracket of a declared container, in text order."""
+_SCALAR, _NULL_BRANCH, _OPENING, _CLOSING = range(4)
+"""Kinds of steps. _NULL_BRANCH is a null in place of an object with declared fields."""
+_MAX_MISSES, _RETRY_ROWS = 8, 64
+"""While mismatches outnumber matches by the first number, only one in the second number of objects is compared."""
 
 _BACKSLASH, _COMMA, _OPEN_ARRAY, _CLOSE_ARRAY, _OPEN_OBJECT, _CLOSE_OBJECT = b"\\,[]{}"
 _LOWER_E, _LOWER_F, _LOWER_N, _LOWER_T, _LOWER_U = b"efntu"
@@ -271,63 +281,133 @@ def _child(key: Any, at: int, end: int, parent: int, nodes: Any, names: Any, buc
 
 
 @inlined
+def _add_step(layout: Any, steps: int, kind: int, node: int, start: int, end: int) -> int:
+    """Add a step if there is room, and return the new count in either case."""
+    if steps < len(layout):
+        step = np.uint64(steps)
+        layout[step, _KIND], layout[step, _NODE], layout[step, _START], layout[step, _END] = kind, node, start, end
+    return steps + 1
+
+
+@inlined
+def _is_repeated(data: Any, first: int, second: int, length: int) -> bool:
+    """Compare two runs of bytes. Reads up to eight bytes beyond each."""
+    while length >= 8:
+        if _eight_bytes(data, first) != _eight_bytes(data, second):
+            return False
+        first, second, length = first + 8, second + 8, length - 8
+    mask = (np.uint64(1) << np.uint64(8 * length)) - np.uint64(1)
+    return not (_eight_bytes(data, first) ^ _eight_bytes(data, second)) & mask
+
+
+@inlined
+def _match_layout(data: Any, at: int, end: int, model: int, layout: Any, steps: int, fields: Any, row: int) -> bool:
+    """Record the fields of an object if it has valid scalars and otherwise the bytes of the object at `model`."""
+    for number in range(steps):
+        step = np.uint64(number)
+        kind, node, gap = layout[step, _KIND], layout[step, _NODE], layout[step, _START] - model
+        if gap > end - at or not _is_repeated(data, model, at, gap):
+            return False
+        start = at = at + gap
+        model = layout[step, _END]
+        if kind <= _NULL_BRANCH:
+            if at == end or (kind == _NULL_BRANCH and byte_at(data, at) != _LOWER_N):
+                return False
+            at = _scalar_end(data, at, end, byte_at(data, at))
+            if at < 0:
+                return False
+        if node >= 0:
+            if kind != _CLOSING:
+                fields[np.uint64(node), np.uint64(row), 0] = start
+            fields[np.uint64(node), np.uint64(row), 1] = at
+    return _token(data, at, end)[0] == end
+
+
+@inlined
+def _clear_row(fields: Any, row: int) -> None:
+    for node in range(len(fields)):
+        fields[node, row, 0], fields[node, row, 1] = 0, 0
+
+
+@inlined
 def _scan_object(
-    data: Any, at: int, end: int, nodes: Any, names: Any, buckets: Any, key: Any, stack: Any, fields: Any, row: int
-) -> bool:
-    """Record the fields of one object. Returns False at the first doubt."""
+    data: Any,
+    at: int,
+    end: int,
+    nodes: Any,
+    names: Any,
+    buckets: Any,
+    key: Any,
+    stack: Any,
+    layout: Any,
+    fields: Any,
+    row: int,
+) -> int:
+    """Record the fields and the layout of one object.
+
+    Returns 0 at the first doubt. Otherwise returns the number of steps, or more than `layout` holds if it is unusable.
+    """
+    steps = signed(0)
     at, byte = _token(data, at, end)
     if byte != _OPEN_OBJECT:
-        return False
+        return 0
     # `owner` is the node of the innermost open container, and `node` that of the next value. Undeclared ones are -1.
     node, owner, closer, depth, is_branch = 0, -1, 0, 0, False
     while True:
         # Step 1: read a scalar or open a container. `byte` is the value's first byte.
+        kind, start = signed(_SCALAR), at
         if node >= 0:
             if nodes[node, SUBTREE_END] > node + 1:
+                kind = signed(_NULL_BRANCH)
                 if byte != _OPEN_OBJECT and byte != _LOWER_N:
-                    return False
+                    return 0
                 if fields[node, row, 1]:
-                    # The last duplicate of a key replaces all fields of the earlier ones.
+                    # The last duplicate of a key replaces all fields of the earlier ones. A layout cannot do that.
+                    steps += len(layout)
                     for descendant in range(node + 1, nodes[node, SUBTREE_END]):
                         fields[descendant, row, 0], fields[descendant, row, 1] = 0, 0
             fields[node, row, 0] = at
         is_first = byte == _OPEN_OBJECT or byte == _OPEN_ARRAY
         if is_first:
             if depth == len(stack):
-                return False
+                return 0
             stack[depth, 0], stack[depth, 1] = owner, closer
+            if node >= 0:
+                steps = _add_step(layout, steps, signed(_OPENING), signed(node), at, at)
             # In ASCII, each closing bracket is two places after its opening one.
             owner, closer, depth, at = node, byte + 2, depth + 1, at + 1
             is_branch = owner >= 0 and nodes[owner, SUBTREE_END] > owner + 1
         else:
             at = _scalar_end(data, at, end, byte)
             if at < 0:
-                return False
+                return 0
             if node >= 0:
                 fields[node, row, 1] = at
+            steps = _add_step(layout, steps, kind, signed(node), start, at)
         # Step 2: close the containers that end here, and pass the comma.
         at, byte = _token(data, at, end)
         while byte == closer:
             if owner >= 0:
                 fields[owner, row, 1] = at + 1
+                steps = _add_step(layout, steps, signed(_CLOSING), signed(owner), at + 1, at + 1)
             at, byte = _token(data, at + 1, end)
             depth, is_first = depth - 1, False
             if depth == 0:
-                return at == end
+                return steps if at == end else 0
             owner, closer = stack[depth, 0], stack[depth, 1]
             is_branch = owner >= 0 and nodes[owner, SUBTREE_END] > owner + 1
         if not is_first:
             if byte != _COMMA:
-                return False
+                return 0
             at, byte = _token(data, at + 1, end)
         # Step 3: in an object, read the key.
         node = -1
         if closer == _CLOSE_OBJECT:
             if byte != QUOTE:
-                return False
+                return 0
             after, escaped = _string_end(data, at, end)
             if after < 0:
-                return False
+                return 0
             if is_branch and not escaped:
                 node = _child(data, at + 1, after - 1, owner, nodes, names, buckets)
             elif is_branch and after - at - 2 <= len(key):
@@ -335,26 +415,46 @@ def _scan_object(
                 node = _child(key, signed(0), length, owner, nodes, names, buckets)
             at, byte = _token(data, after, end)
             if byte != COLON:
-                return False
+                return 0
             at, byte = _token(data, at + 1, end)
 
 
-@kernel(types.void(DATA, SPANS, _TABLE, DATA, INT32S, BYTES, _TABLE, types.int32[:, :, ::1], BYTES))
+@kernel(types.void(DATA, SPANS, _TABLE, DATA, INT32S, BYTES, _TABLE, _TABLE, types.int32[:, :, ::1], BYTES))
 def scan_objects(
-    data: Any, spans: Any, nodes: Any, names: Any, buckets: Any, key: Any, stack: Any, fields: Any, doubtful: Any
+    data: Any,
+    spans: Any,
+    nodes: Any,
+    names: Any,
+    buckets: Any,
+    key: Any,
+    stack: Any,
+    layout: Any,
+    fields: Any,
+    doubtful: Any,
 ) -> None:
     """Scan the object in each span, and write the span of each node's value to `fields[node, row]`.
 
     `fields` and `doubtful` must start as zeros. `doubtful[row]` is set, and the row has no fields, if the object is
     invalid or a path leads through something other than an object or null. `key` is room for an escaped key, and needs
     six bytes for each byte of the longest name. `stack` has two columns, and one row for each allowed nesting level.
+    `layout` has four columns and any number of rows.
     """
+    model, steps, misses = signed(0), signed(0), 0
     for row in range(len(spans)):
         at, end = span_at(spans, row)
-        if not _scan_object(data, at, end, nodes, names, buckets, key, stack, fields, row):
+        is_padded = end + 8 <= len(data)
+        if 0 < steps <= len(layout) and is_padded and (misses < _MAX_MISSES or row % _RETRY_ROWS == 0):
+            if _match_layout(data, at, end, model, layout, steps, fields, row):
+                misses = max(misses - 1, 0)
+                continue
+            misses = min(misses + 1, _MAX_MISSES)
+            _clear_row(fields, row)
+        model, steps = at, _scan_object(data, at, end, nodes, names, buckets, key, stack, layout, fields, row)
+        if not steps:
             doubtful[row] = 1
-            for node in range(len(nodes)):
-                fields[node, row, 0], fields[node, row, 1] = 0, 0
+            _clear_row(fields, row)
+        if not is_padded:
+            steps = signed(0)
 
 
 @kernel(INT(DATA, SPANS))

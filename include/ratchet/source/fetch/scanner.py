@@ -65,12 +65,13 @@ def _copy(typingctx: Any, into: Any, at: Any, source: Any, start: Any, length: A
     return types.void(into, at, source, start, length), emit
 
 
-@compiled(types.UniTuple(types.int64, 2)(_BYTES, types.int64, types.int64, types.int64))
+@compiled(types.UniTuple(types.int64, 2)(_BYTES, types.int64, types.int64, types.int64), _nrt=False, forceinline=True)
 def _varint(data: Any, at: Any, end: Any, max_bytes: Any) -> Any:
     """Read a zigzag varint. Return its value and the next position, which is -1 if the varint is invalid."""
     if at >= end:
         return np.int64(0), np.int64(-1)
-    byte = np.uint64(data[at])
+    # An unsigned index spares the check for a negative one.
+    byte = np.uint64(data[np.uint64(at)])
     at += 1
     encoded = byte & np.uint64(127)
     shift = np.uint64(7)
@@ -78,7 +79,7 @@ def _varint(data: Any, at: Any, end: Any, max_bytes: Any) -> Any:
     while byte >= np.uint64(128):
         if at >= end or read >= max_bytes:
             return np.int64(0), np.int64(-1)
-        byte = np.uint64(data[at])
+        byte = np.uint64(data[np.uint64(at)])
         at += 1
         read += 1
         encoded |= (byte & np.uint64(127)) << shift
@@ -92,7 +93,8 @@ def _varint(data: Any, at: Any, end: Any, max_bytes: Any) -> Any:
 @compiled(
     types.UniTuple(types.int64, 10)(
         _BYTES, _BYTES, _TABLE, types.int64, types.int64, _I64, _I64, _I32, _U8, _U8, _I32, _U8, _U8, _I32
-    )
+    ),
+    _nrt=False,
 )
 def walk(
     raw: Any,
