@@ -8,33 +8,33 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 from ratchet.dev.stack import CHECKOUT
 
 
-def export(revision: str, folder: Path) -> Path:
-    """Replace `folder` with a checkout of the revision, plus this benchmark."""
+def export(revision: str, folder: Path, *benchmarks: str) -> Path:
+    """Replace `folder` with a checkout of the revision, plus this benchmark and the named ones."""
     archive = subprocess.run(["git", "archive", revision], cwd=CHECKOUT, stdout=subprocess.PIPE)
     if archive.returncode:
         raise SystemExit(f"git cannot export {revision}. Check the revision, and fetch the full history.")
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    shutil.copytree(Path(__file__).parent, folder / "benchmarks" / "replay", dirs_exist_ok=True)
+    for name in ("replay", *benchmarks):
+        shutil.copytree(CHECKOUT / "benchmarks" / name, folder / "benchmarks" / name, dirs_exist_ok=True)
     (folder / ".jars").symlink_to(CHECKOUT / ".jars")
     return folder
 
 
 def measure_small(checkout: Path, transactions: int) -> float:
+    return run(checkout, "replay", "small", f"--transactions={transactions}")["seconds"]["replay"]
+
+
+def run(checkout: Path, benchmark: str, *arguments: str) -> dict[str, Any]:
+    """Run a benchmark in an exported checkout, and return its results."""
     output = checkout / "result.json"
-    command = [
-        sys.executable,
-        "-m",
-        "benchmarks.replay",
-        f"--output={output}",
-        "small",
-        f"--transactions={transactions}",
-    ]
+    command = [sys.executable, "-m", f"benchmarks.{benchmark}", f"--output={output}", *arguments]
     with subprocess.Popen(
         command, cwd=checkout, env={**os.environ, "PYTHONPATH": str(checkout / "include")}
     ) as process:
@@ -45,4 +45,4 @@ def measure_small(checkout: Path, transactions: int) -> float:
             process.terminate()
     if status:
         raise SystemExit("The baseline's benchmark failed. See its output above.")
-    return json.loads(output.read_text())["seconds"]["replay"]
+    return json.loads(output.read_text())

@@ -1,0 +1,1 @@
+"""Freshness and cost under a steady trickle of records, through Airflow."""
