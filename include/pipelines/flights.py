@@ -1,5 +1,7 @@
 """The flights out of New York: every flight, the delays per carrier and month, each aircraft's last flight."""
 
+from datetime import timedelta
+
 from ratchet import Accumulate, Append, Arrivals, Json, Pipeline, Topic, Upsert
 
 PIPELINE = Pipeline(
@@ -36,7 +38,7 @@ PIPELINE = Pipeline(
         ),
     ],
     on_bad_row="dead_letter",
-    runs=Arrivals(),
+    runs=Arrivals(min_interval=timedelta(seconds=5)),  # Short for the demo; use a minute in production.
     max_records=50_000,
     slice_records=25_000,
     max_in_flight=4,

@@ -18,6 +18,7 @@ from typer.testing import CliRunner
 
 from ratchet import Append, Arrivals, Committer, Json, Pipeline, Topic, cli
 from ratchet.commands import context as command
+from ratchet.commands.status import status as print_status
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
@@ -32,6 +33,7 @@ from ratchet.operate.doctor.finding import CODES, Check, Finding, Severity, exam
 from ratchet.operate.doctor.topics import broker_version_findings
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at
+from ratchet.operate.snapshot import run_rate
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle
 from tests.answers import answer
@@ -109,6 +111,22 @@ def test_where_all_is_well_every_finding_is_ok(ledger, begun, kafka_properties):
     absent = {"airflow", "airflow-version", "dag", "destination", "imports", "pool", "spark", "user-code"}
     assert set(found) == set(CODES) - absent
     assert found["retention"][0].what == "Kafka's retention is unlimited"
+
+
+def test_many_small_runs_are_reported(ledger, client, kafka_properties, make_topic, send, monkeypatch, capsys):
+    monkeypatch.setattr(run_rate, "MAX_TRANSACTIONS", 1)
+    spec, runs = spec_of(make_topic(partitions=1)), driven.Driven(ledger, client, kafka_properties)
+    migrate(ledger.url, [spec])
+    for run, severity in (("first", Severity.OK), ("second", Severity.WARNING)):
+        send(spec.source.name, 3)
+        runs.finish(spec, runs.begin(spec, run), run)
+        (finding,) = seen(lines.checks(ledger, [spec]))["run-rate"]
+        assert finding.severity is severity
+    assert "288 runs a day, with 3 records each" in finding.what and "min_interval=" in finding.remedy
+    monkeypatch.setenv("RATCHET_LEDGER_URL", ledger.url)
+    monkeypatch.setattr("ratchet.spec.loading.load_pipelines", lambda: {spec.name: spec})
+    print_status()
+    assert f"TOO MANY RUNS: {finding.what}. {finding.remedy}" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

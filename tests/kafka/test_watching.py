@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from datetime import timedelta
 from functools import partial
 from uuid import uuid4
 
@@ -36,6 +37,7 @@ class Rig(Driven):
     def __init__(self, ledger: Ledger, client: Kafka, properties: dict[str, str]):
         super().__init__(ledger, client, properties)
         self.coming: dict[str, int] = {}
+        self.without_slot: set[tuple[str, str]] = set()
         self.fired: dict[str, list[str]] = {}
         self.kafka: Callable[[], dict[str, str]] = lambda: properties
         self.url: Callable[[], str] = lambda: ledger.url
@@ -87,6 +89,8 @@ def rig(ledger_url, kafka_properties, monkeypatch) -> Iterator[Rig]:
         monkeypatch.setattr(topic_watcher.connections, "ledger_url", lambda _: made.url())
         monkeypatch.setattr(topic_watcher.connections, "kafka_properties", lambda _: made.kafka())
         monkeypatch.setattr(topic_watcher, "begins_to_come", lambda name: made.coming.get(name, 0))
+        monkeypatch.setattr(topic_watcher, "lacks_slot", lambda name, task: (name, task) in made.without_slot)
+        monkeypatch.setattr(topic_watcher, "waiting_slices", lambda name: (name, "process") in made.without_slot)
         monkeypatch.setattr(topic_watcher, "MIN_POLL_SECONDS", 0.1)
         look = topic_watcher._Poller.poll
 
@@ -169,12 +173,13 @@ def test_a_line_that_begins_at_the_ends_is_begun_before_its_first_records_come(r
 
 def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
     spec = rig.pipeline("busy", max_records=4, slice_records=4, max_in_flight=2)
-    rig.send(spec, 10)
 
     async def scenario() -> None:
         rig.coming = {"busy": 1}
         tasks = await rig.watched(spec)
         with ended(tasks):
+            await rig.looks(1)
+            rig.send(spec, 10)
             await rig.looks()
             assert rig.fired == {}, "a run is about to begin"
             rig.coming = {}
@@ -185,9 +190,11 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             await rig.looks()
             assert len(rig.fired["busy"]) == 2, "so many are in flight as may be"
             rig.finish(spec, first, "first")
+            await rig.looks()
+            assert len(rig.fired["busy"]) == 2, "two records do not justify a concurrent run"
+            rig.finish(spec, second, "second")
             await rig.until("two are left", lambda: rig.fired["busy"][2:] == ["2 records are waiting"])
             third = rig.begin(spec, "third")
-            rig.finish(spec, second, "second")
             rig.finish(spec, third, "third")
             await rig.looks(5)
             assert len(rig.fired["busy"]) == 3, "all is taken"
@@ -196,7 +203,9 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             await rig.until("it is told", lambda: len(rig.fired["busy"]) == 4)
             rig.begin(spec, "halted")
             with rig.ledger.begin() as conn:
-                conn.execute(text("update ratchet.transactions set halted_at = now() where txid = 4"))
+                conn.execute(
+                    text("update ratchet.transactions set halted_at = now(), claim_ended = true where txid = 4")
+                )
             rig.send(spec, 1)
             await rig.looks(5)
             assert len(rig.fired["busy"]) == 4
@@ -211,6 +220,57 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             resume(rig.ledger, spec, "why", "me")
             await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record is waiting"])
             assert time.monotonic() - resumed < MIN_BACKOFF_SECONDS
+
+    asyncio.run(scenario())
+
+
+def test_pipelines_take_turns_for_worker_slots(rig: Rig):
+    fast, slow, idle = rig.pipeline("fast"), rig.pipeline("slow"), rig.pipeline("idle")
+    urgent = rig.pipeline("urgent", airflow={"default_args": {"priority_weight": 10}})
+
+    async def scenario() -> None:
+        with ended(await rig.watched(fast, slow, idle, urgent)):
+            await rig.looks(1)
+            for spec in (fast, slow, urgent):
+                rig.send(spec, 1)
+            await rig.until("three runs are requested", lambda: len(rig.fired) == 3)
+            rig.without_slot = {("slow", "begin"), ("slow", "process")}
+            for spec in (fast, urgent):
+                rig.finish(spec, rig.begin(spec, "first"), "first")
+                rig.send(spec, 1)
+            rig.send(idle, 1)
+            await rig.until("the others run", lambda: "idle" in rig.fired and len(rig.fired["urgent"]) == 2)
+            rig.begin(slow, "first")
+            await rig.looks(2)
+            rig.without_slot = {("slow", "process")}
+            await rig.looks()
+            assert len(rig.fired["fast"]) == 1
+            rig.without_slot = set()
+            await rig.until("fast has its turn", lambda: len(rig.fired["fast"]) == 2)
+
+    asyncio.run(scenario())
+
+
+def test_large_backlog_gets_a_second_run_once_slices_have_slots(rig: Rig):
+    spec = rig.pipeline("paced", max_records=50, slice_records=5, runs=Arrivals(min_interval=timedelta(hours=1)))
+    rig.send(spec, 1)
+
+    async def scenario() -> None:
+        with ended(await rig.watched(spec)):
+            await rig.until("the first record starts a run", lambda: rig.fired)
+            first = rig.begin(spec, "first")
+            rig.without_slot = {("paced", "process")}
+            rig.send(spec, 5)
+            await rig.looks()
+            assert len(rig.fired["paced"]) == 1
+            rig.without_slot = set()
+            await rig.until("a second run", lambda: rig.fired["paced"][1:] == ["5 records are waiting"])
+            second = rig.begin(spec, "second")
+            rig.finish(spec, first, "first")
+            rig.finish(spec, second, "second")
+            rig.send(spec, 4)
+            await rig.looks()
+            assert len(rig.fired["paced"]) == 2, "a small backlog waits for min_interval"
 
     asyncio.run(scenario())
 

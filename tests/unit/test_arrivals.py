@@ -99,6 +99,7 @@ def test_a_run_that_changes_nothing_is_asked_for_again_ever_more_seldom():
         and pauses[-1] == MAX_BACKOFF_SECONDS
     )
     seen.record_request(now, at)
+    seen.observe_ledger(now, 4, 2)
     assert seen.may_request(now, (4, 2)), "the line has moved"
     seen.record_request(now, (4, 2))
     assert seen.may_request(now + MIN_BACKOFF_SECONDS, (4, 2))

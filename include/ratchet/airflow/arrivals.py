@@ -10,7 +10,7 @@ from airflow.triggers.base import BaseEventTrigger, TriggerEvent
 
 from ratchet.airflow import topic_watcher
 from ratchet.airflow.outlets import GROUP
-from ratchet.protocol.arrivals import Arriving
+from ratchet.protocol.arrivals import LARGE_BACKLOG, Arriving
 from ratchet.spec.parts import Arrivals
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.subscription import Subscription
@@ -34,11 +34,16 @@ class ArrivalsTrigger(BaseEventTrigger):
         max_wait: float,
         begins_late: bool = False,
         pattern: str | None = None,
+        min_interval: float = 0.0,
+        large_backlog: int = LARGE_BACKLOG,
+        slot_group: str = "",
     ):
         super().__init__()
         self.kafka, self.ledger = kafka, ledger
         source = Subscription(tuple(topics), pattern)
-        self.arriving = Arriving(pipeline, source, max_in_flight, min_records, max_wait, begins_late)
+        self.arriving = Arriving(
+            pipeline, source, max_in_flight, min_records, max_wait, begins_late, min_interval, large_backlog, slot_group
+        )
 
     def serialize(self) -> tuple[str, dict[str, Any]]:
         arguments = {
@@ -51,6 +56,9 @@ class ArrivalsTrigger(BaseEventTrigger):
             "max_wait": self.arriving.max_wait,
             "begins_late": self.arriving.begins_late,
             "pattern": self.arriving.source.pattern,
+            "min_interval": self.arriving.min_interval,
+            "large_backlog": self.arriving.large_backlog,
+            "slot_group": self.arriving.slot_group,
         }
         return f"{type(self).__module__}.{type(self).__qualname__}", arguments
 
@@ -61,6 +69,7 @@ class ArrivalsTrigger(BaseEventTrigger):
 
 def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:
     """Return the asset that is updated when new records should start a run."""
+    tasks = spec.airflow.default_args
     trigger = ArrivalsTrigger(
         kafka=spec.kafka,
         ledger=spec.ledger,
@@ -71,6 +80,9 @@ def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:
         max_wait=runs.max_wait.total_seconds(),
         begins_late=spec.source.begin == "latest",
         pattern=spec.source.pattern,
+        min_interval=runs.min_interval.total_seconds(),
+        large_backlog=min(spec.max_records, spec.slice_records),
+        slot_group=f"{tasks.executor or ''}/{tasks.pool or 'default_pool'}/{tasks.pool_slots}/{tasks.priority_weight}",
     )
     watcher = AssetWatcher(name=f"ratchet-{spec.name}", trigger=trigger)
     return Asset(f"x-ratchet://{spec.name}/arrivals", group=GROUP, watchers=[watcher])

@@ -44,11 +44,16 @@ def waiting_slices(pipeline: str) -> int:
     return _count(pipeline, PROCESS, ["scheduled"])
 
 
-def _count(pipeline: str, task_id: str, states: list[str]) -> int:
+def lacks_slot(pipeline: str, task_id: str) -> bool:
+    """Return whether a begin task, or the first process task of a run, waits for a worker slot."""
+    return _count(pipeline, task_id, ["scheduled"], 0 if task_id == PROCESS else None) > 0
+
+
+def _count(pipeline: str, task_id: str, states: list[str], map_index: int | None = None) -> int:
     from airflow.sdk.execution_time import task_runner
     from airflow.sdk.execution_time.comms import GetTICount, TICount
 
-    request = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states)
+    request = GetTICount(dag_id=pipeline, task_ids=[task_id], states=states, map_index=map_index)
     response = task_runner.SUPERVISOR_COMMS.send(request)
     # After an unexpected response, 0 is safe: at worst it starts an unnecessary run.
     return response.count if isinstance(response, TICount) else 0

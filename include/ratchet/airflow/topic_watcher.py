@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING
 from airflow.sdk.exceptions import AirflowRuntimeError
 
 from ratchet.airflow import connections
-from ratchet.airflow.run_launcher import begins_to_come
+from ratchet.airflow.run_launcher import BEGIN, PROCESS, begins_to_come, lacks_slot, waiting_slices
 from ratchet.errors import BrokerUnreachable, LedgerUnreachable, RatchetError, UnknownTopic
 from ratchet.ledger.work import counted
 from ratchet.logs import about, get_logger, quiet_clients
 from ratchet.protocol.arrivals import ArrivalTracker, Arriving
+from ratchet.protocol.fair_queue import FairQueue, Turn
 from ratchet.spec.subscription import Subscription
 
 if TYPE_CHECKING:
@@ -133,6 +134,18 @@ def _error_message(error: Exception) -> str:
     return message if isinstance(error, RatchetError) else f"{type(error).__name__}: {message}"
 
 
+def _is_waiting(count_tasks: Callable[[], int]) -> bool:
+    """Ask Airflow about waiting tasks. A failed request holds back no run, and `_has_pending_run` logs the outage."""
+    try:
+        return count_tasks() > 0
+    except AirflowRuntimeError:
+        return False
+
+
+def _lacks_slot(turn: Turn) -> bool:
+    return _is_waiting(partial(lacks_slot, turn.pipeline, PROCESS if turn.has_begun else BEGIN))
+
+
 class _Poller:
     """Polls many pipelines at once, and keeps its connections between polls."""
 
@@ -162,6 +175,7 @@ class _Poller:
     def poll(self, watches: list[_Watch]) -> tuple[list[tuple[_Watch, str]], Exception | None]:
         """Return the pipelines that need a run with their reasons, and any error that cut the poll short."""
         from ratchet.operate import attention
+        from ratchet.protocol.follow_up_runs import busy_pipelines
 
         brokers, ledger = self._connected()
         patterns = [watch.settings.source for watch in watches if watch.settings.source.pattern is not None]
@@ -178,10 +192,18 @@ class _Poller:
             return [], None
         with ledger.begin() as conn:
             standings = attention.read_positions(conn, [watch.settings.pipeline for watch in grown])
-        reasons: list[tuple[_Watch, str]] = []
+            in_flight = [name for name, standing in standings.items() if standing.line.in_flight]
+            busy = busy_pipelines(conn, in_flight) if in_flight else ()
         for watch in grown:
+            standing = standings.get(watch.settings.pipeline)
+            last_txid, head = (standing.line.last_txid, standing.line.head) if standing else (0, 0)
+            watch.arrived.observe_ledger(now, last_txid, head)
+        queue = FairQueue(now, (turn for watch in watches if (turn := watch.arrived.turn)), _lacks_slot)
+        reasons: list[tuple[_Watch, str]] = []
+        for watch in sorted(grown, key=lambda watch: watch.arrived.active_at):
+            name = watch.settings.pipeline
             try:
-                reason = self._reason_to_run(watch, standings.get(watch.settings.pipeline), now)
+                reason = self._reason_to_run(watch, standings.get(name), now, queue, is_busy=name in busy)
             except Exception as error:
                 # The earlier pipelines are already marked as requested, so their runs must start.
                 return reasons, error
@@ -189,7 +211,9 @@ class _Poller:
                 reasons.append((watch, reason))
         return reasons, None
 
-    def _reason_to_run(self, watch: _Watch, standing: PipelinePosition | None, now: float) -> str | None:
+    def _reason_to_run(
+        self, watch: _Watch, standing: PipelinePosition | None, now: float, queue: FairQueue, *, is_busy: bool
+    ) -> str | None:
         """Return the reason to start a run now, or None."""
         arrived, settings = watch.arrived, watch.settings
         if standing is None and settings.begins_late:
@@ -199,22 +223,33 @@ class _Poller:
             arrived.record_request(now, None)
             return "the pipeline starts with this run, at the last stable offsets"
         records = arrived.waiting(now, standing.line.topics.places(standing.planned) if standing else {})
-        is_between = standing is not None and standing.is_between
-        if not is_between and arrived.why(now, records) is None:
-            return None
         position = (standing.line.last_txid, standing.line.head) if standing else None
         if standing and not standing.line.has_room(settings.max_in_flight):
             arrived.reset_backoff()
             return None
-        if not arrived.may_request(now, position):
+        is_between = standing is not None and standing.is_between
+        if not is_between and arrived.why(now, records, is_busy=is_busy) is None:
             return None
-        reason = self._confirmed_reason(watch, now)
-        if reason is None or arrived.awaits_run(now, self._has_pending_run(settings)):
+        # Airflow is asked first. Otherwise a begin task could take the records between the two checks.
+        if not arrived.may_request(now, position) or self._must_wait(watch, now, queue, is_busy=is_busy):
             return None
-        arrived.record_request(now, position)
+        reason = self._confirmed_reason(watch, now, is_busy=is_busy)
+        if reason is not None:
+            arrived.record_request(now, position)
         return reason
 
-    def _confirmed_reason(self, watch: _Watch, now: float) -> str | None:
+    def _must_wait(self, watch: _Watch, now: float, queue: FairQueue, *, is_busy: bool) -> bool:
+        """Return whether a new run would duplicate a pending one, or overtake tasks that wait for a worker slot."""
+        arrived, name = watch.arrived, watch.settings.pipeline
+        if queue.must_yield(name, watch.settings.slot_group, arrived.active_at):
+            return True
+        is_pending = self._has_pending_run(watch.settings)
+        if is_pending and _is_waiting(partial(lacks_slot, name, BEGIN)):
+            arrived.await_slot(now)
+            return True
+        return arrived.awaits_run(now, is_pending) or (is_busy and _is_waiting(partial(waiting_slices, name)))
+
+    def _confirmed_reason(self, watch: _Watch, now: float, *, is_busy: bool) -> str | None:
         """Repeat the check as the begin task would. A planning error also starts a run, which reports it."""
         from ratchet.protocol.follow_up_runs import arrived_records
 
@@ -236,7 +271,7 @@ class _Poller:
         if pending is None:
             watch.arrived.postpone(now)
             return None
-        return watch.arrived.why(now, pending.records)
+        return watch.arrived.why(now, pending.records, is_busy=is_busy)
 
     @staticmethod
     def _has_pending_run(settings: Arriving) -> bool:

@@ -35,6 +35,7 @@ def status(
     ] = None,
 ) -> None:
     """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
+    from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
     from ratchet.spec.loading import load_pipeline, load_pipelines
@@ -47,6 +48,10 @@ def status(
             _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
             for spec in specs
         ]
+    results = [
+        replace(each, excessive_runs=find_excessive_runs(spec, each.rate))
+        for spec, each in zip(specs, results, strict=True)
+    ]
     if as_json:
         print_json([{**asdict(each), "said": format_status(each)} for each in results])
     else:

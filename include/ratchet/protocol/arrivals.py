@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ratchet.ledger.work import counted
+from ratchet.protocol.fair_queue import Turn
 from ratchet.spec.subscription import Subscription
 
 Ends = Mapping[tuple[str, int], int]
@@ -20,13 +21,17 @@ BLOCKED_CHECK_SECONDS = 3.0
 """How often the ledger is checked while no run can load the records, as when the pipeline is halted."""
 PENDING_RUN_SECONDS = 60.0
 """How long to wait for an existing run to begin. It may be scheduled for much later."""
+RUN_CREATION_SECONDS = 5.0
+"""The time allowed for Airflow to turn an event into a run. Until then, a second event would duplicate the run."""
+LARGE_BACKLOG = 250_000
+"""The number of records that justifies a concurrent run with the default sizes."""
 _SAMPLES = 100
 """The ages of waiting records are tracked to a precision of `max_wait` divided by this."""
 
 
 @dataclass(frozen=True)
 class Arriving:
-    """The settings of a pipeline whose runs are started by arriving records. `max_wait` is in seconds.
+    """The settings of a pipeline whose runs are started by arriving records. Times are in seconds.
 
     With `begins_late`, the first run fixes the starting offsets at the end of the logs, so it starts without records.
     """
@@ -37,6 +42,9 @@ class Arriving:
     min_records: int
     max_wait: float
     begins_late: bool = False
+    min_interval: float = 0.0
+    large_backlog: int = LARGE_BACKLOG
+    slot_group: str = ""
 
 
 class ArrivalTracker:
@@ -53,6 +61,27 @@ class ArrivalTracker:
         self._check_at, self._request_at, self._backoff = 0.0, 0.0, MIN_BACKOFF_SECONDS
         self._requested_position: object = ()
         self._held_since: float | None = None
+        self._last_txid, self._head = 0, 0
+        self._request: tuple[float, int] | None = None
+        """The time of the last request, and the txid that its run should allocate."""
+        self._quiet_until = float("-inf")
+        self.active_at = float("-inf")
+        """When a transaction was last seen to begin or finish."""
+
+    def observe_ledger(self, now: float, last_txid: int, head: int) -> None:
+        """Record the pipeline's progress."""
+        if last_txid != self._last_txid:
+            self._held_since, self._quiet_until = None, float("-inf")
+        if (last_txid, head) != (self._last_txid, self._head):
+            self._last_txid, self._head, self.active_at = last_txid, head, now
+
+    @property
+    def turn(self) -> Turn | None:
+        """The last requested run, until its transaction finishes."""
+        if self._request is None:
+            return None
+        at, txid = self._request
+        return Turn(self.of.pipeline, self.of.slot_group, at, self._last_txid >= txid) if self._head < txid else None
 
     def observe(self, now: float, ends: Ends) -> bool:
         """Record the end offsets, and return whether the ledger should be checked."""
@@ -79,9 +108,15 @@ class ArrivalTracker:
         self._check_at = now if backlog else now + IDLE_CHECK_SECONDS
         return backlog
 
-    def why(self, now: float, records: int) -> str | None:
-        """Return the reason to start a run for this many records, or None if there is none yet."""
-        if records >= self.of.min_records:
+    def why(self, now: float, records: int, *, is_busy: bool = False) -> str | None:
+        """Return the reason to start a run for this many records, or None if there is none yet.
+
+        `is_busy` means that a run is working on a transaction. A small backlog waits for it, up to `max_wait`.
+        """
+        is_large = records >= self.of.large_backlog
+        if not is_large and self._is_too_soon(now):
+            return None
+        if records >= self.of.min_records and (is_large or not is_busy):
             return counted(records, "record is waiting", "records are waiting")
         since = self._samples[0][0] if self._samples else now
         if records and now - since >= self.of.max_wait:
@@ -93,9 +128,16 @@ class ArrivalTracker:
             return f"{counted(records, 'record')} {waited}"
         return None
 
+    def _is_too_soon(self, now: float) -> bool:
+        """Return whether `min_interval` applies. A request that led to no transaction does not count."""
+        if self._request is None:
+            return False
+        at, txid = self._request
+        return self._last_txid >= txid and now - at < self.of.min_interval
+
     def may_request(self, now: float, position: object) -> bool:
         """Return whether a run may be requested: the pipeline has made progress, or the backoff has passed."""
-        return position != self._requested_position or now >= self._request_at
+        return now >= self._quiet_until and (position != self._requested_position or now >= self._request_at)
 
     def record_request(self, now: float, position: object) -> None:
         """Record that a run was requested, and double the backoff if the last one made no progress."""
@@ -103,10 +145,15 @@ class ArrivalTracker:
             min(2 * self._backoff, MAX_BACKOFF_SECONDS) if position == self._requested_position else MIN_BACKOFF_SECONDS
         )
         self._requested_position, self._request_at = position, now + self._backoff
+        self._request, self._quiet_until = (now, self._last_txid + 1), now + RUN_CREATION_SECONDS
 
     def reset_backoff(self) -> None:
         """Reset the backoff while no work can start, so that earlier runs do not delay the first one after a pause."""
-        self._requested_position = ()
+        self._requested_position, self._quiet_until = (), float("-inf")
+
+    def await_slot(self, now: float) -> None:
+        """Leave Airflow alone for a while, or until the run that waits for a worker slot begins."""
+        self._quiet_until = now + RUN_CREATION_SECONDS
 
     def awaits_run(self, now: float, is_coming: bool) -> bool:
         """Return whether to keep waiting for an existing run that has not begun."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from sqlalchemy import Connection, func, select
+
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
+from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import read_line
+from ratchet.ledger.transactions import is_unfinished, read_line
 from ratchet.ledger.work import counted, name_of
 from ratchet.protocol import due, halts, replays
 from ratchet.protocol.begin import KafkaOffsets
@@ -124,6 +127,13 @@ def arrived_records(
     wanted = due_until(line, offsets) if due_until else None
     waiting = backlog(course.previous, offsets, course.limit(offsets, wanted))
     return WaitingRecords(waiting) if waiting else None
+
+
+def busy_pipelines(conn: Connection, names: Collection[str]) -> set[str]:
+    """Return the pipelines with unfinished transactions, none of which a run has given up. Replays do not count."""
+    c = transactions.c
+    unfinished = select(c.pipeline).where(c.pipeline.in_(names), c.revision == 0, is_unfinished())
+    return set(conn.scalars(unfinished.group_by(c.pipeline).having(~func.bool_or(c.claim_ended))))
 
 
 def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:

@@ -23,6 +23,9 @@ class Arrivals(Declaration, frozen=True):
     """A run starts when so many records wait that no run will take, counted in offsets."""
     max_wait: Annotated[timedelta, Field(gt=timedelta(0), le=timedelta(days=365))] = timedelta(minutes=1)
     """A run starts when the oldest of them has waited for so long."""
+    min_interval: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=365))] = timedelta(0)
+    """The minimum time between runs, even if `min_records` or `max_wait` is reached. A
+    [large backlog](scheduling.md#backpressure) does not wait for it."""
 
 
 def _pairs(given: object) -> object:

@@ -1,4 +1,4 @@
-"""Checks of each pipeline's state in the ledger: tables, halts, pauses and maintenance."""
+"""Checks of each pipeline's state in the ledger: tables, halts, pauses, maintenance and run rate."""
 
 from __future__ import annotations
 
@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.work import utc
+from ratchet.ledger.work import counted, utc
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
+from ratchet.operate.snapshot.run_rate import find_excessive_runs
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol import halts
 from ratchet.protocol.halt_report import why_halted
@@ -23,6 +24,7 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
         yield Check("halt", partial(_halt, ledger, spec), spec.name, needs)
         yield Check("pause", partial(_pause, ledger, spec), spec.name, needs)
         yield Check("maintenance", partial(_maintenance, ledger, spec), spec.name, needs)
+        yield Check("run-rate", partial(_run_rate, ledger, spec), spec.name, needs)
 
 
 def _tables(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
@@ -57,6 +59,14 @@ def _pause(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
         yield warning("pause", why_paused(spec.name, pause), remedy)
     else:
         yield ok("pause", "the pipeline is not paused")
+
+
+def _run_rate(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
+    rate = status(ledger, spec.name).rate
+    if excess := find_excessive_runs(spec, rate):
+        yield warning("run-rate", excess.message, excess.remedy)
+    else:
+        yield ok("run-rate", f"{counted(rate.transactions, 'transaction')} committed in the last {rate.seconds:.0f} s")
 
 
 def _maintenance(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from datetime import timedelta
 
 from ratchet.destinations.kafka.config import KafkaTopicConfig
 from ratchet.formats.debezium import Debezium
@@ -12,6 +13,7 @@ from ratchet.sinks.upsert import Upsert
 from ratchet.spec.pipeline import Pipeline
 
 FEW_RECORDS = 1_000
+SHORT_INTERVAL = timedelta(seconds=30)
 
 
 def changelog_warnings(spec: Pipeline, project: Iterable[Pipeline]) -> Iterator[str]:
@@ -45,10 +47,15 @@ def warnings_of(spec: Pipeline) -> Iterator[str]:
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
     for sink in spec.sinks:
         writes_files = sink.is_direct and sink.destinations[0].user_class is None
-        if writes_files and spec.runs is not None and spec.runs.min_records < FEW_RECORDS:
+        if (
+            writes_files
+            and spec.runs
+            and spec.runs.min_records < FEW_RECORDS
+            and spec.runs.min_interval < SHORT_INTERVAL
+        ):
             yield (
                 f"{spec.name}: sink {sink.name!r} writes at least one file per transaction, and min_records is only "
-                f"{spec.runs.min_records:,}. Raise Arrivals(min_records=…), or compact the table regularly."
+                f"{spec.runs.min_records:,}. Set Arrivals(min_interval=…), or compact the table regularly."
             )
         if isinstance(sink, Upsert) and sink.order in metadata:
             yield (

@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
+from ratchet.operate.snapshot.run_rate import ExcessiveRuns
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
 from ratchet.protocol import replays
@@ -195,6 +196,8 @@ class Status:
     staleness: Staleness | None = None
     transactions: tuple[Summary, ...] = ()
     """The newest committed transactions. This and `staleness` need the spec, so `statuses` leaves them empty."""
+    excessive_runs: ExcessiveRuns | None = None
+    """Set if arriving records start too many small runs. This also needs the spec."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
