@@ -81,24 +81,34 @@ def last(
         if pa.types.is_floating(values.type):
             ranked[f"nan {name}"] = pc.fill_null(pc.is_nan(values), False)
         ranked[name] = values
-    at = pc.sort_indices(pa.table(ranked), sort_keys=[(name, "ascending") for name in ranked])
-    return _one_per_group(rows, at, groups, "max").select([c.name for c in written])
+    return _one_per_group(rows, groups, list(ranked.values()), keep_last=True).select([c.name for c in written])
 
 
 def first(rows: pa.Table, written: Sequence[Column], groups: Sequence[str], by: Sequence[str]) -> pa.Table:
     """Return the row of each group that sorts first by columns that have no nulls."""
-    at = pc.sort_indices(rows.select(by), sort_keys=[(name, "ascending") for name in by])
-    return _one_per_group(rows, at, groups, "min").select([c.name for c in written])
+    return _one_per_group(rows, groups, rows.select(by).columns, keep_last=False).select([c.name for c in written])
 
 
-def _one_per_group(rows: pa.Table, at: pa.Array, groups: Sequence[str], end: str) -> pa.Table:
-    """Keep each group's first (`min`) or last (`max`) row in the order of the indexes `at`."""
-    keyed = pa.table({f"k{i}": rows.column(name).take(at) for i, name in enumerate(groups)})
-    placed = keyed.append_column("place", pa.array(np.arange(len(at))))
-    lasting = placed.group_by(keyed.column_names, use_threads=False).aggregate([("place", end)])
+def _one_per_group(
+    rows: pa.Table, groups: Sequence[str], by: Sequence[pa.ChunkedArray], *, keep_last: bool
+) -> pa.Table:
+    """Keep each group's first or last row in the order of `by`."""
+    if not rows.num_rows:
+        return rows
     # PostgreSQL updates the delta table's index of keys about a third faster when the rows arrive in its order.
-    lasting = lasting.sort_by([(name, "ascending") for name in keyed.column_names]).column(f"place_{end}")
-    return rows.take(at.take(lasting))
+    ranked = pa.table({str(i): column for i, column in enumerate([*rows.select(groups).columns, *by])}).combine_chunks()
+    at = pc.sort_indices(ranked, sort_keys=[(name, "ascending") for name in ranked.column_names])
+    is_boundary = ~np.all([_equals_next(key.take(at)) for key in ranked.columns[: len(groups)]], axis=0)
+    return rows.take(at.filter(np.append(is_boundary, True) if keep_last else np.append(True, is_boundary)))
+
+
+def _equals_next(values: pa.ChunkedArray) -> np.ndarray:
+    """Compare each value with the next. As in a key, null equals null and NaN equals NaN."""
+    left, right = values[:-1], values[1:]
+    is_equal = pc.equal(left, right)
+    if pa.types.is_floating(values.type):
+        is_equal = pc.or_(is_equal, pc.and_(pc.is_nan(left), pc.is_nan(right)))
+    return pc.coalesce(is_equal, pc.and_(pc.is_null(left), pc.is_null(right))).to_numpy()
 
 
 def _roomy(values: pa.ChunkedArray) -> pa.ChunkedArray:
