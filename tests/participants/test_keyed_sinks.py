@@ -11,7 +11,7 @@ from ratchet import Accumulate, DeltaLake, First, Iceberg, Json, Pipeline, Table
 from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.protocol.compact import compact
-from ratchet.sinks import new_keys
+from ratchet.sinks import bulk_merge
 from ratchet.testing import Endpoint
 
 from .readers import tuples
@@ -73,10 +73,10 @@ def test_totals_reach_iceberg(sandbox, tmp_path):
 
 
 @pytest.mark.invariant("I1")
-@pytest.mark.parametrize("plain_inserts_from", [1, 10_000])
-def test_first_matches_a_dict_under_random_commits_and_replays(sandbox, monkeypatch, plain_inserts_from):
-    monkeypatch.setattr(new_keys, "MIN_ROWS", plain_inserts_from)
-    chance, history = random.Random(plain_inserts_from), {}
+@pytest.mark.parametrize("bulk_from", [1, 10_000])
+def test_first_matches_a_dict_under_random_commits_and_replays(sandbox, monkeypatch, bulk_from):
+    monkeypatch.setattr(bulk_merge, "MIN_ROWS", bulk_from)
+    chance, history = random.Random(bulk_from), {}
     box = sandbox(deduplicated.PIPELINE.model_copy(update={"keep_deltas": timedelta(0)}))
 
     def check():

@@ -32,11 +32,16 @@ def version_of(vote: Voted) -> int:
 
 def fingerprint(rows: FromClause, columns: Sequence[Column], version: int = VERSION) -> sa.ScalarSelect[Any]:
     """Select the sum of the rows' hashes, as an exact numeric."""
+    return sa.select(hash_sum(rows, columns, version)).select_from(rows).scalar_subquery()
+
+
+def hash_sum(rows: FromClause, columns: Sequence[Column], version: int = VERSION) -> sa.ColumnElement[Any]:
+    """Return the fingerprint as an aggregate, for a query that computes others in the same pass."""
     if version == 1:
         hashed = record_hash(rows.c[column.name] for column in columns)
     else:
         hashed = record_hash([func.record_send(func.row(*(_canonical(c.type, rows.c[c.name]) for c in columns)))])
-    return sa.select(func.coalesce(func.sum(hashed), 0)).select_from(rows).scalar_subquery()
+    return func.coalesce(func.sum(hashed), 0)
 
 
 def _canonical(kind: Type, value: sa.ColumnElement[Any]) -> sa.ColumnElement[Any]:

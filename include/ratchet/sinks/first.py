@@ -7,11 +7,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 from pydantic import field_validator, model_validator
-from sqlalchemy import CTE, Connection, FromClause, Select, select
-from sqlalchemy.dialects.postgresql import insert
+from sqlalchemy import ColumnCollection, Connection, FromClause, Select, select
 
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
+from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import distinct_on
 from ratchet.sinks.port import Delta, Rows
@@ -95,9 +95,5 @@ class First(Keyed, frozen=True):
         rows = select(*(deltas.c[name] for name in (*names, TXID.name)))
         return distinct_on(rows, *keys).order_by(*keys, *(deltas.c[name] for name in (TXID.name, *_ORDER)))
 
-    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> Select[*tuple[Any, ...]]:
-        return self.living(merged)
-
-    def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
-        rows = insert(self.target).from_select(self.target.columns.keys(), self.living(merged))
-        return [rows.on_conflict_do_nothing(index_elements=self.key_names).returning(self.target.c._txid).cte("folded")]
+    def _update(self, new: ColumnCollection[str, Any], of: Delta) -> Update:
+        return Update({})

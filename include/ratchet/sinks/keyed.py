@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import Any, Self
 
@@ -27,14 +28,15 @@ from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.exc import IntegrityError
 
 from ratchet.errors import StageMismatch
+from ratchet.ledger.background import BackgroundRead
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
-from ratchet.sinks import changed_keys, delta, exchanged, fingerprints, new_keys
+from ratchet.sinks import bulk_merge, changed_keys, delta, exchanged, fingerprints
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.keys import count_rows, has_null, key_hash, same_keys, temporary, txid_of_key
 from ratchet.sinks.port import Applied, Check, Delta, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.storage import with_storage_parameters
-from ratchet.sinks.types import TXID, as_hashed, sql_column, sql_name
+from ratchet.sinks.types import DELETED, TXID, as_hashed, sql_column, sql_name
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination, To, listed, misfit_of_keys
 
@@ -82,16 +84,28 @@ class Keyed(Sink, frozen=True):
     def reduced(self, deltas: FromClause, names: Sequence[str]) -> sa.Select:
         """One row a key, with the columns of these names and `_txid`, that stands for all these rows of deltas."""
 
-    @abstractmethod
-    def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
-        """The statements that fold a transaction's delta, one row a key, into the state; the last inserts."""
+    def _update(self, new: sa.ColumnCollection, of: Delta) -> bulk_merge.Update | None:
+        """Describe how a row with the columns `new` changes the state's row of its key.
 
-    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select | None:
-        """Select the rows that `_changes` inserts if the state has none of these keys.
-
-        A sink that returns None has all its keys merged by `_changes`.
+        A sink that returns None overrides `_changes` instead, and is never merged in bulk.
         """
         return None
+
+    def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
+        """The statements that fold a transaction's delta, one row a key, into the state; the last inserts."""
+        into, keys = self.target, self.key_names
+        folding = upsert(into).from_select(into.columns.keys(), self._first_rows(conn, merged, of))
+        update = self._update(folding.excluded, of)
+        assert update is not None, "a sink overrides _update or _changes"
+        if update.values:
+            folding = folding.on_conflict_do_update(index_elements=keys, set_=update.values, where=update.where)
+        else:
+            folding = folding.on_conflict_do_nothing(index_elements=keys)
+        return [folding.returning(into.c._txid).cte("folded")]
+
+    def _first_rows(self, conn: Connection, merged: FromClause, of: Delta) -> sa.Select:
+        """Select the rows that `_changes` inserts if the state has none of these keys."""
+        return self.living(merged)
 
     def living(self, reduced: FromClause) -> sa.Select:
         """The rows of the state, with the columns of the target, that come from these, which are one a key."""
@@ -177,36 +191,61 @@ class Keyed(Sink, frozen=True):
     def fold(self, conn: Connection, of: Delta) -> Applied:
         _make_room(conn)
         self._check_delta(conn, of)
-        if of.rows.count >= new_keys.MIN_ROWS and new_keys.has_ordered_index(conn, self.target, self.key_names):
-            try:
-                with conn.begin_nested():
-                    return self._fold(conn, of, insert_new=True)
-            except IntegrityError as error:
-                # A trigger that rewrites keys, or another session, can make a new key conflict after all.
-                if not new_keys.is_conflict(error):
-                    raise
-        return self._fold(conn, of, insert_new=False)
-
-    def _fold(self, conn: Connection, of: Delta, *, insert_new: bool) -> Applied:
-        """Merge a delta in one statement. With `insert_new`, keys above all those of the state get a plain INSERT."""
+        if of.rows.count >= bulk_merge.MIN_ROWS and bulk_merge.is_supported(conn, self.target, self.delta):
+            # Another session can insert a key meanwhile. Any other violation recurs in the statement below.
+            with suppress(IntegrityError), conn.begin_nested():
+                if applied := self._fold_in_bulk(conn, of):
+                    return applied
         mine = select(self.delta).where(self.delta.c._txid == of.txid)
         merged = self.reduced(mine.subquery("mine"), self._names).cte("merged").prefix_with("MATERIALIZED")
-        remaining, inserts = merged, []
-        if insert_new and (rows := self._first_rows(conn, merged, of)) is not None:
-            remaining, inserted = new_keys.split(merged, rows, self.target, self.key_names)
-            inserts = [inserted]
-        changes = self._changes(conn, remaining, of)
-        counts = [select(func.count()).select_from(written).scalar_subquery() for written in (changes[-1], *inserts)]
+        changes = self._changes(conn, merged, of)
         asked = select(
             fingerprints.fingerprint(merged, self.written),
             select(func.count()).select_from(mine.subquery()).scalar_subquery(),
             select(func.count()).select_from(self.living(merged).subquery()).scalar_subquery(),
-            sum(counts[1:], counts[0]),
-        ).add_cte(*changes, *inserts)
+            select(func.count()).select_from(changes[-1]).scalar_subquery(),
+        ).add_cte(*changes)
         fingerprint, found, living, changed = conn.execute(asked).one()
         delta.check_count(of, self, found)
         self._check_folded(conn, of, living, changed)
         return self._noted(of, fingerprint)
+
+    def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
+        """Merge a large delta in one pass, while a second connection computes its fingerprint and counts."""
+        mine = self.rows_of(of.pipeline, of.txid).subquery("mine")
+        merged = self.reduced(mine, self._names).subquery("merged")
+        count = select(func.count()).select_from(mine)
+        is_deleted, has_null_key = merged.c.get(DELETED.name, sa.false()), has_null(merged, self.key_names)
+        rows = self._first_rows(conn, merged, of).where(~has_null_key).subquery("new rows")
+        update = self._update(rows.c, of)
+        if update is None:
+            return None
+        # MERGE cannot match null keys, and its row count would not separate deletions from writes.
+        is_remaining = is_deleted | has_null_key
+        totals = select(
+            fingerprints.hash_sum(merged, self.written).label("fingerprint"),
+            count.scalar_subquery().label("found"),
+            func.count().filter(~is_deleted).label("living"),
+            func.count().filter(is_remaining).label("remaining"),
+        )
+
+        def summarize(reader: Connection) -> sa.Row:
+            _make_room(reader)
+            return reader.execute(totals).one()
+
+        background = BackgroundRead(conn, summarize)
+        changed = bulk_merge.write(conn, self.target, self.key_names, rows, update, of.rows.count)
+        summary = background.result() or summarize(conn)
+        delta.check_count(of, self, summary.found)
+        if summary.remaining:
+            remaining = select(merged).where(is_remaining).cte("remaining").prefix_with("MATERIALIZED")
+            changes = self._changes(conn, remaining, of)
+            changed += conn.execute(select(func.count()).select_from(changes[-1]).add_cte(*changes)).scalar_one()
+        if changed != of.rows.count:
+            # The summary had its own snapshot, so it does not prove that the merge saw every row.
+            delta.check_count(of, self, conn.execute(count).scalar_one())
+        self._check_folded(conn, of, summary.living, changed)
+        return self._noted(of, summary.fingerprint)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
         _make_room(conn)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Literal, NoReturn
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
 from sqlalchemy import CTE, Connection, FromClause, Table, and_, case, delete, func, or_, select
-from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.sql.selectable import LateralFromClause
 
 from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger.work import OffsetRange
 from ratchet.sinks import delta
+from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.keys import distinct_on, same_keys, txid_of_key
 from ratchet.sinks.port import Delta, Rows
@@ -184,17 +184,15 @@ class Upsert(Keyed, frozen=True):
             for n, same_key in enumerate(same_keys(into, merged, keys))
         ]
         # Step 2: the rows that live.
-        names = [c.name for c in into.columns]
-        folding = upsert(into).from_select(names, self._first_rows(conn, merged, of))
-        new = folding.excluded
+        return [*deletions, *super()._changes(conn, merged, of)]
+
+    def _update(self, new: sa.ColumnCollection, of: Delta) -> Update:
+        into = self.target
         follows = or_(into.c._partition == new._partition, into.c._txid < of.since)
         wins = _is_later(into.c[self.order], new[self.order]) if self.order else follows
-        folding = folding.on_conflict_do_update(
-            index_elements=keys, set_={n: new[n] for n in names if n not in keys}, where=wins
-        )
-        return [*deletions, folding.returning(into.c._txid).cte("folded")]
+        return Update({c.name: new[c.name] for c in into.columns if c.name not in self.key_names}, wins)
 
-    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select:
+    def _first_rows(self, conn: Connection, merged: FromClause, of: Delta) -> sa.Select:
         living = self.living(merged)
         # Where nothing was ever deleted, no row has to be held against that.
         if self.order and self._has_deleted(conn, of.txid):
@@ -210,7 +208,7 @@ class Upsert(Keyed, frozen=True):
         with delta.in_index_order(conn):
             return conn.execute(any_one).first() is not None
 
-    def _not_deleted_later(self, living: sa.Select, merged: CTE, order: str, txid: int) -> sa.Select:
+    def _not_deleted_later(self, living: sa.Select, merged: FromClause, order: str, txid: int) -> sa.Select:
         """Those of these rows whose key no earlier transaction has deleted with a greater order; null is least."""
         deltas, joined = self.delta.c, merged
         for same_key in same_keys(self.delta, merged, self.key_names):

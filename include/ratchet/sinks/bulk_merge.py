@@ -1,0 +1,114 @@
+"""Writes a large delta into a keyed sink's table with MERGE, or with a plain INSERT if the table is empty.
+
+INSERT ... ON CONFLICT searches the index for every row, and logs an extra WAL record to confirm a new row or to lock an
+existing one. That protects against concurrent writers, which the pipeline lock already excludes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from sqlalchemy import (
+    ClauseElement,
+    ColumnElement,
+    Connection,
+    Executable,
+    Subquery,
+    Table,
+    and_,
+    insert,
+    select,
+    text,
+    true,
+)
+from sqlalchemy.ext.compiler import compiles
+from sqlalchemy.sql.compiler import SQLCompiler
+
+MIN_ROWS = 20_000
+"""A smaller delta is not worth the additional statements and the second connection."""
+_SCAN_RATIO = 2
+"""A table with at most this many rows per delta row is scanned in key order instead of searched for each key."""
+
+_IS_SUPPORTED = text("""
+    select not (relhastriggers or relhasrules or relrowsecurity or relhassubclass) and not exists (
+        select from pg_attribute t join pg_attribute d using (attname)
+        where t.attrelid = c.oid and d.attrelid = cast(:delta as regclass) and not t.attisdropped
+        and (t.atttypid, t.atttypmod, t.attcollation) <> (d.atttypid, d.atttypmod, d.attcollation)
+    )
+    from pg_class c where c.oid = cast(:table as regclass)
+""")
+
+
+@dataclass(frozen=True)
+class Update:
+    """The new values of an existing row, and the condition for writing them. Without values, the row stays."""
+
+    values: Mapping[str, ColumnElement[Any]]
+    where: ColumnElement[bool] | None = None
+
+
+def is_supported(conn: Connection, table: Table, delta: Table) -> bool:
+    """Return whether MERGE is equivalent to INSERT ... ON CONFLICT on this table.
+
+    The latter compares a row only after insert triggers and the conversion to the table's types and collations.
+    """
+    quote = conn.dialect.identifier_preparer.format_table
+    return conn.execute(_IS_SUPPORTED, {"table": quote(table), "delta": quote(delta)}).scalar_one()
+
+
+def write(conn: Connection, table: Table, keys: Sequence[str], rows: Subquery, update: Update, size: int) -> int:
+    """Insert or update rows, and return the number written.
+
+    Args:
+        conn: The commit's connection.
+        table: The sink's table.
+        keys: The columns of its unique index.
+        rows: One row per key with the table's columns. No key may contain a null.
+        update: The change to an existing row.
+        size: An upper bound for the number of rows.
+    """
+    options = {"preserve_rowcount": True}
+    if not _has_more_rows(conn, table, 0):
+        return conn.execute(insert(table).from_select(rows.c.keys(), select(rows)), execution_options=options).rowcount
+    # The planner has no statistics for a new txid, so it cannot choose the join method.
+    other_join = "mergejoin" if _has_more_rows(conn, table, _SCAN_RATIO * size) else "nestloop"
+    with _disabled(conn, "seqscan", "hashjoin", other_join):
+        return conn.execute(_Merge(table, keys, rows, update), execution_options=options).rowcount
+
+
+def _has_more_rows(conn: Connection, table: Table, count: int) -> bool:
+    return conn.execute(select(true()).select_from(table).offset(count).limit(1)).first() is not None
+
+
+@contextmanager
+def _disabled(conn: Connection, *plans: str) -> Generator[None]:
+    conn.exec_driver_sql("; ".join(f"set local enable_{plan} = off" for plan in plans))
+    yield
+    # After an error, the rollback resets the settings.
+    conn.exec_driver_sql("; ".join(f"set local enable_{plan} to default" for plan in plans))
+
+
+class _Merge(Executable, ClauseElement):
+    """A MERGE statement, which SQLAlchemy lacks."""
+
+    inherit_cache = False
+
+    def __init__(self, table: Table, keys: Sequence[str], rows: Subquery, update: Update):
+        self.table, self.keys, self.rows, self.update = table, keys, rows, update
+
+
+@compiles(_Merge)
+def _compile_merge(merge: _Merge, compiler: SQLCompiler, **_: object) -> str:
+    table, rows, update = merge.table, merge.rows, merge.update
+    render, quote = compiler.process, compiler.preparer.quote
+    same_key = and_(*(table.c[key] == rows.c[key] for key in merge.keys))
+    statement = f"MERGE INTO {render(table, asfrom=True)} USING {render(rows, asfrom=True)} ON {render(same_key)}"
+    if update.values:
+        condition = render(true() if update.where is None else update.where)
+        assignments = ", ".join(f"{quote(name)} = {render(value)}" for name, value in update.values.items())
+        statement += f" WHEN MATCHED AND ({condition}) THEN UPDATE SET {assignments}"
+    names, values = ", ".join(map(quote, rows.c.keys())), ", ".join(map(render, rows.c))
+    return f"{statement} WHEN NOT MATCHED THEN INSERT ({names}) VALUES ({values})"  # noqa: S608
