@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import importlib
 import pkgutil
+import re
+from collections.abc import Iterable
 from contextlib import suppress
+from pathlib import Path
 
 from ratchet.errors import SpecError
 from ratchet.spec import project
 from ratchet.spec.pipeline import Pipeline
+
+_LITERAL_NAME = re.compile(rb"""^PIPELINE = Pipeline\(\s*name=["']([\w.-]+)["'],""", re.MULTILINE)
 
 
 def read_specs() -> tuple[dict[str, Pipeline], list[str]]:
@@ -16,11 +21,15 @@ def read_specs() -> tuple[dict[str, Pipeline], list[str]]:
 
     A module whose pipeline or table another module has already is among the second.
     """
+    return _read_all(modules())
+
+
+def _read_all(names: Iterable[str]) -> tuple[dict[str, Pipeline], list[str]]:
     found: list[tuple[str, Pipeline]] = []
     specs: dict[str, Pipeline] = {}
     faults: list[str] = []
     owners: dict[tuple[str, str], str] = {}
-    for where in modules():
+    for where in names:
         try:
             spec = _read(where)
         except SpecError as error:
@@ -57,14 +66,19 @@ def none_found() -> str:
 def load_pipeline(name: str) -> Pipeline:
     """The spec with this name, whatever is wrong with the others; SpecError that says what is known.
 
-    Of many modules only the one of that name is imported, if it is there and has the spec.
+    Of many modules only the one of that name is imported, if it is there and has the spec. Otherwise the search
+    leaves out the modules whose source names another pipeline.
     """
-    for where in modules():
-        if where.rpartition(".")[2] == name:
-            with suppress(SpecError):
-                spec = _read(where)
-                if spec is not None and spec.name == name:
-                    return spec
+    package = project.spec_package()
+    if "." not in name:
+        with suppress(SpecError):
+            spec = _read(f"{package}.{name}")
+            if spec is not None and spec.name == name:
+                return spec
+    folders = project.folders_of(package)
+    specs, faults = _read_all(where for where in modules() if not _names_another(folders, where, name))
+    if name in specs and not faults:
+        return specs[name]
     specs, faults = read_specs()
     if name not in specs:
         raise SpecError(
@@ -99,6 +113,16 @@ def _read(where: str) -> Pipeline | None:
     if spec is not None and not isinstance(spec, Pipeline):
         raise SpecError(f"PIPELINE is a {type(spec).__name__}, not a Pipeline")
     return spec
+
+
+def _names_another(folders: list[Path], module: str, name: str) -> bool:
+    """Whether a module assigns PIPELINE once, with a literal name other than `name`."""
+    try:
+        source = (folders[0] / f"{module.rpartition('.')[2]}.py").read_bytes()
+    except OSError:
+        return False
+    literal = _LITERAL_NAME.search(source)
+    return literal is not None and literal[1].decode() != name and source.count(b"PIPELINE") == 1
 
 
 def _is_named(where: str, spec: Pipeline) -> bool:
