@@ -92,6 +92,7 @@ def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:
     from pyspark.sql.connect.client import DefaultChannelBuilder
     from pyspark.sql.connect.client.retries import DefaultPolicy
     from pyspark.sql.connect.plan import LogicalPlan
+    from pyspark.sql.connect.proto import ConfigRequest, KeyValue
     from pyspark.sql.connect.session import SparkSession as ConnectSession
 
     # The server keeps analysed plans by a number that each client counts from 0: in a session that one process leaves
@@ -106,9 +107,9 @@ def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:
         opened = ConnectSession.builder.channelBuilder(channel).create()
         opened.client.set_retry_policies([DefaultPolicy(**_PATIENCE)])
         try:
-            # The first of them is what a closed session refuses.
-            for name, value in SETTINGS.items():
-                opened.conf.set(name, value)
+            # One round trip, which a closed session refuses.
+            pairs = [KeyValue(key=name, value=value) for name, value in SETTINGS.items()]
+            opened.client.config(ConfigRequest.Operation(set=ConfigRequest.Set(pairs=pairs)))
             return opened
         except PySparkException as error:
             _leave(opened)

@@ -10,7 +10,7 @@ from datetime import datetime
 import pyarrow as pa
 from pyspark import TaskContext
 from pyspark.sql import DataFrame
-from pyspark.sql.types import StructField, StructType
+from pyspark.sql.types import StringType, StructField, StructType
 
 from ratchet.errors import OtherCode
 from ratchet.ledger.work import SinkVote, SliceWork, Tag
@@ -26,7 +26,8 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
 
-_REPORT = "written string, tally string"
+_REPORT = StructType([StructField("written", StringType()), StructField("tally", StringType())])
+"""Spark Connect would send a DDL string to the server for parsing."""
 _ARROW = pa.schema([("written", pa.string()), ("tally", pa.string())])
 
 
