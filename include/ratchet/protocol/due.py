@@ -16,6 +16,7 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.protocol.offsets import topics
+from ratchet.protocol.plan import course_of
 from ratchet.source.offsets import KnownLogs, TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -26,6 +27,18 @@ KafkaOffsets = Callable[[None, KnownLogs | None], TopicOffsets]
 def is_tracked(spec: Pipeline) -> bool:
     """Return whether the pipeline tracks due offsets. With plan="interval", each run's interval is its limit."""
     return spec.runs is None and spec.plan == "stable"
+
+
+def is_all_planned(ledger: Ledger, spec: Pipeline) -> bool:
+    """Return whether the ledger alone shows that no due record is left, so that Kafka need not be asked."""
+    if not is_tracked(spec):
+        return False
+    with ledger.begin() as conn:
+        line = read_line(conn, spec.name)
+        if line is None:
+            return False
+        course = course_of(conn, line)
+    return course.until is None and all(at <= course.previous.get(int(p), 0) for p, at in (line.due or {}).items())
 
 
 def mark_due(conn: Connection, line: Line, offsets: TopicOffsets) -> None:
