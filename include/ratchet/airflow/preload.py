@@ -22,6 +22,7 @@ _FOR_PARSING = ("ratchet.airflow.dags", "ratchet.airflow.arrivals")
 _FOR_TASKS = (
     *_FOR_PARSING,
     "airflow.sdk.execution_time.task_runner",
+    "airflow.sdk.execution_time.cache",
     "grpc._channel",
     "jinja2.ext",
     "kafka",
@@ -66,9 +67,9 @@ def preload() -> None:
         for module in modules:
             import_module(module)
         if modules is _FOR_TASKS:
-            _fill_caches()
             for module in _FOR_ICEBERG if find_spec("pyiceberg") else ():
                 import_module(module)
+            _fill_caches()
     except Exception:
         logging.getLogger(__name__).warning("ratchet could not preload its modules.", exc_info=True)
 
@@ -94,20 +95,28 @@ def _fill_caches() -> None:
     from ratchet.airflow.factory import make_dag
     from ratchet.formats.json import Json
     from ratchet.ledger.schema import metadata
+    from ratchet.ledger.statement_cache import precompile
+    from ratchet.protocol.common_queries import common_queries
     from ratchet.sinks.append import Append
+    from ratchet.sinks.lookup import sinks_of
+    from ratchet.source.message_codecs import generate_codecs
     from ratchet.spec.code import library_hash
     from ratchet.spec.pipeline import Pipeline
     from ratchet.spec.source import Topic
 
     library_hash()
     source, sink = Topic("preload", value=Json("a int")), Append("preload", columns="a int")
-    make_dag(Pipeline(name="preload", source=source, sinks=[sink]), auto_register=False)
+    spec = Pipeline(name="preload", source=source, sinks=[sink])
+    make_dag(spec, auto_register=False).params.validate()
+    _ = spec.code_hash, [each.tables for each in sinks_of(spec)]
     SandboxedEnvironment().from_string("{{ a.b('c') }}")
     dialect = create_engine("postgresql+psycopg://").dialect
     for table in metadata.tables.values():
         select(table).where(*(column == column for column in table.c)).compile(dialect=dialect)
         table.insert().compile(dialect=dialect)
         table.update().compile(dialect=dialect)
+    precompile(common_queries(spec))
+    generate_codecs()
 
 
 def _forget_if_changed(stamps: object, digest: bytes) -> None:

@@ -27,6 +27,7 @@ from sqlalchemy.exc import (
 
 from ratchet.errors import ConnectionsTaken, LedgerUnreachable, Locked, NotMigrated, OutcomeUnknown, SettingsError
 from ratchet.ledger import crowded, migrations
+from ratchet.ledger.statement_cache import StatementCache
 
 _UNDEFINED_TABLE = "42P01"
 _NOT_ALLOWED = "42501"
@@ -75,6 +76,7 @@ class Ledger:
                 pool_size=2,
                 isolation_level=ISOLATION,
                 pool_pre_ping=True,
+                execution_options={"compiled_cache": StatementCache()},
                 # No sink has such columns, and each new engine would look for their type.
                 use_native_hstore=False,
                 connect_args={"application_name": name, **BY_A_POOLER, **PATIENCE},

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 from sqlalchemy import ColumnElement, Connection, Select, and_, func, literal_column, select, text, update
@@ -115,6 +116,7 @@ def is_row(row: Transaction) -> ColumnElement[bool]:
     )
 
 
+@cache
 def is_newest() -> ColumnElement[bool]:
     """The condition that no newer revision of the transaction has been begun, looked up for each row by itself."""
     of = transactions.alias("of")
@@ -122,6 +124,7 @@ def is_newest() -> ColumnElement[bool]:
     return transactions.c.revision == select(func.max(of.c.revision)).where(*mine).scalar_subquery()
 
 
+@cache
 def is_in(*states: State) -> ColumnElement[bool]:
     """The condition that a transaction is in one of some of the unfinished states, by the index that has no others.
 

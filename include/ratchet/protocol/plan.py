@@ -275,13 +275,16 @@ def reached(conn: Connection, line: Line) -> tuple[int, dict[int, int]]:
     return source, Course(known, ends(conn, line.pipeline, source)).taken
 
 
+_SEEN, _NEWEST = ranges.alias("seen"), ranges.alias("newest")
+
+
 def newest_until(conn: Connection, pipeline: str, source: int, last_txid: int | None = None) -> dict[int, int]:
     """{partition: where its newest range ends, of transactions up to `last_txid` if it is given}.
 
     Each partition has one row of txid 0, for which alone there is an index, and its newest range is an index's last
     entry: how many transactions there were does not matter.
     """
-    seen, newest = ranges.alias("seen"), ranges.alias("newest")
+    seen, newest = _SEEN, _NEWEST
     of = [newest.c[name] == seen.c[name] for name in ("pipeline", "source", "partition")]
     if last_txid is not None:
         of.append(newest.c.txid <= last_txid)
