@@ -1,26 +1,36 @@
 """Measures how the cost of a small commit grows with a lake table's age.
 
-A Sandbox commits 100 rows in four partitions at a time with `into=`, and optimizes the table every 125 commits, which
-is hourly at 3,000 runs a day. The aged table then takes turns with a new one for one such cycle. Costs are the mean CPU
-time of this process, so they include the occasional manifest merge or checkpoint, but not PostgreSQL.
+Each commit adds 100 rows in four partitions with `into=`, and upkeep runs every 125 commits, which is hourly at 3,000
+runs a day. The table is aged by ratchet's own writer and publisher without the ledger, which takes a third of the time.
+It then takes turns with a new table for one cycle of whole Sandbox commits. Costs are the mean CPU time of this
+process, so they include the occasional manifest merge or checkpoint, but not PostgreSQL.
 """
 
 from __future__ import annotations
 
 import argparse
+import json
 import time
-from collections.abc import Generator
-from contextlib import contextmanager
+from collections.abc import Generator, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
+from decimal import Decimal
 from pathlib import Path
 from statistics import mean, median
 from tempfile import TemporaryDirectory
 
+import pyarrow as pa
+import pyarrow.parquet as pq
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
 
 from ratchet import Append, DeltaLake, Iceberg, Json, Pipeline, Topic
+from ratchet.destinations.direct import Publisher, Staged
+from ratchet.destinations.port import Destination, Owner
+from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.staging import Attempt
 from ratchet.testing import Endpoint, Sandbox
+from ratchet.values.arrow import arrow_schema
 
 COMMITS = {"delta": 1_000, "iceberg": 3_000}
 COLUMNS, ROWS = "id bigint, region string, amount decimal(12,2)", 100
@@ -29,7 +39,7 @@ MAX_GROWTH = 1.5
 
 @dataclass
 class Table:
-    """A pipeline and its table. `commit` and `optimize` return their CPU time in milliseconds."""
+    """A pipeline and its table. Costs are CPU milliseconds."""
 
     kind: str
     folder: Path
@@ -37,9 +47,38 @@ class Table:
     upkeep: bool
     commits: int = 0
 
+    def next_records(self) -> list[dict[str, object]]:
+        first, self.commits = self.commits * ROWS, self.commits + 1
+        return [{"id": first + n, "region": f"r{n % 4}", "amount": 1.25} for n in range(ROWS)]
+
+    def age(self, commits: int) -> Iterator[float]:
+        """Publish commits that repeat the first one's txid and marker, so that the ledger still accepts the table."""
+        sink = sinks_of(self.sandbox.spec)[0]
+        owner, destination = Owner.of(self.sandbox.spec, sink), sink.destinations[0]
+        assert isinstance(destination, Destination)
+        constants = {"amount": Decimal("1.25"), "_txid": 1, "_partition": 0, "_n": 0}
+        with destination.open(owner, json.dumps(catalog_properties(self.folder))) as publisher:
+            assert isinstance(publisher, Publisher)
+            mark, staging = publisher.mark(), publisher.staging()
+            for _ in range(commits):
+                rows = [{**record, **constants, "_offset": record["id"]} for record in self.next_records()]
+                start = time.process_time()
+                with closing(staging.begin(Attempt(1, 1, self.commits))) as writer:
+                    writer.write(pa.RecordBatch.from_pylist(rows, arrow_schema(owner.columns)))
+                    staged = Staged(1, 0, (writer.pre_commit(),), ROWS, replaces=False)
+                if mark is None or not publisher.publish(mark, mark, staged):
+                    raise SystemExit(f"{self.kind}: the commit marker has moved")
+                yield (time.process_time() - start) * 1000
+
+    def read_ids(self) -> list[int]:
+        if self.kind == "delta":
+            return DeltaTable(self.folder / "t").to_pyarrow_table(columns=["id"])["id"].to_pylist()
+        with SqlCatalog("lake", **catalog_properties(self.folder)) as catalog:
+            paths = [task.file.file_path for task in catalog.load_table("a.t").scan().plan_files()]
+        return [each for path in paths for each in pq.ParquetFile(path).read(["id"])["id"].to_pylist()]
+
     def commit(self) -> float:
-        records = [{"id": self.commits * ROWS + n, "region": f"r{n % 4}", "amount": 1.25} for n in range(ROWS)]
-        self.commits += 1
+        records = self.next_records()
         start = time.process_time()
         self.sandbox.commit(records)
         return (time.process_time() - start) * 1000
@@ -87,8 +126,8 @@ def measure(kind: str, commits: int, cycle: int, upkeep: bool) -> float:
     """Age a table, and return the cost of its commits and upkeep relative to a new table's commits alone."""
     with create_table(kind, upkeep) as aged:
         while aged.commits < commits:
-            costs = [aged.commit() for _ in range(min(cycle - aged.commits % cycle, commits - aged.commits))]
-            report(f"after {aged.commits:,}", aged, costs, aged.optimize())
+            costs = list(aged.age(min(cycle - aged.commits % cycle, commits - aged.commits)))
+            report(f"without the ledger, up to {aged.commits:,}", aged, costs, aged.optimize())
         with create_table(kind, upkeep, aged.sandbox.url) as new:
             pairs = [(aged.commit(), new.commit()) for _ in range(cycle)]
             aged_costs, new_costs, upkeep_cost = [a for a, _ in pairs], [n for _, n in pairs], aged.optimize()
@@ -100,8 +139,8 @@ def measure(kind: str, commits: int, cycle: int, upkeep: bool) -> float:
             f"new table, or {growth:.2f} times with its share of upkeep",
             flush=True,
         )
-        if faults := aged.sandbox.verify():
-            raise SystemExit(f"{kind}: the table is wrong: {faults}")
+        if sorted(aged.read_ids()) != list(range(aged.commits * ROWS)):
+            raise SystemExit(f"{kind}: the table has lost or repeated rows")
         print(f"{kind}: verified {aged.commits * ROWS:,} rows", flush=True)
     return growth
 
