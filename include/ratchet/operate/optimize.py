@@ -5,17 +5,18 @@ from __future__ import annotations
 from dataclasses import dataclass
 from datetime import timedelta
 
-from sqlalchemy import func, select, update
+from sqlalchemy import func, select
 
-from ratchet.destinations.lake import Lake, LakeClient, UpkeepCounts
+from ratchet.destinations.lake import Lake, LakeClient, UpkeepCounts, with_upkeep
 from ratchet.errors import IllegalMove, RatchetError
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.schema import destinations, transactions
+from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
+from ratchet.protocol import cleanup_errors
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker, printable
 from ratchet.spec.pipeline import Pipeline
 
@@ -65,7 +66,7 @@ def optimize(ledger: Ledger, spec: Pipeline, opens: Open, *, dry_run: bool = Fal
 def optimize_table(
     ledger: Ledger, spec: Pipeline, opens: Open, address: str, *, dry_run: bool = False
 ) -> OptimizedTable:
-    """Optimize one table while runs continue. `status` shows a failure until a later call succeeds."""
+    """Optimize one table while runs continue. With `upkeep`, `status` shows a failure until a later call succeeds."""
     with ledger.begin() as conn:
         row = known_destination(conn, spec.name, address)
     if not row.is_attached:
@@ -81,11 +82,11 @@ def optimize_table(
             assert isinstance(client, LakeClient), "the address is that of a lake"
             counts = client.optimize(pending, dry_run=dry_run)
     except RatchetError as error:
-        if not dry_run:
-            _store_error(ledger, row, f"{error.code}: `ratchet optimize` failed: {printable(error)}")
+        if not dry_run and any(lake.address == address for lake in with_upkeep(spec)):
+            cleanup_errors.store(ledger, row, f"{error.code}: `ratchet optimize` failed: {printable(error)}")
         raise
-    if row.cleanup_error and not dry_run:
-        _store_error(ledger, row, None)
+    if not dry_run:
+        cleanup_errors.store(ledger, row, None)
     return OptimizedTable(address, counts)
 
 
@@ -118,9 +119,3 @@ def _pending_age(ledger: Ledger, row: DestinationRow) -> timedelta:
         unpublished = [each.opened_at for each in steps.unpublished(conn, row.pipeline, row.destination)]
         now = conn.execute(select(func.clock_timestamp())).scalar_one()
         return now - min([now, *unpublished, *conn.scalars(undecided)])
-
-
-def _store_error(ledger: Ledger, row: DestinationRow, message: str | None) -> None:
-    conditions = destinations.c.pipeline == row.pipeline, destinations.c.destination == row.destination
-    with ledger.begin() as conn:
-        conn.execute(update(destinations).where(*conditions).values(cleanup_error=message))

@@ -7,7 +7,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 
-from sqlalchemy import Connection, func, select, update
+from sqlalchemy import Connection, func, select
 
 from ratchet.destinations.direct import Epochs, Publisher
 from ratchet.destinations.port import Undecided
@@ -15,11 +15,12 @@ from ratchet.errors import DestinationRefused, MarkMoved, NotMigrated, RatchetEr
 from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Transaction
-from ratchet.ledger.schema import destinations, slices, transactions
+from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line, read_transaction
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import get_logger
+from ratchet.protocol import cleanup_errors
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, current_mark, open_destination, peek_marker, printable
 from ratchet.protocol.failures import record_commit_failure
@@ -120,19 +121,12 @@ def _sweep_failure_logged() -> Generator[None]:
 
 @contextmanager
 def _sweep_failure_stored(ledger: Ledger, destination: DestinationRow) -> Generator[None]:
-    def store(message: str | None) -> None:
-        if message != destination.cleanup_error:
-            c = destinations.c
-            conditions = c.pipeline == destination.pipeline, c.destination == destination.destination
-            with ledger.begin() as conn:
-                conn.execute(update(destinations).where(*conditions).values(cleanup_error=message))
-
     try:
         yield
     except RatchetError as error:
-        store(f"{error.code}: {printable(error)}")
+        cleanup_errors.store(ledger, destination, f"{error.code}: {printable(error)}")
         raise
-    store(None)
+    cleanup_errors.store(ledger, destination, None)
 
 
 def _direct_sinks(spec: Pipeline) -> list[Sink]:

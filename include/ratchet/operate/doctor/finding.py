@@ -46,6 +46,7 @@ CODES = {
     "records": "Kafka still has the records at which the next transaction starts",
     "retention": "No unread record is close to deletion by Kafka's retention",
     "rights": "The database role has the privileges that runs need",
+    "run-rate": "Arriving records do not start too many small runs",
     "setting": "PostgreSQL's settings keep commits durable",
     "spark": "The Spark Connect server is reachable and matches the client's version",
     "spec": "Every spec is valid",

@@ -25,7 +25,7 @@ def upkeep_findings(spec: Pipeline, state: Reached, opens: Open, now: datetime) 
     sink, lake = next((sink, each) for sink in sinks_of(spec) for each in sink.destinations if each.address == address)
     if not isinstance(lake, Lake):
         return
-    if state.cleanup_error:
+    if lake.upkeep and state.cleanup_error:
         yield warning(CODE, state.cleanup_error, f"Correct the cause, and run {command}.")
         return
     try:

@@ -34,6 +34,8 @@ def format_status(status: Status) -> list[str]:
     ]
     pause = describe_pause(status)
     lines += [f"  PAUSED: {pause}"] if pause else []
+    if excess := status.excessive_runs:
+        lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
     queued = describe_queue(status)
     lines += [f"  {queued}"] if queued else []
