@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, ClassVar, Literal
 
 import sqlalchemy as sa
 from pydantic import field_validator, model_validator
-from sqlalchemy import CTE, Connection, FromClause, cast, func, select
-from sqlalchemy.dialects.postgresql import insert as upsert
+from sqlalchemy import FromClause, cast, func, select
 
+from ratchet.sinks.bulk_merge import Update
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Delta
 from ratchet.sinks.types import ALL, POSITION, TXID
@@ -177,17 +177,10 @@ class Accumulate(Keyed, frozen=True):
         ending = measure.rpartition("_")[2]
         return ending if measure != self.count and ending in PARTS else "sum"
 
-    def _first_rows(self, conn: Connection, merged: CTE, of: Delta) -> sa.Select:
-        return self.living(merged)
-
-    def _changes(self, conn: Connection, merged: CTE, of: Delta) -> list[CTE]:
-        into, keys = self.target, self.key_names
-        names = [c.name for c in into.columns]
-        folding = upsert(into).from_select(names, self.living(merged))
-        new = folding.excluded
+    def _update(self, new: sa.ColumnCollection, of: Delta) -> Update:
+        into = self.target
         changed = {m: _join(self._part(m), into.c[m], new[m]) for m in self.measures}
-        folding = folding.on_conflict_do_update(index_elements=keys, set_={**changed, TXID.name: new._txid})
-        return [folding.returning(into.c._txid).cte("folded")]
+        return Update({**changed, TXID.name: new._txid})
 
 
 def _sum_type(column: Column) -> Type:
