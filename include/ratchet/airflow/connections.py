@@ -133,7 +133,10 @@ def servers(spec: Pipeline) -> Servers:
     for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
         # Checks the connection's type, which an endpoint does not carry.
         connection_of(spec, cast("Destination", destination))
-        if destination.connection:
+        if destination.connection and destination.reached_by == "kafka":
+            properties = kafka_properties(destination.connection)
+            endpoints[destination.connection] = Endpoint(properties["bootstrap.servers"], extra=properties)
+        elif destination.connection:
             stored = Connection.get(destination.connection)
             endpoints[destination.connection] = Endpoint(
                 stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema

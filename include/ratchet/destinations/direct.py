@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import timedelta
 from typing import ClassVar
 
 from ratchet.destinations.port import Mark, Outside
+from ratchet.ledger.connection import Ledger
 from ratchet.sinks.staging import Staging
 
 Epochs = Collection[tuple[int, int]]
@@ -26,6 +27,8 @@ class Staged:
     rows: int
     replaces: bool
     """Whether the files replace the destination's rows of the same txid."""
+    ledger: Ledger | None = field(default=None, compare=False, repr=False)
+    """Gives `check` and `publish` access to chunks that are staged in the ledger."""
 
 
 class Publisher(Outside, ABC):

@@ -212,7 +212,8 @@ runs = Table(
     _now("began_at"),
     _time("ended_at"),
     Column("outcome", Text),
-    comment="which run worked on what; kept for ever, so a late task finds its own claim",
+    Index("runs_of_transactions", "pipeline", "txid"),
+    comment="which run worked on what, so that a late task finds its own claim",
 )
 
 ranges = Table(
@@ -307,6 +308,24 @@ writers = Table(
     Column("positions", LargeBinary, comment="of a direct write, its offset runs as a Parquet file"),
     Index("writers_of_transactions", "pipeline", "txid", "revision"),
     comment="attempts of Spark tasks whose rows are there, one a sink, of transactions that are not committed",
+)
+
+chunks = Table(
+    "chunks",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("writer", BigInteger, primary_key=True),
+    Column("number", Integer, primary_key=True),
+    Column("sink", Text, nullable=False),
+    Column("txid", BigInteger, nullable=False),
+    Column("epoch", Integer, nullable=False),
+    Column("partition", Integer, nullable=False, comment="the source partition of its rows"),
+    Column("first_offset", BigInteger, nullable=False),
+    Column("last_offset", BigInteger, nullable=False),
+    Column("rows", Integer, nullable=False),
+    Column("checksum", BigInteger, nullable=False, comment="the CRC-32C of data"),
+    Column("data", LargeBinary, nullable=False),
+    comment="encoded rows of direct Kafka sinks, kept until they are published",
 )
 
 events = Table(

@@ -50,7 +50,8 @@ def check(conn: Connection, spec: Pipeline, inspected: Inspected) -> None:
 
 
 def _lake_sinks(spec: Pipeline) -> list[Sink]:
-    return [sink for sink in sinks_of(spec) if sink.is_direct and sink.destinations[0].user_class is None]
+    direct = ((sink, sink.destinations[0]) for sink in sinks_of(spec) if sink.is_direct)
+    return [sink for sink, into in direct if into.user_class is None and not into.is_log]
 
 
 def _open_directory(destination: Destination, owner: Owner) -> Reach:

@@ -26,6 +26,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "requests": ("SELECT", "INSERT", "UPDATE"),
     "slices": ("SELECT", "INSERT", "UPDATE"),
     "stages": ("SELECT", "INSERT", "DELETE"),
+    "chunks": ("SELECT", "INSERT", "DELETE"),
     "heads": ("SELECT", "INSERT", "UPDATE"),
     "writers": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "leader_epochs": ("SELECT", "INSERT", "DELETE"),
@@ -96,7 +97,8 @@ def grant(
         granted.append(Granted(pipeline_role, is_reader=False, tables=len(wanted), lacks=lacks))
     if reader_role is not None:
         _check_role(conn, reader_role)
-        wanted = {(SCHEMA, name): ("SELECT",) for name in ledger} | to_read
+        # Chunks hold uncommitted rows.
+        wanted = {(SCHEMA, name): ("SELECT",) for name in ledger if name != "chunks"} | to_read
         lacks = _give(conn, reader_role, {SCHEMA: "USAGE"}, wanted, may_lack)
         granted.append(Granted(reader_role, is_reader=True, tables=len(wanted), lacks=lacks))
     return granted

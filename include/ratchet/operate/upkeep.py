@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from ratchet.ledger import steps, topic_rows
+from ratchet.ledger import chunks, steps, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, name_of
@@ -53,7 +53,7 @@ def upkeep(ledger: Ledger, spec: Pipeline, is_active: IsActive, opens: Open = no
     dropped = discard_finished(ledger, spec.name)
     if dropped:
         yield f"cleaned up {counted(dropped, 'staging table or writer', 'staging tables and writers')}"
-    swept = direct.sweep(ledger, spec, opens)
+    swept = chunks.discard_finished(ledger, spec.name) + direct.sweep(ledger, spec, opens)
     if swept:
         yield f"removed the staged files of {counted(swept, 'Spark task attempt')}"
 

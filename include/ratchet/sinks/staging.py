@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+    from ratchet.ledger.chunks import Chunk
 
 
 @dataclass(frozen=True)
@@ -39,6 +42,10 @@ class StagingWriter(ABC):
     @abstractmethod
     def write(self, rows: pa.RecordBatch) -> None:
         """Add rows that have the declared columns, with documents as text, and the metadata columns."""
+
+    def take_chunks(self) -> Sequence[Chunk]:
+        """Return the output of the last `write` that the task must store in the ledger, if any."""
+        return ()
 
     @abstractmethod
     def pre_commit(self) -> str:

@@ -19,7 +19,7 @@ from sqlalchemy import Connection
 from sqlalchemy.exc import DBAPIError
 
 from ratchet.errors import Fenced, LedgerUnreachable, TransformError, WritingFailed
-from ratchet.ledger import writers
+from ratchet.ledger import chunks, writers
 from ratchet.ledger.connection import Ledger, be_patient, be_quick, driver_of
 from ratchet.ledger.fence import hold_try
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
@@ -37,6 +37,8 @@ from ratchet.values.withheld import postgres_said
 BUFFER_ROWS = 50_000
 BUFFER_BYTES = 8 * 2**20
 """What a writer keeps of one sink's rows before it combines and sends them; memory is bounded by it."""
+_BUFFERS = 4
+"""All sinks together hold at most this many full buffers."""
 
 SENT_ROWS = 10_000
 """So many of them are turned into PostgreSQL's form at once."""
@@ -108,6 +110,7 @@ class _Going:
     def __init__(self) -> None:
         self.done = Written()
         self.waiting: list[pa.Table] = []
+        self.waiting_rows = self.waiting_bytes = 0
         self.spans = Span()
         self.empty_ids = 0
         self.files: tuple[StagingWriter, PositionLog] | None = None
@@ -148,9 +151,12 @@ class Writer:
             rows = canonicalize(sink.name, rows, sink.needed, private=self._into.private)
         going.empty_ids += _count_empty(rows, sink.deduplicates_by)
         going.waiting.append(rows)
-        waiting = going.waiting
-        if sum(t.num_rows for t in waiting) >= BUFFER_ROWS or sum(t.nbytes for t in waiting) >= BUFFER_BYTES:
+        going.waiting_rows += rows.num_rows
+        going.waiting_bytes += rows.nbytes
+        if going.waiting_rows >= BUFFER_ROWS or going.waiting_bytes >= BUFFER_BYTES:
             self._flush(sink)
+        elif sum(each.waiting_bytes for each in self._going.values()) > _BUFFERS * BUFFER_BYTES:
+            self._flush(max(self._sinks, key=lambda each: self._going[each.name].waiting_bytes))
 
     def finish(self) -> dict[str, Written]:
         """Send what is waiting, and commit it if the try is still the current one; what was written for each sink."""
@@ -178,6 +184,7 @@ class Writer:
     def _flush(self, sink: Sink) -> None:
         going = self._going[sink.name]
         waiting, going.waiting = going.waiting, []
+        going.waiting_rows = going.waiting_bytes = 0
         if not waiting:
             return
         combined = sink.combine(pa.concat_tables(waiting)).combine_chunks()
@@ -208,6 +215,10 @@ class Writer:
         positions.add(rows)
         for batch in rows.to_batches():
             files.write(self._with_added(sink, batch, writer))
+            if encoded := files.take_chunks():
+                self._connect()
+                assert self._conn is not None
+                chunks.store(self._conn, token, sink.name, encoded)
 
     def _register(self, sink: Sink, number: int | None = None) -> int:
         assert self._conn is not None, "rows are on their way"

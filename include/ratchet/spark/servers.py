@@ -52,4 +52,7 @@ class _Connections:
         return self.get(connection, ConnectionType(name="postgres")).host
 
     def kafka_properties(self, connection: str | None) -> Mapping[str, str]:
-        return self.servers.kafka
+        if connection is None:
+            return self.servers.kafka
+        fields = self.get(connection, ConnectionType(name="kafka"))
+        return {"bootstrap.servers": fields.host, **fields.extra}

@@ -26,6 +26,8 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     """Whether a delivery has a time limit, so that a large backlog must not enlarge transactions."""
     has_own_staging: ClassVar[bool] = False
     """Whether ratchet, and not the owner's cleanup, removes the unpublished files of direct writes."""
+    is_log: ClassVar[bool] = False
+    """Whether it is an ordered log instead of a table. Direct writes to it are staged in the ledger."""
 
     @property
     @abstractmethod
@@ -73,7 +75,8 @@ class DeclaredDestination(Declaration, ABC, frozen=True):
     def misfit_as_into(self) -> str | None:
         """Return a one-line reason why Spark cannot write it directly, or None if its client is a `Publisher`."""
         return (
-            f"Spark cannot write directly into {self.address}. Use to= for it, or Files, DeltaLake, Iceberg or TwoPhase"
+            f"Spark cannot write directly into {self.address}. Use to= for it, or Files, DeltaLake, Iceberg, "
+            "KafkaTopic or TwoPhase"
         )
 
     def erasure_advice(self, *, keyed: bool) -> str:

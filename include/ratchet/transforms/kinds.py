@@ -46,9 +46,17 @@ def kind_of(spec: Pipeline) -> Kind:
     A parameter without an annotation is a DataFrame.
     """
     if isinstance(spec.transform, Sql):
-        return Kind.SQL
-    function = spec.load_transform()
-    return Kind.NONE if function is None else kind_of_function(function, str(spec.transform))
+        kind = Kind.SQL
+    else:
+        function = spec.load_transform()
+        kind = Kind.NONE if function is None else kind_of_function(function, str(spec.transform))
+    for sink in spec.sinks if kind.only_spark else ():
+        if sink.is_direct and sink.destinations[0].is_log:
+            raise SpecError(
+                f"Pipeline.transform: sink {sink.name!r} needs its rows in source order, but {kind.only_spark}, which "
+                f"can shuffle them. Use to= in place of into=, or a transform that takes a {Kind.TABLES}."
+            )
+    return kind
 
 
 def kind_of_function(function: Callable[..., Any], named: str) -> Kind:

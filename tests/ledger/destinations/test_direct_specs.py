@@ -39,7 +39,7 @@ def spec_of(*sinks, **settings) -> Pipeline:
         ({"keep": timedelta(days=1)}, "into= and keep= cannot be combined. Delete old rows in the destination"),
         ({"renamed": {"a": "z"}}, "into= and renamed= cannot be combined. Add a column"),
         ({"into": Table("orders", database="other")}, "cannot write directly into .*Use to="),
-        ({"into": KafkaTopic("orders")}, "cannot write directly into .*Use to="),
+        ({"into": KafkaTopic("orders", format="avro", registry="r")}, "cannot write directly into .*Use to="),
         ({"into": Files("/lake/orders", format="csv")}, "only Parquet directly. Use to= for CSV"),
         ({"into": [LAKE]}, "expected one destination, got list"),
         ({"into": "/lake/orders"}, "expected one destination, got str"),

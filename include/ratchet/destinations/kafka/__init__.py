@@ -42,12 +42,14 @@ class _KafkaDestination(KafkaTopicConfig, ABC, frozen=True):
         # Loading a spec must not import the Kafka clients.
         from ratchet.destinations.kafka.client import KafkaTopicClient
         from ratchet.destinations.kafka.marks import Marks
+        from ratchet.destinations.kafka.publisher import KafkaTopicPublisher
         from ratchet.formats.registry.client import Registry
 
         properties = json.loads(by)
         registry = None if self.registry is None else Registry(self.registry, registries[self.registry])
         with Marks(properties, f"{owner}: {self.address}") as marks:
-            yield KafkaTopicClient(self, owner, properties, marks, registry)
+            client = KafkaTopicPublisher if owner.direct else KafkaTopicClient
+            yield client(self, owner, properties, marks, registry)
 
     def erasure_advice(self, *, keyed: bool) -> str:
         return f"{COMPACTION_ADVICE} If the topic is not compacted: {TRUNCATE_ADVICE}" if keyed else TRUNCATE_ADVICE

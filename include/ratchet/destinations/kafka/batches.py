@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from time import time_ns
 
 import lz4.frame
 import numpy as np
 from crc32c import crc32c
+from kafka.record.default_records import DefaultRecordBatch
 
 from ratchet.destinations.kafka import byte_arrays as arrays
 from ratchet.destinations.kafka.byte_arrays import ByteArray, Integers, Octets
@@ -41,25 +42,37 @@ class ProducerId:
 
 @dataclass(frozen=True)
 class Batch:
-    """Encoded records for one partition."""
+    """Compressed records for one partition. Direct writes store these fields by name."""
 
     partition: int
     count: int
-    records: Octets
+    payload: bytes
+    codec: int
     longest_value: int
 
     def seal(self, producer: ProducerId, sequence: int) -> bytes:
-        """Return the compressed batch with its header. `sequence` is the number of its first record."""
-        # Kafka's decompressor rejects linked blocks.
-        payload, codec = lz4.frame.compress(self.records, block_linked=False, store_size=False), _LZ4
-        if len(payload) >= len(self.records):
-            payload, codec = self.records.tobytes(), 0
-        now = time_ns() // 1_000_000
+        """Return the batch with its header. `sequence` is the number of its first record."""
+        payload, codec, now = self.payload, self.codec, time_ns() // 1_000_000
         checked = _CHECKED.pack(
             _TRANSACTIONAL | codec, self.count - 1, now, now, producer.id, producer.epoch, sequence, self.count
         )
         length = _BEFORE_CHECKSUM.size + _CHECKED.size + len(payload) - _LOG_OVERHEAD
         return _BEFORE_CHECKSUM.pack(0, length, -1, _MAGIC, crc32c(payload, crc32c(checked))) + checked + payload
+
+
+def records_in(batches: Sequence[Batch]) -> Records:
+    """Decode batches of rows, one record at a time."""
+    records = [record for batch in batches for record in DefaultRecordBatch(batch.seal(ProducerId(0, 0), 0))]
+    cells = ((record.value, record.key, record.headers[0][1]) for record in records)
+    return Records(*map(arrays.from_list, zip(*cells, strict=True)))
+
+
+def required_limit(records: Records) -> int:
+    """Return the size of an uncompressed batch that holds only the largest of these rows."""
+    lengths = map(arrays.lengths, (records.keys, records.values, records.headers))
+    sizes = np.asarray(sum(np.maximum(each, 0) + _varint_sizes(each) for each in lengths))
+    largest = sizes.max(keepdims=True) + len(_RECORD_START) + 1 + len(_ONE_HEADER)
+    return _BEFORE_CHECKSUM.size + _CHECKED.size + int((largest + _varint_sizes(largest))[0])
 
 
 def first_too_large(records: Records, max_bytes: int) -> int | None:
@@ -93,7 +106,14 @@ def batches_of(records: Records, partitions: Integers, max_bytes: int) -> Iterat
     data, offsets = arrays.to_buffer(arrays.take(encoded, order))
     for start, end in zip(starts, starts[1:], strict=False):
         longest = max(int(value_lengths[order[start:end]].max()), 0)
-        yield Batch(int(partitions[order[start]]), end - start, data[offsets[start] : offsets[end]], longest)
+        payload, codec = _compress(data[offsets[start] : offsets[end]])
+        yield Batch(int(partitions[order[start]]), end - start, payload, codec, longest)
+
+
+def _compress(records: Octets) -> tuple[bytes, int]:
+    # Kafka's decompressor rejects linked blocks.
+    payload = lz4.frame.compress(records, block_linked=False, store_size=False)
+    return (payload, _LZ4) if len(payload) < len(records) else (records.tobytes(), 0)
 
 
 def _batch_starts(partitions: Integers, sizes: Integers, room: int) -> list[int]:

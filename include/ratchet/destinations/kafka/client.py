@@ -64,6 +64,7 @@ class KafkaTopicClient(Outside):
         self._where = marks.where
         self._producer: TransactionalProducer | None = None
         self._partitions: dict[str, int] = {}
+        self._last_read: StoredMark | None = None
 
     def mark(self) -> Mark | None:
         with self._sending():
@@ -344,6 +345,7 @@ class KafkaTopicClient(Outside):
                 f"{self._where}: the topic already receives rows of {stored.sink} through {stored.destination}, and a "
                 "pipeline can send only one sink to a topic. Use another topic."
             )
+        self._last_read = stored
         return stored
 
     def _check_topic_unchanged(self, stored: StoredMark) -> None:
@@ -361,6 +363,9 @@ class KafkaTopicClient(Outside):
                 f"{topic_id}); earlier records are lost, and nothing was sent since. To continue with the new topic, "
                 f"{self._attach_advice}."
             )
+        self._check_partitions(stored, partitions)
+
+    def _check_partitions(self, stored: StoredMark, partitions: int) -> None:
         if partitions != stored.partitions:
             raise DestinationRefused(
                 f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so the rows of "

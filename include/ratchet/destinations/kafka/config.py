@@ -44,6 +44,7 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
 
     can_revise: ClassVar[bool] = False
     needs_small_transactions: ClassVar[bool] = True
+    is_log: ClassVar[bool] = True
     kind: Literal["kafka_topic"] = "kafka_topic"
     key: str | None = None
     """The column to use as the record key, encoded as UTF-8 text that a source reads with, for example, `key="id
@@ -136,6 +137,11 @@ class KafkaTopicConfig(Destination, ABC, frozen=True):
             return f"{self.address}: key {self.key!r} is not one of columns: {known}"
         unfit = unfit_for_key(keyed)
         return f"{self.address}: key {self.key!r}: {unfit}" if unfit else None
+
+    def misfit_as_into(self) -> str | None:
+        if self.format == "json" and self.route_column is None:
+            return None
+        return f"Spark cannot write directly into {self.address}, only into one topic in JSON. Use to= for it"
 
     def keyed(self, fields: Sequence[Column]) -> Column | None:
         """Return the record key column, if any."""

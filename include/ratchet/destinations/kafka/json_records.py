@@ -20,13 +20,15 @@ from ratchet.destinations import sql_encoding
 from ratchet.destinations.content import Change, Content
 from ratchet.destinations.kafka import byte_arrays as arrays
 from ratchet.destinations.kafka import cells
-from ratchet.destinations.kafka.byte_arrays import ByteArray
+from ratchet.destinations.kafka.byte_arrays import ByteArray, Integers
 from ratchet.destinations.kafka.serializers import Envelope, Records, Refused, Serializer
 from ratchet.destinations.sql_encoding import Expression
 from ratchet.sinks.types import POSITION, SOURCE, TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, String
 
+POSITION_TEXTS = ',"partition":', ',"offset":', ',"n":'
+"""The text before each number of a row's position in the header."""
 _UNSUPPORTED_VALUE = (
     "a value that JSON cannot represent (NaN, infinity, JSON null, or a date outside the years 1 to 9999)"
 )
@@ -61,7 +63,7 @@ class _Layout:
         else:
             key, numbers = (envelope.key,) if envelope.key else (), (SOURCE, *POSITION)
             prefix = sql_encoding.append_header_prefix(envelope.pipeline, content.until)
-            self._header_texts = [prefix, ',"partition":', ',"offset":', ',"n":']
+            self._header_texts = [prefix, *POSITION_TEXTS]
         unfit = [sql.SQL("coalesce({}, '')").format(sql_encoding.unfit_of(self._fields))]
         row = [*map(cells.json_cell, numbers), unfit, *map(_field_cell, self._fields)]
         self._key_cell: int | None = None
@@ -109,12 +111,16 @@ def _key_text(key: Sequence[Column]) -> Expression:
 
 def _sorted_by(columns: list[ByteArray], position: Sequence[ByteArray]) -> list[ByteArray]:
     """Sort rows by the cells of their partition, offset and number."""
-    partition, offset, number = map(arrays.parse_integers, position)
+    order = source_order(*map(arrays.parse_integers, position))
+    return columns if order is None else [arrays.take(column, order) for column in columns]
+
+
+def source_order(partition: Integers, offset: Integers, number: Integers) -> Integers | None:
+    """Return the indexes that sort rows by position, or None if they are sorted."""
     # Writers usually keep the order within a partition, and testing that is faster than sorting.
     if (4 * np.sign(np.diff(partition)) + 2 * np.sign(np.diff(offset)) + np.sign(np.diff(number)) >= 0).all():
-        return columns
-    order = np.lexsort((number, offset, partition))
-    return [arrays.take(column, order) for column in columns]
+        return None
+    return np.lexsort((number, offset, partition))
 
 
 def _objects(fields: Sequence[Column], columns: Sequence[ByteArray]) -> ByteArray:
@@ -123,7 +129,7 @@ def _objects(fields: Sequence[Column], columns: Sequence[ByteArray]) -> ByteArra
     for column, cell in zip(fields, columns, strict=False):
         quote = ""
         if isinstance(column.type, String):
-            cell = _json_escape(cells.unescape(cell))
+            cell = json_escape(cells.unescape(cell))
             if cell.null_count:
                 cell = pc.if_else(cell.is_null(), arrays.scalar(b"null"), arrays.concatenate(b'"', cell, b'"'))
             else:
@@ -133,7 +139,7 @@ def _objects(fields: Sequence[Column], columns: Sequence[ByteArray]) -> ByteArra
     return arrays.concatenate(*parts, before.replace(",", "}").encode())
 
 
-def _json_escape(texts: ByteArray) -> ByteArray:
+def json_escape(texts: ByteArray) -> ByteArray:
     """Escape quotes, backslashes and control characters as PostgreSQL's to_json does."""
     data = arrays.to_buffer(texts)[0]
     special = data[(data < ord(" ")) | (data == ord('"')) | (data == ord("\\"))]

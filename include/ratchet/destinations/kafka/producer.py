@@ -7,7 +7,7 @@ work of a delivery. This one uses kafka-python's protocol classes, and never ask
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager, suppress
 from time import monotonic, sleep
 from typing import TypeVar
@@ -16,7 +16,7 @@ import kafka.errors as client_errors
 import numpy as np
 from kafka.errors import BrokerResponseError
 
-from ratchet.destinations.kafka.batches import batches_of, first_too_large
+from ratchet.destinations.kafka.batches import Batch, batches_of, first_too_large
 from ratchet.destinations.kafka.brokers import Brokers, is_transient
 from ratchet.destinations.kafka.byte_arrays import Integers, from_list
 from ratchet.destinations.kafka.config import PRODUCER_MAX_BYTES
@@ -37,7 +37,7 @@ ANSWER_SECONDS = 30
 """How long to wait for the brokers, which is enough for a failover."""
 _QUEUE_BYTES = 4 << 20
 """The size of the unacknowledged batches above which `send` waits."""
-_BATCH_BYTES = 1_000_000
+BATCH_BYTES = 1_000_000
 """The batch size per partition, before compression. A single record may exceed it."""
 _SMALLEST_LIMIT = 1_000
 """Records up to this size are left to the broker's check."""
@@ -101,6 +101,11 @@ class TransactionalProducer:
             self.close()
             raise
 
+    @property
+    def max_bytes(self) -> int:
+        """The topic's size limit."""
+        return self._longest
+
     def begin(self, heartbeat: Callable[[], None] | None = None) -> None:
         """Begin a transaction. `heartbeat` is called regularly while the producer waits for the brokers."""
         self._began, self._heartbeat = monotonic(), heartbeat
@@ -120,6 +125,12 @@ class TransactionalProducer:
             leaders = self._retrying(lambda: self._brokers.leaders(self._topic))
             available = [number for number in range(partitions) if number in leaders] or range(partitions)
             self._enqueue(self._topic, records, partitions_of(records.keys, partitions, available))
+            self._wait(_QUEUE_BYTES)
+
+    def send_batches(self, batches: Sequence[Batch]) -> None:
+        """Like `send`, for batches that were built for the topic's partitions and size limit."""
+        with self._translating_errors():
+            self._enqueue_batches(self._topic, batches)
             self._wait(_QUEUE_BYTES)
 
     def put(self, topic: str, value: bytes, key: bytes) -> None:
@@ -154,7 +165,9 @@ class TransactionalProducer:
         self._brokers.close()
 
     def _enqueue(self, topic: str, records: Records, partitions: Integers) -> None:
-        batches = list(batches_of(records, partitions, min(self._longest, _BATCH_BYTES)))
+        self._enqueue_batches(topic, list(batches_of(records, partitions, min(self._longest, BATCH_BYTES))))
+
+    def _enqueue_batches(self, topic: str, batches: Sequence[Batch]) -> None:
         new = {TopicPartition(topic, batch.partition) for batch in batches} - self._in_transaction
         if new:
             numbers = [each.partition for each in new]

@@ -259,7 +259,8 @@ def _validate_marker(ledger: Ledger, target: DestinationRow, client: Outside, ma
     )
     if target.direct:
         from_here = command_for("attach", target.pipeline, target.destination, "--from-here")
-        remedy = f"Restore it, or run `{from_here}` and replay the transactions that `ratchet verify` then reports."
+        replay = " and replay the transactions that `ratchet verify` then reports" if target.can_revise else ""
+        remedy = f"Restore it, or run `{from_here}`{replay}."
     raise MarkMoved(
         f"{where}: {problem}. Another writer has changed the destination, or it or the ledger was restored; nothing "
         f"was sent. {remedy}"
@@ -321,18 +322,21 @@ def _publish(ledger: Ledger, publisher: Publisher, target: DestinationRow, at: M
     try:
         if staged.manifests and not publisher.CHECKS_ON_PUBLISH:
             _check_before_first_attempt(ledger, publisher, target, to, staged)
-        return publisher.publish(at, to, staged)
+        return publisher.publish(at, to, replace(staged, ledger=ledger))
     except DestinationRefused as error:
-        if publisher.mark() != at:
+        with exclude_deliveries(ledger, publisher, target):
+            mark = publisher.mark()
+        if mark != at:
             # Another process has published the files and removed their manifests.
             return False
         accept = command_for("attach", target.pipeline, target.destination, "--from-here")
         if not target.can_revise:
             if not isinstance(error, StagedFilesUnusable):
                 raise
+            replay = "" if publisher.EXCLUSIVE else " make the sink revisable so that a replay can rewrite it,"
             raise StagedFilesUnusable(
                 f"{clause(error)}. Transaction {staged.txid} is committed but not published. Restore the prepared "
-                f"work, make the sink revisable so that a replay can rewrite it, or accept the loss with `{accept}`."
+                f"work,{replay} or accept the loss with `{accept}`."
             ) from error
         detach, attach = (command_for(action, target.pipeline, target.destination) for action in ("detach", "attach"))
         raise StagedFilesUnusable(
