@@ -46,17 +46,26 @@ def main() -> int:
     parser.add_argument("--without", nargs="+", choices=("mariadb", "kafka"), default=[], help="servers to leave out")
     parser.add_argument("--exit-first", action="store_true", help="stop at the first failing sequence")
     parser.add_argument("--verbose", action="store_true", help="also print the sequences that pass")
+    parser.add_argument(
+        "--into",
+        choices=[name for name, kind in DESTINATIONS.items() if DIRECT in kind.sinks],
+        help="begin with this direct sink",
+    )
     options = parser.parse_args()
     seeds, results, start = range(options.seed, options.seed + options.sequences), [], time.monotonic()
     without = f" --without {' '.join(options.without)}" if options.without else ""
+    into = f" --into {options.into!r}" if options.into else ""
+    first = (DIRECT, options.into) if options.into else None
     with (
         started(mariadb="mariadb" not in options.without, kafka="kafka" not in options.without) as servers,
         ProcessPoolExecutor(options.jobs, get_context("spawn"), gc.set_threshold, (50_000,)) as pool,
     ):
-        for result in (pool.map if options.jobs > 1 else map)(partial(run_sequence, servers, options.steps), seeds):
+        for result in (pool.map if options.jobs > 1 else map)(
+            partial(run_sequence, servers, options.steps, first=first), seeds
+        ):
             results.append(result)
             if result.failure:
-                command = f"{parser.prog} --sequences 1 --steps {options.steps} --seed {result.seed}{without}"
+                command = f"{parser.prog} --sequences 1 --steps {options.steps} --seed {result.seed}{without}{into}"
                 print(f"{result}Repeat it with: {command}\n", flush=True)
                 if options.exit_first:
                     pool.shutdown(cancel_futures=True)

@@ -98,7 +98,7 @@ def _letter_erasures(op: Operator) -> Options:
 def _direct_erasures(op: Operator) -> Options:
     for store in () if op.suspects or op.awaited() else filter(op.is_direct, op.declared_stores()):
         rows = set(op.oracle.stores[store].rows).intersection(op.oracle.sink_of(store).rows())
-        yield from _when(2, [store], sorted({row.txid for row in rows}))
+        yield from _when(2 * hasattr(op.stores[store], "delete"), [store], sorted({row.txid for row in rows}))
 
 
 def _new_sinks(op: Operator) -> Options:
@@ -134,6 +134,12 @@ def _is_lake(op: Operator, store: str) -> bool:
     return hasattr(op.stores[store], "compact") and bool(op.oracle.stores[store].rows)
 
 
+def _optimizations(op: Operator) -> Options:
+    lakes = [store for store in op.declared_stores() if hasattr(op.stores[store], "compact")]
+    has_staged_files = any(op.is_direct(store) and (op.is_behind(store) or op.oracle.unfinished()) for store in lakes)
+    return _when(25 if has_staged_files else 6 * bool(lakes and op.db.plans))
+
+
 STEPS: dict[str, Callable[[Operator], Options]] = {
     "commit_records": lambda op: _runs(op, 5),
     "group_commit": lambda op: _runs(op, 2),
@@ -161,6 +167,8 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "compact": lambda op: _when(_retention(op) * bool(_sinks(op, KEYED) and op.progress.compacted < op.progress.head)),
     "expire": lambda op: _when(2 * _retention(op) * any(op.db.sinks[sink].rows() for sink in _sinks(op, [EXPIRING]))),
     "prune": lambda op: _when(1.5 * _retention(op) * _prunable(op)),
+    "auto_prune": lambda op: _when(2 * _retention(op) * (op.progress.head - 1 > op.progress.pruned)),
+    "optimize": _optimizations,
     "detach": lambda op: [
         (6 if op.oracle.sink_of(store).declared else 20, (store,))
         for store, link in op.db.links.items()
@@ -189,7 +197,9 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "restore_ledger": lambda op: _when(5 * bool(op.backup and op.backup[1] != op.db)),
     "compact_store": lambda op: _stores(op, lambda store: 4 * _is_lake(op, store)),
     "vacuum_store": lambda op: _stores(op, lambda store: 3 * _is_lake(op, store)),
-    "lose_unpublished_files": lambda op: _stores(op, lambda s: 30 * (_unpublished(op, s) and s not in op.suspects)),
+    "lose_unpublished_files": lambda op: _stores(
+        op, lambda s: 30 * (_unpublished(op, s) and s not in op.suspects and hasattr(op.stores[s], "vacuum"))
+    ),
     "recover": lambda op: _when(10 if op.suspects else bool(_detached(op))),
 }
 """By the name of the Operator's method."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -51,6 +51,16 @@ from .servers import Servers
 from .specs import DESTINATIONS, DIRECT, NAME
 from .stores import Site, Store
 
+SHORT_RETENTION = {
+    "operate.prune.KEPT": 1,
+    "operate.prune.BATCH": 1,
+    "operate.auto_prune.MAX_BATCHES": 2,
+    "destinations.iceberg.expiry.MAX_SNAPSHOTS": 1,
+    "destinations.delta_lake.vacuum.MINIMUM": timedelta(0),
+    "destinations.delta_lake.vacuum.MARGIN": timedelta(0),
+}
+"""Limits that let pruning and upkeep take effect within a few commits."""
+
 
 class Death(BaseException):
     """Ends a commit task between the decision and a delivery."""
@@ -78,7 +88,8 @@ class Deployment(ExitStack):
         self.compared: Counter[str] = Counter()
         """The number of comparisons that involved rows, by kind of sink or destination."""
         self._runs = count(1)
-        self.enter_context(patch("ratchet.operate.prune.KEPT", 1))
+        for name, value in SHORT_RETENTION.items():
+            self.enter_context(patch(f"ratchet.{name}", value))
         self._admin = self.enter_context(psycopg.connect(servers.postgres, autocommit=True))
         name = self._create_database()
         directory = Path(self.enter_context(TemporaryDirectory(dir=servers.directory)))

@@ -61,15 +61,15 @@ def _weighted(data: st.DataObject, options: Sequence[tuple[float, T]]) -> T:
 class Operations(RuleBasedStateMachine):
     """All steps share one rule, because Hypothesis cannot weight rules by state."""
 
-    def __init__(self, operator: Operator, outcomes: Counter[tuple[str, str]]):
+    def __init__(self, operator: Operator, outcomes: Counter[tuple[str, str]], first: tuple[str, str] | None):
         super().__init__()
-        self.operator, self.outcomes = operator, outcomes
+        self.operator, self.outcomes, self.first = operator, outcomes, first
         self.previous = "recover"
 
     @initialize(data=st.data())
     def deploy(self, data: st.DataObject) -> None:
-        sinks: list[tuple[str, str | None]] = []
-        for _ in range(data.draw(st.sampled_from((1, 2, 2)))):
+        sinks: list[tuple[str, str | None]] = [self.first] if self.first else []
+        for _ in range(data.draw(st.sampled_from((1, 2, 2))) - len(sinks)):
             kind = data.draw(st.sampled_from([*SINKS, "Append", DIRECT, DIRECT]))
             unused = [each for each in destinations_for(self.operator, kind) if each not in dict(sinks).values()]
             sinks.append((kind, data.draw(st.sampled_from(unused or [None]))))
@@ -95,8 +95,10 @@ class Operations(RuleBasedStateMachine):
             self.operator.check_verify()
 
 
-def run_sequence(servers: Servers, steps: int, seed: int) -> Result:
+def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str] | None = None) -> Result:
     """Run that many generated steps, and then a recovery. The same seed and kinds of server give the same steps.
+
+    `first` gives the kinds of the first sink and its destination.
 
     Hypothesis draws from seeded bytes. Its own search would spend many of these expensive examples on near-duplicates,
     and could not repeat one of them without those before it.
@@ -108,7 +110,9 @@ def run_sequence(servers: Servers, steps: int, seed: int) -> Result:
         options = settings(
             stateful_step_count=steps + 1, deadline=None, database=None, suppress_health_check=list(HealthCheck)
         )
-        test = get_state_machine_test(lambda: Operations(operator, result.outcomes), settings=options, _min_steps=steps)
+        test = get_state_machine_test(
+            lambda: Operations(operator, result.outcomes, first), settings=options, _min_steps=steps
+        )
         try:
             test.hypothesis.fuzz_one_input(Random(seed).randbytes(8192))
             assert result.outcomes.total() == steps, "Hypothesis ended the sequence early"

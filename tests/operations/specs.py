@@ -61,14 +61,18 @@ DESTINATIONS = {
     "CSV files": Kind(stores.FileTree, APPENDS, lambda store: ratchet.Files(str(store.path), format="csv")),
     "JSON files": Kind(stores.FileTree, APPENDS, lambda store: ratchet.Files(str(store.path), format="json")),
     "DeltaLake": Kind(
-        stores.DeltaLakeTable, (*COPIED, DIRECT), lambda store: ratchet.DeltaLake(str(store.path), partition_by="city")
+        stores.DeltaLakeTable,
+        (*COPIED, DIRECT),
+        lambda store: ratchet.DeltaLake(str(store.path), partition_by="city", upkeep=True),
     ),
     "Iceberg": Kind(
         stores.IcebergTable,
         (*COPIED, DIRECT),
-        lambda store: ratchet.Iceberg(store.identifier, catalog="lakehouse", partition_by="city"),
+        lambda store: ratchet.Iceberg(store.identifier, catalog="lakehouse", partition_by="city", upkeep=True),
     ),
-    "KafkaTopic": Kind(stores.Topic, COPIED, lambda store: ratchet.KafkaTopic(store.topics[0]), revisable=False),
+    "KafkaTopic": Kind(
+        stores.Topic, (*COPIED, DIRECT), lambda store: ratchet.KafkaTopic(store.topics[0]), revisable=False
+    ),
     "KafkaTopics": Kind(
         stores.RoutedTopics, APPENDS, lambda store: ratchet.KafkaTopics(store.topics, by="route"), revisable=False
     ),

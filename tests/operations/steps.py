@@ -13,15 +13,19 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from copy import deepcopy
+from dataclasses import astuple
+from datetime import timedelta
 from itertools import count
 from typing import Any
 
 from ratchet.errors import Halted, RatchetError
 from ratchet.operate import (
     actions,
+    auto_prune,
     destinations,
     drop,
     erase,
+    optimize,
     pauses,
     prune,
     release,
@@ -40,7 +44,7 @@ from tests.proof.timestamps import spans_day
 
 from .advice import follow_advice
 from .deployment import Deployment
-from .oracle import AUDITED, Database, Sink
+from .oracle import AUDITED, KEYED, Database, Sink
 from .records import Row
 from .servers import Servers
 from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME
@@ -324,7 +328,28 @@ class Operator(Deployment):
     def prune(self) -> None:
         self._command(prune.prune, self.spec, *AUDIT, may_refuse=True)
 
+    def auto_prune(self) -> bool:
+        """Compact, expire and prune, as the maintenance DAG does for a spec with `keep_history`."""
+        if any(sink.kind in KEYED for sink in self.oracle.declared_sinks().values()):
+            self.compact()
+        self.expire()
+        spec, before = self.spec.model_copy(update={"keep_history": timedelta(0)}), self.progress.pruned
+        with self._refusal(False):
+            for due in auto_prune.find_due(self.ledger, [spec]):
+                auto_prune.prune_step(self.ledger, due)
+        self.observe()
+        limit = min(before + auto_prune.MAX_BATCHES, self.progress.head - 1)
+        assert self.progress.pruned <= limit, "pruning went too far"
+        may_wait = self.awaited() or self.db.requests or self.db.voided
+        assert may_wait or self.progress.pruned == limit, "retention is stuck: old transactions remain"
+        return self.progress.pruned > before
+
     # Destinations
+
+    def optimize(self) -> bool:
+        """Run the upkeep of all lake tables. Unlike `vacuum_store`, it excuses no later failure."""
+        result = self._command(optimize.optimize, self.spec, self.open, may_refuse=self.suspects)
+        return any(any(astuple(table.counts)) for table in result.tables)
 
     def detach(self, store: str) -> None:
         link = self.db.links[store]

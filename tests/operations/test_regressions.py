@@ -57,6 +57,19 @@ def test_sequence_recovers(postgres, tmp_path, name):
         operator.check_verify()
 
 
+@pytest.mark.all
+@pytest.mark.parametrize("lake", ["DeltaLake", "Iceberg"])
+def test_upkeep_and_pruning_spare_pending_work(postgres, tmp_path, lake):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        perform(operator, "deploy", [(DIRECT, lake), ("Upsert", lake)])
+        commit = "commit_records", (2, 2, 2)
+        undecided = commit, commit, ("die_before_commit", (2, 2, 2)), ("optimize",), ("auto_prune",)
+        unpublished = commit, ("replay", 4, "die"), ("optimize",), ("auto_prune",)
+        for step in (*undecided, *unpublished, commit, ("optimize",), ("auto_prune",)):
+            assert perform(operator, *step) == APPLIED, step
+        operator.check_verify()
+
+
 def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [("Append", None)])
