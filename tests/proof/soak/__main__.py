@@ -3,6 +3,8 @@
 The campaign's four pipelines take what its producers write, at a rate that two cores bear. Memory, open files,
 sessions, tables and what is dead in them are measured all the while; more in the last third than in the second fails
 the run. MINUTES=60 asks for another length.
+
+A fifth pipeline, `lakes`, has upkeep, automatic pruning and a direct Kafka sink. ONLY=lakes,orders loads only those.
 """
 
 from __future__ import annotations
@@ -12,6 +14,8 @@ import os
 import shutil
 import sys
 import time
+import traceback
+from collections.abc import Iterator
 from unittest.mock import patch
 
 from rich.console import Console
@@ -22,13 +26,14 @@ from ratchet.operate.migrate import migrate
 from ratchet.spec.loading import load_pipelines
 from tests.acceptance.runs import MAINTENANCE
 from tests.acceptance.transforms import HOLDS
-from tests.proof.campaign.line import PIPELINES, CampaignLine
-from tests.proof.campaign.producers import PARTITIONS, Producers, create_topics
+from tests.proof.campaign.line import CampaignLine
+from tests.proof.campaign.producers import MAKES, PARTITIONS, Producers, create_topics
 from tests.proof.parts import commit, wide_console
 from tests.proof.witness.comparison import examine
 from tests.until import until
 
 from .gauges import Gauges
+from .lakes import NAME, PIPELINES, TOPICS, LakePipeline, make_record
 
 STATE = CHECKOUT / ".state" / "soak"
 EVERY = 15
@@ -47,32 +52,45 @@ def main() -> int:
     holds.mkdir(parents=True)
 
     def prepare(stack: Stack) -> None:
-        with patch.dict(os.environ, RATCHET_PIPELINES=PIPELINES):
-            migrate(stack.ledger_url, load_pipelines().values())
-        create_topics(stack.kafka)
+        migrate(stack.ledger_url, load_pipelines().values())
+        create_topics(stack.kafka, PARTITIONS | TOPICS)
 
-    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds)}
-    with Stack(home, env=env, before_airflow=prepare) as stack:
-        lines = [CampaignLine(name, stack, holds, home) for name in PARTITIONS]
+    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "MINUTES": str(minutes)}
+    names = os.environ["ONLY"].split(",") if os.environ.get("ONLY") else [NAME, *PARTITIONS]
+    with (
+        patch.dict(os.environ, env),
+        patch.dict(MAKES, {NAME: make_record}),
+        Stack(home, env=env, before_airflow=prepare) as stack,
+    ):
+        lakes = [LakePipeline(stack, holds)] if NAME in names else []
+        lines = [*lakes, *(CampaignLine(name, stack, holds, home) for name in names if name != NAME)]
         for line in lines:
             line.ready()
         lines[0].find_dag(MAINTENANCE)
         gauges = Gauges(stack)
-        with Producers(stack.kafka, 1, dict.fromkeys(PARTITIONS, RATE)) as producers:
+        with Producers(stack.kafka, 1, dict.fromkeys(names, RATE)) as producers:
             for line in lines:
                 # Of a line that has never run, maintenance knows nothing.
                 line.trigger()
-            _measure(gauges, producers, minutes * 60, console)
-        wrong = [f"{line.name}: {fault}" for line in lines for fault in _faults(line, stack)]
+            _measure(gauges, lakes, producers, minutes * 60, console)
+        wrong = []
+        for line in lines:
+            faults = [f"{line.name}: {fault}" for fault in _faults(line, stack)]
+            console.print("\n".join(faults) or f"{line.name}: passed", markup=False)
+            wrong += faults
+        for lake in lakes:
+            console.print(lake.summary())
     growing = [gauge for gauge in gauges.all.values() if not gauge.is_flat]
     _report(console, at, minutes, producers.committed, gauges, wrong)
     return 1 if growing or wrong else 0
 
 
-def _measure(gauges: Gauges, producers: Producers, seconds: float, console: Console) -> None:
+def _measure(gauges: Gauges, lakes: list[LakePipeline], producers: Producers, seconds: float, console: Console) -> None:
     began, told = time.monotonic(), 0.0
     while (now := time.monotonic() - began) < seconds:
         gauges.measure()
+        for lake in lakes:
+            lake.sample()
         if now - told > 60:
             told = now
             console.print(f"{now / 60:5.1f} min: {producers.committed:,} records are committed by producers")
@@ -80,15 +98,17 @@ def _measure(gauges: Gauges, producers: Producers, seconds: float, console: Cons
         time.sleep(max(0.0, EVERY - (time.monotonic() - began - now)))
 
 
-def _faults(line: CampaignLine, stack: Stack) -> list[str]:
+def _faults(line: CampaignLine, stack: Stack) -> Iterator[str]:
     """What is wrong with a pipeline that is given the time to commit what is left."""
     try:
         # Some Kafka transactions were left to the broker, which aborts them when their time is over.
         until("all is committed or aborted", line.is_decided, 120)
         until("all that is committed is in the sinks", line.is_drained, 600)
-    except AssertionError as error:
-        return [str(error)]
-    return examine(line.spec, stack.kafka, stack.ledger_url).faults()
+        is_lake = isinstance(line, LakePipeline)
+        yield from (line if is_lake else examine(line.spec, stack.kafka, stack.ledger_url)).faults()
+    except Exception:
+        # The other pipelines and the gauges are still worth reporting.
+        yield traceback.format_exc()
 
 
 def _report(console: Console, at: str, minutes: float, records: int, gauges: Gauges, wrong: list[str]) -> None:

@@ -19,6 +19,8 @@ MIB = 2**20
 BARS = "▁▂▃▄▅▆▇█"
 PAGE, PAGES = 8192, 16
 """So many pages more than before are no bloat: a small table and its indexes grow by one at a time."""
+QUEUES = {"ratchet.writers", "ratchet.chunks"}
+"""Tables that each commit empties, so that their size per row means nothing."""
 _TABLES = """
     select n.nspname, c.relname from pg_class c join pg_namespace n on n.oid = c.relnamespace
     where c.relkind = 'r' and n.nspname !~ '^pg_|^information_schema$|^ratchet_stage$' order by 1, 2
@@ -125,6 +127,9 @@ class Gauges:
                 query = sql.SQL("select count(*), pg_total_relation_size({}::regclass) from {}")
                 name = sql.Identifier(schema, table)
                 rows, size = conn.execute(query.format(sql.Literal(name.as_string(conn)), name)).fetchone()
+                if f"{schema}.{table}" in QUEUES:
+                    yield f"{schema}.{table}", SIZE, size / MIB
+                    continue
                 yield f"{schema}.{table}", row_of(rows), size / max(rows, 1)
 
 

@@ -1,0 +1,3 @@
+from tests.proof.campaign.pipelines import archive
+
+PIPELINE = archive.PIPELINE

@@ -1,0 +1,3 @@
+from tests.proof.campaign.pipelines import orders
+
+PIPELINE = orders.PIPELINE
