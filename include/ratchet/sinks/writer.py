@@ -31,10 +31,10 @@ from ratchet.sinks.positions import PositionLog
 from ratchet.sinks.spans import Span, outside_ranges
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
-from ratchet.values.arrow import arrow_type
+from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.withheld import postgres_said
 
-BUFFER_ROWS = 50_000
+BUFFER_ROWS = 250_000
 BUFFER_BYTES = 8 * 2**20
 """What a writer keeps of one sink's rows before it combines and sends them; memory is bounded by it."""
 _BUFFERS = 4
@@ -139,6 +139,7 @@ class Writer:
         # What the connection has lost meanwhile is noticed here.
         with self._told():
             self._open.__exit__(kind, raised, trace)
+        pa.default_memory_pool().release_unused()
 
     def write(self, sink: Sink, rows: pa.Table, *, normalized: bool = False) -> None:
         """Take rows with the columns that the sink needs and their positions, which must be of the slice."""
@@ -203,7 +204,6 @@ class Writer:
                 self._copy(sink, (self._with_added(sink, batch, done.writer) for batch in batches), combined.num_rows)
             checksum = sum(batch_checksum(sink.written, batch) for batch in batches)
             going.done = Written(done.writer, done.rows + combined.num_rows, (done.checksum + checksum) % MODULUS)
-        pa.default_memory_pool().release_unused()
 
     def _stage(self, sink: Sink, writer: int, rows: pa.Table) -> None:
         """Add rows to a direct sink's files. The writer is registered only once they are complete."""
@@ -272,7 +272,7 @@ class Writer:
             SOURCE.name: self._into.source,
             PIPELINE.name: token.pipeline,
         }
-        added = {c.name: _repeated(given[c.name], arrow_type(c.type), batch.num_rows) for c in sink.added}
+        added = {c.name: repeated(given[c.name], arrow_type(c.type), batch.num_rows) for c in sink.added}
         return pa.record_batch([*added.values(), *batch.columns], [*added, *batch.schema.names])
 
     @contextmanager
@@ -287,13 +287,6 @@ class Writer:
                 f"{self._where}: the ledger did not respond while rows were written: "
                 f"{clause(postgres_said(error, private=self._into.private))}. The slice can be retried."
             ) from error
-
-
-def _repeated(value: object, kind: pa.DataType, count: int) -> pa.Array:
-    # NumPy fills an array of integers several times faster than pa.repeat.
-    if pa.types.is_integer(kind):
-        return pa.array(np.full(count, value, kind.to_pandas_dtype()))
-    return pa.repeat(pa.scalar(value, kind), count)
 
 
 @lru_cache(maxsize=16)

@@ -31,7 +31,7 @@ from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
-from ratchet.protocol import ownership
+from ratchet.protocol import cleanup_errors, ownership
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.refused_row import identify
 from ratchet.protocol.delivery.report import DeliveryReport
@@ -196,6 +196,7 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
     try:
         with open_destination(spec, opens, target) as (sink, destination, client):
             at = current_mark(ledger, client, target)
+            cleanup_errors.clear_if_upkeep_is_off(ledger, target, destination)
             while True:
                 with ledger.begin() as conn:
                     steps.reached(conn, target, at.step, at.token)
