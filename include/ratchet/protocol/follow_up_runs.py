@@ -93,7 +93,7 @@ def abandoned_work(ledger: Ledger, spec: Pipeline, is_active: IsActive) -> Aband
 
 def waiting_records(ledger: Ledger, spec: Pipeline, kafka_offsets: KafkaOffsets) -> WaitingRecords | None:
     """Count the due records that a follow-up run could load now. With plan="interval", it can load none."""
-    if spec.plan == "interval":
+    if spec.plan == "interval" or due.is_all_planned(ledger, spec):
         return None
     return arrived_records(ledger, spec.name, spec.max_in_flight, kafka_offsets, partial(due.limit, spec))
 
