@@ -67,6 +67,8 @@ class Draft:
             *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             *(line for name, value in arguments.items() for line in render(value, "    ", f"{name}=")),
+            "    # To run as records arrive, import ratchet.Arrivals and datetime.timedelta, and add:",
+            "    # runs=Arrivals(min_interval=timedelta(minutes=1)),",
             ")",
         ]
         return "\n".join(lines) + "\n"
