@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 from functools import partial
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -220,6 +221,27 @@ def test_no_run_is_asked_for_that_would_find_nothing(rig: Rig):
             resume(rig.ledger, spec, "why", "me")
             await rig.until("it is told", lambda: rig.fired["busy"][5:] == ["1 record is waiting"])
             assert time.monotonic() - resumed < MIN_BACKOFF_SECONDS
+
+    asyncio.run(scenario())
+
+
+def test_slow_poll_requests_one_run(rig: Rig, monkeypatch):
+    spec, delay = rig.pipeline("overloaded"), 0.0
+    rig.send(spec, 1)
+
+    def answer_slowly(_: str) -> int:
+        nonlocal delay
+        delay += 2 * MIN_BACKOFF_SECONDS
+        return 0
+
+    monkeypatch.setattr(topic_watcher, "begins_to_come", answer_slowly)
+    monkeypatch.setattr(topic_watcher, "time", SimpleNamespace(monotonic=lambda: time.monotonic() + delay))
+    monkeypatch.setattr(topic_watcher, "MAX_POLL_SECONDS", 0.1)
+
+    async def scenario() -> None:
+        with ended(await rig.watched(spec)):
+            await rig.looks()
+            assert rig.fired == {"overloaded": ["1 record is waiting"]}
 
     asyncio.run(scenario())
 

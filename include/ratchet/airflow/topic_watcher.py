@@ -134,6 +134,10 @@ def _error_message(error: Exception) -> str:
     return message if isinstance(error, RatchetError) else f"{type(error).__name__}: {message}"
 
 
+def _position(standing: PipelinePosition | None) -> tuple[int, int] | None:
+    return (standing.line.last_txid, standing.line.head) if standing else None
+
+
 def _is_waiting(count_tasks: Callable[[], int]) -> bool:
     """Ask Airflow about waiting tasks. A failed request holds back no run, and `_has_pending_run` logs the outage."""
     try:
@@ -195,21 +199,25 @@ class _Poller:
             in_flight = [name for name, standing in standings.items() if standing.line.in_flight]
             busy = busy_pipelines(conn, in_flight) if in_flight else ()
         for watch in grown:
-            standing = standings.get(watch.settings.pipeline)
-            last_txid, head = (standing.line.last_txid, standing.line.head) if standing else (0, 0)
+            last_txid, head = _position(standings.get(watch.settings.pipeline)) or (0, 0)
             watch.arrived.observe_ledger(now, last_txid, head)
         queue = FairQueue(now, (turn for watch in watches if (turn := watch.arrived.turn)), _lacks_slot)
         reasons: list[tuple[_Watch, str]] = []
+        failure: Exception | None = None
         for watch in sorted(grown, key=lambda watch: watch.arrived.active_at):
             name = watch.settings.pipeline
             try:
                 reason = self._reason_to_run(watch, standings.get(name), now, queue, is_busy=name in busy)
             except Exception as error:
-                # The earlier pipelines are already marked as requested, so their runs must start.
-                return reasons, error
+                failure = error
+                break
             if reason is not None:
                 reasons.append((watch, reason))
-        return reasons, None
+        # The events are sent only now. Timed from the start of a slow poll, they would be repeated at once.
+        now = time.monotonic()
+        for watch, _ in reasons:
+            watch.arrived.record_request(now, _position(standings.get(watch.settings.pipeline)))
+        return reasons, failure
 
     def _reason_to_run(
         self, watch: _Watch, standing: PipelinePosition | None, now: float, queue: FairQueue, *, is_busy: bool
@@ -220,10 +228,8 @@ class _Poller:
             # With begin="latest", records that arrive before the first run would be skipped.
             if not arrived.may_request(now, None) or arrived.awaits_run(now, self._has_pending_run(settings)):
                 return None
-            arrived.record_request(now, None)
             return "the pipeline starts with this run, at the last stable offsets"
         records = arrived.waiting(now, standing.line.topics.places(standing.planned) if standing else {})
-        position = (standing.line.last_txid, standing.line.head) if standing else None
         if standing and not standing.line.has_room(settings.max_in_flight):
             arrived.reset_backoff()
             return None
@@ -231,12 +237,9 @@ class _Poller:
         if not is_between and arrived.why(now, records, is_busy=is_busy) is None:
             return None
         # Airflow is asked first. Otherwise a begin task could take the records between the two checks.
-        if not arrived.may_request(now, position) or self._must_wait(watch, now, queue, is_busy=is_busy):
+        if not arrived.may_request(now, _position(standing)) or self._must_wait(watch, now, queue, is_busy=is_busy):
             return None
-        reason = self._confirmed_reason(watch, now, is_busy=is_busy)
-        if reason is not None:
-            arrived.record_request(now, position)
-        return reason
+        return self._confirmed_reason(watch, now, is_busy=is_busy)
 
     def _must_wait(self, watch: _Watch, now: float, queue: FairQueue, *, is_busy: bool) -> bool:
         """Return whether a new run would duplicate a pending one, or overtake tasks that wait for a worker slot."""
