@@ -16,6 +16,8 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange
 from ratchet.protocol.plan import MOST_OFFSETS, course_of, plan
+from ratchet.sinks.accumulate import Accumulate
+from ratchet.sinks.append import Append
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
 
@@ -31,6 +33,10 @@ _RECORDS_PER_CORE, _BYTES_PER_CORE = 2_000_000, 256 * 2**20
 """One core's share of a transaction: several seconds of work, which outweighs the Airflow tasks."""
 _MAX_SHARES = 16
 """Bounds a commit and a delivery, which are serial. Transactions in flight occupy a larger cluster together."""
+_LIGHT_SHARES = 4
+"""The shares per core of a light pipeline, for which the Airflow tasks would cost as much as one share."""
+_MIN_REDUCTION = 10
+"""An Accumulate is light while it combines at least this many records into a row."""
 _JOB_BYTES = 32 * 2**20
 """The least input that is worth an Airflow task of its own."""
 _RECENT = 100
@@ -43,13 +49,19 @@ class Capacity:
 
     cores: int
     record_bytes: int
+    is_light: bool = False
+    """Whether the pipeline runs no user code, and its commit handles few rows or none."""
+
+    @property
+    def _shares_per_core(self) -> int:
+        return max(1, min(_LIGHT_SHARES, _MAX_SHARES // self.cores)) if self.is_light else 1
 
     def max_records(self, spec: Pipeline) -> int:
         """Return the cap of a transaction, which is never below the spec's default."""
         if not spec.adapts_max_records:
             return spec.max_records
         per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
-        return max(spec.max_records, min(self.cores, _MAX_SHARES) * per_core)
+        return max(spec.max_records, min(self.cores, _MAX_SHARES) * self._shares_per_core * per_core)
 
     def slice_records(self, records: int) -> int:
         """Return the cap of a slice in a transaction with this many offsets."""
@@ -57,7 +69,7 @@ class Capacity:
         if per_core < PART_OFFSETS:
             # Spark divides a slice by offsets, so large records need more slices to occupy every core.
             return per_core
-        return PART_OFFSETS * (MOST_PARTS if records >= 2 * PART_OFFSETS else 1)
+        return PART_OFFSETS * (MOST_PARTS * self._shares_per_core if records >= 2 * PART_OFFSETS else 1)
 
 
 def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: RecordSize) -> Capacity | None:
@@ -71,8 +83,24 @@ def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: 
         if sum(map(len, waiting)) < MEASURE_FROM:
             return None
         cores = _reported_cores(conn, spec.name, line.last_txid) if line else None
+        is_light = _is_light(conn, spec, line.last_txid if line else 0)
     size = record_size(offsets, max(waiting, key=len))
-    return None if size is None else Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1))
+    return None if size is None else Capacity(min(cores or ASSUMED_CORES, _MAX_CORES), max(size, 1), is_light)
+
+
+def _is_light(conn: Connection, spec: Pipeline, last_txid: int) -> bool:
+    """Decide `Capacity.is_light`. An Accumulate is judged by the latest large slice, if there is one."""
+    if spec.transform or spec.committers or any(sink.destinations for sink in spec.sinks):
+        return False
+    merged = [sink for sink in spec.sinks if not isinstance(sink, Append) or sink.existing]
+    if not all(isinstance(sink, Accumulate) for sink in merged):
+        return False
+    c = slices.c
+    recent = select(c.records, c.sinks).where(
+        c.pipeline == spec.name, c.txid > last_txid - _RECENT, c.voted_at.is_not(None), c.records >= MEASURE_FROM
+    )
+    records, votes = conn.execute(recent.order_by(c.voted_at.desc()).limit(1)).first() or (0, {})
+    return all(votes[sink.name]["rows"] * _MIN_REDUCTION <= records for sink in merged if sink.name in votes)
 
 
 def _reported_cores(conn: Connection, pipeline: str, last_txid: int) -> int | None:
