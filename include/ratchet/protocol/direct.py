@@ -12,7 +12,7 @@ from sqlalchemy import Connection, func, select
 from ratchet.destinations.direct import Epochs, Publisher
 from ratchet.destinations.port import Undecided
 from ratchet.errors import DestinationRefused, MarkMoved, NotMigrated, RatchetError, RecordsLost, StagedFilesUnusable
-from ratchet.ledger import steps
+from ratchet.ledger import chunks, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Transaction
 from ratchet.ledger.schema import slices, transactions
@@ -54,7 +54,9 @@ def stagings(ledger: Ledger, spec: Pipeline, opens: Open) -> dict[str, Staging]:
     """Create or extend the tables of the direct sinks, and return what workers need to write each, by sink."""
     with _targets(ledger, spec, opens) as targets:
         for target in targets:
-            _check_marker(ledger, target, unless_detached=True)
+            # Reading an exclusive marker would wait for the previous commit's delivery. The commit checks it anyway.
+            if not (target.publisher.EXCLUSIVE and target.destination.started):
+                _check_marker(ledger, target, unless_detached=True)
         return {target.sink.name: target.publisher.staging() for target in targets}
 
 
@@ -100,6 +102,9 @@ def sweep(ledger: Ledger, spec: Pipeline, opens: Open) -> int:
 
     A failure is logged, and `status` shows it until a sweep succeeds.
     """
+    if any(sink.destinations[0].is_log for sink in _direct_sinks(spec)):
+        with _sweep_failure_logged():
+            chunks.discard_finished(ledger, spec.name)
     if not any(sink.destinations[0].has_own_staging for sink in _direct_sinks(spec)):
         return 0
     removed, finished = 0, partial(_finished, ledger, spec, opens)
@@ -175,7 +180,7 @@ def _problem(ledger: Ledger, targets: list[_Target], row: Transaction) -> Staged
     problem = None
     for target, files in zip(targets, staged, strict=True):
         try:
-            target.publisher.check(files)
+            target.publisher.check(replace(files, ledger=ledger))
         except StagedFilesUnusable as error:
             return error
         if files.manifests and (limit := target.publisher.MAX_AGE) and age > limit:

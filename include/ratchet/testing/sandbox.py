@@ -28,7 +28,7 @@ from ratchet.operate.migrate import migrate
 from ratchet.operate.optimize import optimize
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
-from ratchet.protocol import direct
+from ratchet.protocol import direct, row_limits
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
@@ -155,6 +155,9 @@ class Sandbox:
             return cursor.fetchall() if cursor.description is not None else []
 
     def _run_all(self) -> None:
+        if any(sink.is_direct and sink.destinations[0].is_log for sink in self.spec.sinks):
+            # The commit checks the topic's real limits, so a retry must know them.
+            row_limits.refresh(self._ledger, self.spec, self._resolve)
         while True:
             run = Run(self.spec.name, f"run_{next(self._runs)}")
             begun = begin(self._ledger, self.spec, run, self._topic, _is_active)
@@ -194,12 +197,15 @@ class Sandbox:
         return TopicOffsets(Topics.one(self.spec.name, _WHO), {0: 0}, {0: len(self._records)})
 
     def _open(self, destination: Destination, owner: Owner) -> Reach:
+        return destination.open(owner, self._resolve(destination), self._endpoints)
+
+    def _resolve(self, destination: Destination) -> str:
         connection = destination.connection or self.spec.kafka
         endpoint = self._endpoints.get(connection)
         if endpoint is None and destination.reached_by != "path":
             raise SettingsError(f"{destination.address} needs connection {connection!r}. Add it to endpoints.")
         kafka = {"bootstrap.servers": endpoint.url, **endpoint.extra} if endpoint else {}
-        return destination.open(owner, Servers(kafka, self._endpoints).resolve(destination), self._endpoints)
+        return Servers(kafka, self._endpoints).resolve(destination)
 
 
 def _listed(records: Sequence[object]) -> list[object]:
