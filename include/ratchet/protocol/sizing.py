@@ -33,6 +33,8 @@ _RECORDS_PER_CORE, _BYTES_PER_CORE = 2_000_000, 256 * 2**20
 """One core's share of a transaction: several seconds of work, which outweighs the Airflow tasks."""
 _MAX_SHARES = 16
 """Bounds a commit and a delivery, which are serial. Transactions in flight occupy a larger cluster together."""
+_MAX_LOG_SHARES = 2
+"""A Kafka destination must take a commit within one Kafka transaction, whatever the size of the cluster."""
 _LIGHT_SHARES = 4
 """The shares per core of a light pipeline, for which the Airflow tasks would cost as much as one share."""
 _MIN_REDUCTION = 10
@@ -61,7 +63,9 @@ class Capacity:
         if not spec.adapts_max_records:
             return spec.max_records
         per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
-        return max(spec.max_records, min(self.cores, _MAX_SHARES) * self._shares_per_core * per_core)
+        writes_log = any(each.is_log for sink in spec.sinks for each in sink.destinations)
+        shares = min(self.cores * self._shares_per_core, _MAX_LOG_SHARES if writes_log else _MAX_SHARES)
+        return max(spec.max_records, shares * per_core)
 
     def slice_records(self, records: int) -> int:
         """Return the cap of a slice in a transaction with this many offsets."""
