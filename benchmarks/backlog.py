@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import chain, cycle
+from itertools import chain
 from typing import Literal
 
 import numpy as np
@@ -19,6 +19,7 @@ from confluent_kafka import Producer
 from fastavro import parse_schema, schemaless_writer
 
 from benchmarks import wide
+from benchmarks.batch_producer import send_batches
 from ratchet import Avro, Json
 from ratchet.errors import StackError, UnknownTopic
 from ratchet.formats.port import Format
@@ -99,8 +100,8 @@ class Backlog:
             try:
                 client.offsets(self.topic)
             except UnknownTopic:
-                made = zip(cycle(range(self.partitions)), self.values())
-                produce(self.kafka, self.topic, made, self.partitions)
+                create_topic(self.kafka, self.topic, self.partitions)
+                self.append_to(self.topic)
             held = sum(client.offsets(self.topic).stable.values())
         if held != self.records:
             raise StackError(f"topic {self.topic} holds {held:,} records, not {self.records:,}; delete it")
@@ -153,21 +154,23 @@ class Backlog:
         for start in range(0, self.records, _CHUNK):
             yield np.arange(start, min(start + _CHUNK, self.records))
 
-    def values(self) -> Iterator[bytes]:
-        """Return the value of every record."""
-        return chain.from_iterable(map(self._values, self.chunks()))
+    def append_to(self, topic: str) -> None:
+        """Add the records to an existing topic."""
+        send_batches(
+            self.kafka, topic, ((numbers % self.partitions, self._values(numbers)) for numbers in self.chunks())
+        )
 
-    def _values(self, numbers: np.ndarray) -> list[bytes]:
+    def _values(self, numbers: np.ndarray) -> pa.Array:
         if self.form == "wide":
-            return wide.Orders(numbers).to_json().cast(pa.binary()).to_pylist()
+            return wide.Orders(numbers).to_json()
         if self.form == "avro":
-            return [self._avro_value(n) for n in numbers.tolist()]
+            return pa.array([self._avro_value(n) for n in numbers.tolist()])
         ids, accounts, cents, scores = self.fields(numbers)
         digits = (ids, 10_000 + accounts, cents // 100, cents // 10 % 10, cents % 10, scores)
         labels = ('{"id":', ',"account":"a-', '","amount":', ".", "", ',"score":')
         parts = chain.from_iterable(zip(labels, (pa.array(of).cast(pa.string()) for of in digits), strict=True))
         kinds = pa.array(KINDS).take(ids % len(KINDS))
-        return wide.concat(*parts, ',"kind":"', kinds, '"}').cast(pa.binary()).to_pylist()
+        return wide.concat(*parts, ',"kind":"', kinds, '"}')
 
     def _avro_value(self, n: int) -> bytes:
         number = _FIRST_ID + n % self.part
@@ -184,6 +187,13 @@ def account(number: int) -> str:
     return f"a-{10_000 + number}"
 
 
+def create_topic(kafka: Mapping[str, str], topic: str, partitions: int) -> None:
+    """Create a topic with unlimited retention."""
+    with Kafka(dict(kafka)) as client:
+        wanted = {"num_partitions": partitions, "replication_factor": 1, "configs": {"retention.ms": "-1"}}
+        client.admin.create_topics({topic: wanted}, wait_for_metadata=True)
+
+
 def produce(
     kafka: Mapping[str, str],
     topic: str,
@@ -192,26 +202,19 @@ def produce(
     settings: Mapping[str, object] | None = None,
 ) -> None:
     """Make a topic that keeps these (partition, value) for ever, in batches as large as producers send."""
-    with Kafka(dict(kafka)) as client:
-        wanted = {"num_partitions": partitions, "replication_factor": 1, "configs": {"retention.ms": "-1"}}
-        client.admin.create_topics({topic: wanted}, wait_for_metadata=True)
-    send(kafka, topic, values, settings)
-
-
-def send(
-    kafka: Mapping[str, str],
-    topic: str,
-    values: Iterable[tuple[int, bytes]],
-    settings: Mapping[str, object] | None = None,
-) -> None:
-    """Add these (partition, value) to an existing topic."""
+    create_topic(kafka, topic, partitions)
     brokers = {"bootstrap.servers": kafka["bootstrap.servers"], "queue.buffering.max.messages": _WAITING}
-    producer = Producer({**brokers, **_PRODUCER, "delivery.report.only.error": True, **(settings or {})})
-    for partition, value in values:
-        while True:
-            try:
-                producer.produce(topic, value, None, partition)
-                break
-            except BufferError:
-                producer.poll(0.02)
+    producer = Producer({**brokers, **_PRODUCER, **(settings or {})})
+    for partition, value in _patiently(producer, values):
+        producer.produce(topic, value, partition=partition)
     producer.flush()
+
+
+def _patiently(producer: Producer, values: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, bytes]]:
+    """The values, no faster than the producer sends them."""
+    for n, value in enumerate(values):
+        if n % 1_000 == 0:
+            producer.poll(0)
+            while len(producer) > _WAITING // 2:
+                producer.poll(0.1)
+        yield value

@@ -18,7 +18,6 @@ from benchmarks.bench import Bench
 from benchmarks.drain import Drain
 from benchmarks.end_to_end import airflow_runs, checks, flink, memory
 from benchmarks.end_to_end.cpu import CpuMeter
-from benchmarks.end_to_end.inputs import RandomKeys
 from benchmarks.end_to_end.specs import OUTPUT_PREFIX, build_spec
 from benchmarks.end_to_end.workloads import FLINK, OTHER_WORKLOADS, STREAMING, THREADS, WORKLOADS, Workload
 from benchmarks.streaming import APPENDED, STAGING
@@ -104,7 +103,7 @@ class Contest(Bench):
         renew(self.url, spec)
         measurements: list[Measurement] = []
         for number, backlog in enumerate(phases, 1):
-            if is_source and isinstance(backlog, RandomKeys):
+            if is_source:
                 backlog.append_to(topic)
                 checkpoint(self.url)
             memory.reset_peaks(self.stack)

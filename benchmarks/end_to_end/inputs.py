@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import cycle
 
 import numpy as np
 
-from benchmarks.backlog import Backlog, produce, send
+from benchmarks.backlog import Backlog, create_topic
+from benchmarks.batch_producer import send_batches
 from ratchet.errors import StackError
 from ratchet.source.kafka import Kafka
 
@@ -34,10 +34,6 @@ class RandomKeys(Backlog):
     def scores_of(self, ids: np.ndarray) -> np.ndarray:
         return 100 * self.version + ids % 100
 
-    def append_to(self, topic: str) -> None:
-        """Add the records to an existing topic."""
-        send(self.kafka, topic, zip(cycle(range(self.partitions)), self.values()))
-
 
 @dataclass(frozen=True)
 class ManyTopics(Backlog):
@@ -50,10 +46,10 @@ class ManyTopics(Backlog):
     def fill(self) -> None:
         topics = [f"{self.topic}{number}" for number in range(self.partitions)]
         with Kafka(self.kafka) as client:
-            if missing := set(topics) - set(client.admin.list_topics()):
-                values = list(self.values())
-                for topic in missing:
-                    produce(self.kafka, topic, ((0, value) for value in values[topics.index(topic) :: len(topics)]), 1)
+            for topic in set(topics) - set(client.admin.list_topics()):
+                numbers = np.arange(topics.index(topic), self.records, len(topics))
+                create_topic(self.kafka, topic, 1)
+                send_batches(self.kafka, topic, [(np.zeros_like(numbers), self._values(numbers))])
             count = sum(client.offsets(topic).stable[0] for topic in topics)
         if count != self.records:
             raise StackError(f"The topics {self.topic}* hold {count:,} records, not {self.records:,}. Delete them.")
