@@ -2,9 +2,10 @@
 
 from datetime import timedelta
 
+import psycopg
 import pytest
 
-from ratchet import Append, Json, KafkaTopic, MaxDeadLetters, Pipeline, Table, Topic
+from ratchet import Accumulate, Append, Json, KafkaTopic, MaxDeadLetters, Pipeline, Table, Topic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SinkVote
 from ratchet.operate.migrate import migrate
@@ -37,10 +38,10 @@ def sizes(bare, spec, backlog, size=77, run="a", **how):
 @pytest.mark.parametrize(
     ("backlog", "size", "expected"),
     [
-        (20 * M, 77, [4 * M]),
+        (20 * M, 77, [16 * M]),
         (600_000, 77, [600_000]),
         (300_000, 77, [150_000] * 2),
-        (20 * M, 1_000, [M]),
+        (20 * M, 1_024, [2**21]),
         (200_000, 1_000, [100_000] * 2),
         (60_000, 77, [60_000]),
         (20 * M, None, [250_000] * 4),
@@ -68,7 +69,19 @@ def test_explicit_limits_still_apply(bare, options, expected):
 
 
 def test_size_is_bounded_on_a_large_cluster(bare):
-    assert Capacity(cores=200, record_bytes=90).max_records(pipeline(bare)) == 32 * M
+    assert Capacity(cores=200, record_bytes=90, is_light=True).max_records(pipeline(bare)) == 32 * M
+
+
+@pytest.mark.parametrize(("rows", "expected"), [(1_600_000, 16 * M), (1_600_001, 4 * M)])
+def test_an_accumulate_with_many_keys_gets_smaller_transactions(bare, rows, expected):
+    sinks = [Accumulate("totals", key="a bigint", count="n")]
+    spec = Pipeline(name="line", source=Topic("t", value=Json("a bigint")), sinks=sinks)
+    migrate(bare.url, [spec])
+    assert sizes(bare, spec, 40 * M) == [16 * M]
+    with psycopg.connect(bare.url) as conn:
+        votes = f'{{"totals": {{"writers": [1], "rows": {rows}, "checksum": 0}}}}'
+        conn.execute("update ratchet.slices set voted_at = now(), records = %s, sinks = %s", [16 * M, votes])
+    assert sizes(bare, spec, 40 * M, run="b") == [expected]
 
 
 def test_a_run_may_lower_the_cap(bare):
@@ -85,6 +98,6 @@ def test_only_new_plans_use_the_reported_cores(bare):
     spec = pipeline(bare)
     work = a_try(bare, start(bare, spec, Log(), "first"), 0, spec)
     cast_vote(bare, spec, work.token, vote_of(spec, work, {"rows": SinkVote((), 0, 0)}, cores=8))
-    assert sizes(bare, spec, 40 * M) == [4 * M] * 4
-    assert sizes(bare, spec, 80 * M, size=5_000) == [4 * M] * 4
+    assert sizes(bare, spec, 40 * M) == [8 * M] * 4
+    assert sizes(bare, spec, 80 * M, size=5_000) == [8 * M] * 4
     assert sizes(bare, spec, 80 * M, size=5_000, run="b") == [125_000] * 8
