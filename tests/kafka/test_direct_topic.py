@@ -11,7 +11,7 @@ import pytest
 from kafka.admin import ConfigResource, ConfigResourceType, NewPartitions
 from kafka.partitioner import murmur2
 
-from ratchet import Append, KafkaTopic, KafkaTopics, Sql
+from ratchet import Append, KafkaTopic, KafkaTopics, Pipeline, Sql
 from ratchet.airflow.connections import servers
 from ratchet.destinations import send_lock
 from ratchet.destinations.kafka.marks import Marks
@@ -25,16 +25,21 @@ from ratchet.errors import (
     StagedFilesUnusable,
 )
 from ratchet.ledger.connection import Ledger, driver_of
+from ratchet.ledger.schema import chunks
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
+from ratchet.operate.new_tables import inheriting_privileges
+from ratchet.operate.roles import grant
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct
+from ratchet.protocol.sizing import Capacity
 from ratchet.testing import Sandbox
 from ratchet.transforms.kinds import kind_of
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.destinations.typed import COLUMNS, cells
 from tests.ledger.staging import a_try, always_active, positions, positions_of
+from tests.ledger.test_roles import roles  # noqa: F401
 from tests.until import until
 
 from .direct import DirectTopic, raw_records, row_at, spec_into
@@ -137,7 +142,9 @@ def test_new_partitions_and_a_lower_limit_lose_nothing(pipeline, client, configu
     with pytest.raises(DestinationRefused, match="has 5 partitions instead of 3.*--from-here"):
         pipeline.commit(second)
     pipeline.check_topic(first, make=wide_row)
-    assert "WARNING" not in reattach(pipeline, How.FROM_HERE)
+    with pytest.raises(DestinationRefused, match="has 5 partitions"):
+        pipeline.look()
+    assert "WARNING" not in reattach(pipeline, How.FROM_HERE) and pipeline.look().step == 1
     configure(pipeline.topic, "max.message.bytes", 2_000_000)
     pipeline.commit(second)
     until("all is visible", lambda: len(raw_records(pipeline.properties, pipeline.topic)) == 120)
@@ -238,6 +245,29 @@ def test_workers_do_not_wait_for_a_delivery_and_senders_take_turns(pipeline):
         senders = [pool.submit(maintain, pipeline) for _ in range(2)]
     assert [sender.result() for sender in senders] == [None, None]
     pipeline.check_topic(begun)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("upgraded", [False, True])
+def test_the_pipeline_role_suffices_and_readers_see_no_chunks(roles, kafka_properties, make_topic, upgraded):  # noqa: F811
+    spec = spec_into(make_topic(3))
+    migrate(roles.url(roles.owner), [spec])
+    with Ledger(roles.url(roles.owner)) as ledger, ledger.begin() as conn:
+        grant(conn, [spec], roles.pipeline, roles.reader)
+        if upgraded:
+            chunks.drop(conn)
+            with inheriting_privileges(conn):
+                chunks.create(conn)
+    with Ledger(roles.url(roles.pipeline)) as ledger:
+        pipeline = DirectTopic(ledger, kafka_properties, spec)
+        pipeline.check_topic(pipeline.run("a", row_at))
+        assert pipeline.staged_txids == []
+    assert roles.is_refused(roles.reader, "select data from ratchet.chunks")
+
+
+def test_transactions_grow_with_the_backlog_but_not_with_the_cluster():
+    spec = Pipeline(name="line", source=spec_into("out").source, sinks=spec_into("out").sinks)
+    assert [Capacity(cores, 90).max_records(spec) for cores in (2, 200)] == [4_000_000] * 2
 
 
 def test_the_driver_gets_the_connection_of_another_cluster(monkeypatch):

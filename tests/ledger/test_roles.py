@@ -233,7 +233,7 @@ def test_the_readers_role_reads_every_sink_and_the_whole_ledger_but_no_stage(gra
         transact(ledger, "run")
         prepare(ledger, LINE, start(ledger, LINE, Log(), "run", 1))
     with psycopg.connect(granted.url(granted.reader)) as conn:
-        of_ledger = [name for name in metadata.tables if not name.startswith("ratchet_delta.")]
+        of_ledger = [name for name in metadata.tables if not name.startswith(("ratchet_delta.", "ratchet.chunks"))]
         for name in ("rows", "totals", "latest", "archive.rows", "ratchet.dead_letters", *of_ledger):
             conn.execute(sql.SQL("select * from {}").format(sql.Identifier(*name.split("."))))
         (stage,) = conn.execute("select relation from ratchet.stages where sink = 'rows'").fetchone()

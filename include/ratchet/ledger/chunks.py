@@ -67,8 +67,7 @@ def discard_finished(ledger: Ledger, pipeline: str) -> int:
         (pipelines.c.pipeline == pipeline) & (pipelines.c.pruned < t.txid),
     )
     with ledger.begin() as conn:
-        # Other pipelines need no privilege on the table.
-        if not conn.execute(select(exists().where(d.pipeline == pipeline, d.direct, ~d.can_revise))).scalar_one():
+        if not conn.execute(select(exists().where(c.pipeline == pipeline))).scalar_one():
             return 0
         # Concurrent deletions could deadlock.
         conn.execute(select(func.pg_advisory_xact_lock(func.hashtextextended(f"ratchet chunks {pipeline}", 0))))

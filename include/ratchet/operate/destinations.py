@@ -144,7 +144,7 @@ def attach(
             destination = known_destination(conn, spec.name, address)
         # Read the marker first, then the rows and the last sequence number in one snapshot. Otherwise a later commit's
         # rows could be attributed to an earlier one.
-        with open_destination(spec, opens, destination) as (sink, _, client):
+        with open_destination(spec, opens, destination) as (sink, declared, client):
             with exclude_deliveries(ledger, client, destination):
                 marker = client.mark()
             store = Store(destination, client, marker, ownership.check_rows(destination, client, marker))
@@ -183,10 +183,11 @@ def attach(
                         if skipped := steps.unpublished(conn, spec.name, address):
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, destination.sink)}
                             named = direct_sinks.transactions_named({row.txid for row in skipped})
+                            replay = "; `ratchet replay` writes them again if Kafka still has their records"
+                            replay += "" if destination.can_revise else " and the sink is made revisable"
                             notes += [
                                 f"WARNING: the unpublished rows of {named} {'would be' if dry_run else 'are'} recorded "
-                                "as lost; `ratchet replay` writes them again if Kafka still has their records"
-                                + ("" if destination.can_revise else " and the sink is made revisable")
+                                f"as lost{'' if declared.is_log else replay}"
                             ]
                     if dry_run:
                         client.check_restart(marker, target, content)
@@ -279,7 +280,8 @@ def _omitted(conn: Connection, pipeline: str, sink: Sink, head: int, skipped: tu
 
 def _restart_advice(destination: DestinationRow) -> str:
     if destination.direct:
-        return "Attach it with `--from-here`, and replay the transactions that `ratchet verify` then reports."
+        replay = ", and replay the transactions that `ratchet verify` then reports" if destination.can_revise else ""
+        return f"Attach it with `--from-here`{replay}."
     rebuild = command_for("attach", destination.pipeline, destination.destination, "--anew")
     return f"Rebuild it with `{rebuild}`, or use `--from-here` to keep its existing rows."
 

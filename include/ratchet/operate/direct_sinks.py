@@ -82,10 +82,10 @@ def transactions_named(txids: Collection[int]) -> str:
 
 def refuse_rebuild(destination: DestinationRow) -> IllegalMove:
     """Return the error for `attach --anew`."""
+    replay = ", and replay the transactions that `ratchet verify` then reports" if destination.can_revise else ""
     return IllegalMove(
         f"{destination.pipeline}: {destination.destination} has the only copy of its rows, so --anew would empty it; "
-        "nothing was changed. Attach it with --from-here, and replay the transactions that "
-        "`ratchet verify` then reports."
+        f"nothing was changed. Attach it with --from-here{replay}."
     )
 
 

@@ -10,7 +10,7 @@ from sqlalchemy import Connection
 from ratchet.ledger.schema import SCHEMA, metadata
 from ratchet.operate.format1.ledger import pipeline_roles
 from ratchet.operate.format1.replacement import execute, grant, grantees
-from ratchet.operate.roles import APPEND_ONLY, RIGHTS
+from ratchet.operate.roles import APPEND_ONLY, HIDDEN_FROM_READERS, RIGHTS
 
 
 @contextmanager
@@ -21,11 +21,12 @@ def inheriting_privileges(conn: Connection) -> Generator[None]:
     """
     before = _owners(conn)
     yield
-    selecting = [grantees(conn, (SCHEMA, name), "SELECT") for name in before]
+    selecting = [grantees(conn, (SCHEMA, name), "SELECT") for name in before.keys() - HIDDEN_FROM_READERS]
     for name in _owners(conn).keys() - before.keys():
         execute(conn, "alter table {} owner to {}", (SCHEMA, name), (before["pipelines"],))
         grant(conn, (SCHEMA, name), RIGHTS.get(name, APPEND_ONLY), pipeline_roles(conn))
-        grant(conn, (SCHEMA, name), ("SELECT",), selecting[0].intersection(*selecting))
+        if name not in HIDDEN_FROM_READERS:
+            grant(conn, (SCHEMA, name), ("SELECT",), selecting[0].intersection(*selecting))
 
 
 def _owners(conn: Connection) -> dict[str, str]:

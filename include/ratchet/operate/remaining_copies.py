@@ -65,6 +65,8 @@ def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink)
 
 def direct_removal(pipeline: str, sink: Sink) -> str:
     """Return the instructions for erasing rows from a direct sink."""
+    if sink.destinations[0].is_log:
+        return sink.destinations[0].erasure_advice(keyed=False)
     return (
         f"Note the _txid of the rows in {sink.destinations[0].address}, delete them there, and run "
         f"`ratchet erase {pipeline} {shlex.quote(sink.name)} _txid=N,N --deleted --reason …`."

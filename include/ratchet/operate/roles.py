@@ -44,6 +44,8 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "alembic_version": ("SELECT",),
 }
 """What the pipelines may do with the other tables of the ledger."""
+HIDDEN_FROM_READERS = frozenset({"chunks"})
+"""The ledger tables that hold uncommitted rows."""
 _SCHEMAS = {SCHEMA: "USAGE", DELTA_SCHEMA: "USAGE", STAGE_SCHEMA: "USAGE, CREATE"}
 """What they may do with ratchet's own schemas."""
 
@@ -97,8 +99,7 @@ def grant(
         granted.append(Granted(pipeline_role, is_reader=False, tables=len(wanted), lacks=lacks))
     if reader_role is not None:
         _check_role(conn, reader_role)
-        # Chunks hold uncommitted rows.
-        wanted = {(SCHEMA, name): ("SELECT",) for name in ledger if name != "chunks"} | to_read
+        wanted = {(SCHEMA, name): ("SELECT",) for name in ledger if name not in HIDDEN_FROM_READERS} | to_read
         lacks = _give(conn, reader_role, {SCHEMA: "USAGE"}, wanted, may_lack)
         granted.append(Granted(reader_role, is_reader=True, tables=len(wanted), lacks=lacks))
     return granted

@@ -82,11 +82,17 @@ def skip_row(
         IllegalMove: No undelivered row matches, or too many do.
         SettingsError: The selector is invalid.
     """
-    if any(sink.is_direct and sink.destinations[0].address == address for sink in spec.sinks):
-        raise IllegalMove(
-            f"{spec.name}: {address} receives whole files, so no row can be skipped. Replay the transaction with a "
-            "transform that omits the row."
-        )
+    for into in (sink.destinations[0] for sink in spec.sinks if sink.is_direct):
+        if into.address == address and into.is_log:
+            raise IllegalMove(
+                f"{spec.name}: {address} has the only copy of its rows, so no row can be skipped. Restore the topic's "
+                "previous settings until the commit is published."
+            )
+        if into.address == address:
+            raise IllegalMove(
+                f"{spec.name}: {address} receives whole files, so no row can be skipped. Replay the transaction with a "
+                "transform that omits the row."
+            )
     if selector is None:
         selector = _refused_id(ledger, spec, address, opens)
     with ledger.begin(dry_run=dry_run) as conn:

@@ -66,7 +66,8 @@ def verify_direct(
             if version is None:
                 peek_marker(ledger, spec, opens, destination)
                 title = f"{sink.name}: commit marker of {address}, whose rows ratchet cannot read"
-                return Check(title + _losses(lost), 1, (), (f"{address}: all rows, because {UNREADABLE}",))
+                title += _losses(lost, can_replay=not sink.destinations[0].is_log)
+                return Check(title, 1, (), (f"{address}: all rows, because {UNREADABLE}",))
             for staged in pending:
                 try:
                     cast(Publisher, client).check(staged)
@@ -109,10 +110,11 @@ def _layout(columns: tuple[Column, ...], source: int) -> RowLayout:
     return RowLayout((*columns, *POSITION), ((SOURCE.name, source),))
 
 
-def _losses(txids: Collection[int]) -> str:
+def _losses(txids: Collection[int], *, can_replay: bool = True) -> str:
     if not txids:
         return ""
-    return f"; the loss of {transactions_named(txids)} was accepted, and only a replay restores the rows"
+    replay = ", and only a replay restores the rows" if can_replay else ""
+    return f"; the loss of {transactions_named(txids)} was accepted{replay}"
 
 
 def _fault(txid: int, vote: _Committed | None, stored: Sums) -> str | None:

@@ -58,7 +58,7 @@ class Append(Kept, frozen=True):
     """Where the rows go besides, commit by commit: a `Table` in another database, a `KafkaTopic`, a `DeltaLake`,
     `Files`, an `Iceberg`, or a list of such."""
     into: OneDestination = None
-    """The only place for the rows: `Files`, a `DeltaLake` or an `Iceberg`, which Spark
+    """The only place for the rows: `Files`, a `DeltaLake`, an `Iceberg` or a `KafkaTopic`, which Spark
     [writes directly](../guides/direct-writes.md). PostgreSQL then has no table for the sink."""
     _check = field_validator("columns")(sink_columns)
 

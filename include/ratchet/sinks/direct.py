@@ -107,6 +107,11 @@ class Direct(Sink, frozen=True):
 
     def not_in_postgres(self) -> SettingsError:
         """Return the error for an operation that would query the rows."""
+        if self.into.is_log:
+            return SettingsError(
+                f"The rows of sink {self.name!r} are only in {self.into.address}. Read that topic: each record's "
+                "header has its transaction and its source partition and offset."
+            )
         return SettingsError(
             f"The rows of sink {self.name!r} are only in {self.into.address}. Query that table: each row has its "
             "transaction in _txid and its record's partition and offset."

@@ -38,6 +38,11 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
 
     MAX_AGE: ClassVar = None
 
+    def look(self) -> Mark | None:
+        mark = super().look()
+        self._refuse_new_partitions()
+        return mark
+
     def staging(self) -> Staging:
         with self._translating_errors():
             _, partitions = self._topic()
@@ -51,9 +56,9 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
             self._entries(conn, staged, manifests)
             is_behind = bool(steps.unpublished(conn, self._owner.pipeline, self._config.address))
         with self._translating_errors():
-            # The remedy for a changed topic would skip unpublished commits, so it is offered only without them.
-            if self._last_read is not None and not is_behind:
-                super()._check_partitions(self._last_read, self._topic()[1])
+            # The commit task publishes earlier commits first, and then repeats this check.
+            if not is_behind:
+                self._refuse_new_partitions()
             if max((each.required_limit for each in manifests.values()), default=0) > self._marks.longest_record(topic):
                 raise self._unusable(staged, "have a record that exceeds the topic's current max.message.bytes")
             if any(each.has_null_keys for each in manifests.values()) and self._marks.is_compacted(topic):
@@ -96,6 +101,18 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
 
     def _check_partitions(self, stored: StoredMark, partitions: int) -> None:
         """Accept new partitions while publishing. `check` stops the next commit instead."""
+
+    def _refuse_new_partitions(self) -> None:
+        """Raise DestinationRefused if the marker that was just read is for fewer partitions than the topic has."""
+        with self._translating_errors():
+            stored, (_, partitions) = self._last_read, self._topic()
+        if stored is not None and partitions != stored.partitions:
+            raise DestinationRefused(
+                f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so new rows of "
+                "a key could overtake earlier ones. Wait until `ratchet status` shows no undelivered commits and "
+                f"consumers have caught up, then run `ratchet attach {self._owner.pipeline} {self._config.address} "
+                "--from-here --reason …`."
+            )
 
     def _entries(self, conn: Connection, staged: Staged, manifests: Mapping[int, Manifest]) -> list[Entry]:
         """List the voted chunks in source order. Raises StagedFilesUnusable if they do not match the votes."""

@@ -166,7 +166,7 @@ def _manifests(module: ModuleType) -> None:
 
 
 def _producers(module: ModuleType) -> None:
-    for name in ("__init__", "begin", "send", "put", "flush", "commit", "abort"):
+    for name in ("__init__", "begin", "send", "send_batches", "put", "flush", "commit", "abort"):
         wrap(module.TransactionalProducer, name, lambda *_, name=name: name.strip("_").upper())
 
 
