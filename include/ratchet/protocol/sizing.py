@@ -37,6 +37,7 @@ _MAX_LOG_SHARES = 2
 """A Kafka destination must take a commit within one Kafka transaction, whatever the size of the cluster."""
 _LIGHT_SHARES = 4
 """The shares per core of a light pipeline, for which the Airflow tasks would cost as much as one share."""
+_COMPILED_FORMATS = ("json", "avro", "protobuf")
 _MIN_REDUCTION = 10
 """An Accumulate is light while it combines at least this many records into a row."""
 _JOB_BYTES = 32 * 2**20
@@ -93,17 +94,20 @@ def measure(ledger: Ledger, spec: Pipeline, offsets: TopicOffsets, record_size: 
 
 
 def _is_light(conn: Connection, spec: Pipeline, last_txid: int) -> bool:
-    """Decide `Capacity.is_light`. An Accumulate is judged by the latest large slice, if there is one."""
+    """Decide `Capacity.is_light`. An Accumulate is judged by the latest slice, preferring a large one."""
     if spec.transform or spec.committers or any(sink.destinations for sink in spec.sinks):
+        return False
+    if spec.source.value.kind not in _COMPILED_FORMATS or spec.source.value.may_give_several_rows:
         return False
     merged = [sink for sink in spec.sinks if not isinstance(sink, Append) or sink.existing]
     if not all(isinstance(sink, Accumulate) for sink in merged):
         return False
     c = slices.c
     recent = select(c.records, c.sinks).where(
-        c.pipeline == spec.name, c.txid > last_txid - _RECENT, c.voted_at.is_not(None), c.records >= MEASURE_FROM
+        c.pipeline == spec.name, c.txid > last_txid - _RECENT, c.voted_at.is_not(None), c.records > 0
     )
-    records, votes = conn.execute(recent.order_by(c.voted_at.desc()).limit(1)).first() or (0, {})
+    latest = recent.order_by((c.records >= MEASURE_FROM).desc(), c.voted_at.desc()).limit(1)
+    records, votes = conn.execute(latest).first() or (0, {})
     return all(votes[sink.name]["rows"] * _MIN_REDUCTION <= records for sink in merged if sink.name in votes)
 
 
