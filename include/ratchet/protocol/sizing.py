@@ -107,7 +107,7 @@ def _is_light(conn: Connection, spec: Pipeline, last_txid: int) -> bool:
         c.pipeline == spec.name, c.txid > last_txid - _RECENT, c.voted_at.is_not(None), c.records > 0
     )
     latest = recent.order_by((c.records >= MEASURE_FROM).desc(), c.voted_at.desc()).limit(1)
-    records, votes = conn.execute(latest).first() or (0, {})
+    records, votes = conn.execute(latest).first() or (0, dict[str, dict[str, int]]())
     return all(votes[sink.name]["rows"] * _MIN_REDUCTION <= records for sink in merged if sink.name in votes)
 
 
