@@ -155,6 +155,21 @@ def test_new_partitions_and_a_lower_limit_lose_nothing(pipeline, client, configu
 
 
 @pytest.mark.slow
+def test_a_recreated_topic_gets_committed_rows_and_stops_the_next_commit(pipeline, client, make_topic):
+    with without_publishing():
+        first = pipeline.run("a", row_at)
+    second = pipeline.prepare()
+    client.admin.delete_topics([pipeline.topic])
+    make_topic(2, pipeline.topic)
+    with pytest.raises(DestinationRefused, match="deleted and recreated"):
+        pipeline.commit(second)
+    pipeline.check_topic(first)
+    assert "WARNING" not in reattach(pipeline, How.FROM_HERE)
+    pipeline.commit(second)
+    pipeline.check_topic(first, second)
+
+
+@pytest.mark.slow
 def test_a_committed_record_waits_for_a_sufficient_limit(pipeline, configure):
     with without_publishing():
         begun = pipeline.run("a", wide_row)

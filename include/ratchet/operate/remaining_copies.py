@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Literal
 
 from psycopg import sql
-from sqlalchemy import Connection, func, select
+from sqlalchemy import Connection, exists, func, select
 
 from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
 from ratchet.ledger import history, steps
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.ledger.schema import events
+from ratchet.ledger.schema import chunks, events
 from ratchet.operate.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
 from ratchet.protocol.halt_report import command_for
@@ -111,6 +111,8 @@ def _in_destination(conn: Connection, row: DestinationRow, sink: Sink | None, er
         removal = "The spec no longer declares it. Delete the rows and their old versions there directly."
         if row.direct:
             removal += " To keep a replay from restoring them, run `ratchet erase --deleted` with its old spec."
+        if conn.execute(select(exists().where(chunks.c.pipeline == row.pipeline, chunks.c.sink == row.sink))).scalar():
+            removal += f" Also delete the unpublished batches of sink {row.sink} from ratchet.chunks."
         return RemainingCopy("destination", row.destination, removal)
     advice = [] if row.is_attached else ["It is detached."]
     command = None

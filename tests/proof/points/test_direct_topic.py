@@ -96,12 +96,19 @@ def trials(cluster, ledger_url, tmp_path) -> Iterator[Trials]:
         yield Trials(DirectTopic(ledger, cluster.kafka, spec, Log(stable={0: 10**6, 1: 10**6})), armoury)
 
 
-def test_a_kill_at_every_step(trials):
-    trials.run(COMMIT)
-    trials.run(WORKER)
+@pytest.mark.parametrize(
+    ("role", "required"),
+    [
+        (WORKER, ["INSERT ratchet.chunks", "finish: COMMIT"]),
+        (COMMIT, ["SEND_BATCHES #2", PUBLISH + "COMMIT", "DELETE ratchet.chunks"]),
+    ],
+    ids=["worker", "commit"],
+)
+def test_a_kill_at_every_step(trials, role, required):
+    trials.run(role)
     traced = dict.fromkeys(each.point for each in read_trace(trials.armoury.trace))
     points = [point for point in traced if is_killable(point) and STEPS.search(point.name)]
-    for step in ("INSERT ratchet.chunks", "SEND_BATCHES #2", PUBLISH + "COMMIT", "DELETE ratchet.chunks"):
+    for step in required:
         assert any(point.name.endswith(step) for point in points), step
     for point in points:
         trials.run(point.role, point)

@@ -363,9 +363,6 @@ class KafkaTopicClient(Outside):
                 f"{topic_id}); earlier records are lost, and nothing was sent since. To continue with the new topic, "
                 f"{self._attach_advice}."
             )
-        self._check_partitions(stored, partitions)
-
-    def _check_partitions(self, stored: StoredMark, partitions: int) -> None:
         if partitions != stored.partitions:
             raise DestinationRefused(
                 f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so the rows of "

@@ -32,15 +32,15 @@ from ratchet.spec.subscription import MARKS
 class KafkaTopicPublisher(KafkaTopicClient, Publisher):
     """The client of a direct sink's topic.
 
-    Committed rows cannot be written again, so they are published even if the topic has changed. They go to the
-    partitions that the marker records, which keeps each key's order, and batches that no longer fit are rebuilt.
+    Committed rows cannot be written again, so they are published even if the topic has changed. They avoid added
+    partitions, which keeps each key's order, and batches that no longer fit are rebuilt.
     """
 
     MAX_AGE: ClassVar = None
 
     def look(self) -> Mark | None:
         mark = super().look()
-        self._refuse_new_partitions()
+        self._refuse_changed_topic()
         return mark
 
     def staging(self) -> Staging:
@@ -58,7 +58,7 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
         with self._translating_errors():
             # The commit task publishes earlier commits first, and then repeats this check.
             if not is_behind:
-                self._refuse_new_partitions()
+                self._refuse_changed_topic()
             if max((each.required_limit for each in manifests.values()), default=0) > self._marks.longest_record(topic):
                 raise self._unusable(staged, "have a record that exceeds the topic's current max.message.bytes")
             if any(each.has_null_keys for each in manifests.values()) and self._marks.is_compacted(topic):
@@ -75,17 +75,21 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
             producer, stored = self._take_over()
             if stored is None or stored.mark != at:
                 return False
+            topic_id, partitions = self._topic()
+            if topic_id == stored.topic_id:
+                partitions = stored.partitions
             try:
                 producer.begin(send_lock.heartbeat(driver_of(conn)))
                 for entry in self._entries(conn, staged, manifests):
                     batches, manifest = self._batches(conn, staged, entry), manifests[entry.writer]
                     largest = max(manifest.batch_bytes, manifest.required_limit)
-                    if manifest.partitions == stored.partitions and largest <= producer.max_bytes:
+                    if manifest.partitions == partitions and largest <= producer.max_bytes:
                         producer.send_batches(batches)
                     else:
-                        producer.send(records_in(batches), stored.partitions)
+                        producer.send(records_in(batches), partitions)
                 producer.flush()
-                self._check_topic_unchanged(stored)
+                if self._topic()[0] != topic_id:
+                    raise DestinationRefused(f"{self._where}: the topic was recreated during the delivery. Try again.")
                 moved = replace(stored, step=to.step, token=to.token, txid=staged.txid)
                 producer.put(MARKS, moved.to_json(), self._key)
                 producer.commit()
@@ -99,20 +103,26 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
                 raise
         return True
 
-    def _check_partitions(self, stored: StoredMark, partitions: int) -> None:
-        """Accept new partitions while publishing. `check` stops the next commit instead."""
+    def _check_topic_unchanged(self, stored: StoredMark) -> None:
+        """Accept a changed topic while publishing. `check` stops the next commit instead."""
 
-    def _refuse_new_partitions(self) -> None:
-        """Raise DestinationRefused if the marker that was just read is for fewer partitions than the topic has."""
+    def _refuse_changed_topic(self) -> None:
+        """Raise DestinationRefused if the topic differs from that of the marker that was just read."""
+        if self._last_read is None:
+            return
         with self._translating_errors():
-            stored, (_, partitions) = self._last_read, self._topic()
-        if stored is not None and partitions != stored.partitions:
-            raise DestinationRefused(
-                f"{self._where}: the topic has {partitions} partitions instead of {stored.partitions}, so new rows of "
-                "a key could overtake earlier ones. Wait until `ratchet status` shows no undelivered commits and "
-                f"consumers have caught up, then run `ratchet attach {self._owner.pipeline} {self._config.address} "
-                "--from-here --reason …`."
-            )
+            stored, (topic_id, partitions) = self._last_read, self._topic()
+        if topic_id != stored.topic_id:
+            problem = "was deleted and recreated, so its earlier records are lost"
+        elif partitions != stored.partitions:
+            problem = f"has {partitions} partitions instead of {stored.partitions}, so keys would move between them"
+        else:
+            return
+        raise DestinationRefused(
+            f"{self._where}: the topic {problem}. Wait until `ratchet status` shows no undelivered commits and "
+            f"consumers have caught up, then run `ratchet attach {self._owner.pipeline} {self._config.address} "
+            "--from-here --reason …`."
+        )
 
     def _entries(self, conn: Connection, staged: Staged, manifests: Mapping[int, Manifest]) -> list[Entry]:
         """List the voted chunks in source order. Raises StagedFilesUnusable if they do not match the votes."""
