@@ -176,8 +176,8 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
             "`KafkaTopics`, `DeltaLake`, `Iceberg`, `Files` or `Custom`."
         ),
         "into": (
-            "A destination that Spark [writes directly](../guides/direct-writes.md): `Files`, `DeltaLake`, `Iceberg`"
-            " or `TwoPhase`. The sink then has no table in PostgreSQL."
+            "A destination that Spark [writes directly](../guides/direct-writes.md): `Files`, `DeltaLake`, `Iceberg`,"
+            " `KafkaTopic` or `TwoPhase`. The sink then has no table in PostgreSQL."
         ),
     },
     Keyed: {

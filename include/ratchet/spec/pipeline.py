@@ -228,7 +228,11 @@ class Pipeline(Declaration, frozen=True):
     @property
     def adapts_max_records(self) -> bool:
         """Whether a transaction may exceed `max_records`. Gates and some destinations depend on its size."""
-        is_bounded = any(each.needs_small_transactions for sink in self.sinks for each in sink.destinations)
+        is_bounded = any(
+            each.needs_small_transactions and not (sink.is_direct and each.is_log)
+            for sink in self.sinks
+            for each in sink.destinations
+        )
         return self.adapts_sizes and not self.gates and not is_bounded and self.plan != "interval"
 
     @property
