@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Sequence
+from datetime import timedelta
 
-from sqlalchemy import func, select, text
+from sqlalchemy import Connection, func, select, text
 
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.schema import dead_letters, replays, transactions
+from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import counted
 from ratchet.operate import prune
 from ratchet.operate.roles import check_owner
 from ratchet.sinks.schema import validation
@@ -17,16 +21,22 @@ from ratchet.spec.pipeline import Pipeline
 
 MAX_BATCHES = 5
 """The most batches that one maintenance run deletes for a pipeline."""
+INTERVAL = timedelta(days=1)
+"""A prune takes the commit lock and leaves an audit row, so the next one waits this long or for a whole batch."""
 
 _DUE = text("""
     select p.pipeline
     from unnest(cast(:names as text[]), cast(:ages as interval[])) as spec (pipeline, age)
     join ratchet.pipelines p using (pipeline)
     join ratchet.heads h using (pipeline)
-    where (select r.finished_at is null from ratchet.prunes r where r.pipeline = p.pipeline order by r.id desc limit 1)
+    left join lateral (
+        select at, finished_at from ratchet.prunes r where r.pipeline = p.pipeline order by r.id desc limit 1
+    ) latest on true
+    where latest.at is not null and latest.finished_at is null
     or exists (
         select from ratchet.transactions t
-        where t.pipeline = p.pipeline and t.txid = p.pruned + :batch and t.revision = 0 and t.txid <= h.txid - :kept
+        where t.pipeline = p.pipeline and t.revision = 0 and t.txid <= h.txid - :kept
+        and t.txid = p.pruned + case when latest.at > now() - cast(:interval as interval) then :batch else 1 end
         and coalesce(t.committed_at, t.opened_at) <= clock_timestamp() - spec.age
     )
 """)
@@ -48,11 +58,11 @@ def check_connection(owner: Ledger, ledger: Ledger, connection: str) -> None:
 
 
 def find_due(ledger: Ledger, specs: Sequence[Pipeline]) -> list[Pipeline]:
-    """Select, in one query, the pipelines with an unfinished prune or a whole batch of old transactions."""
+    """Select, in one query, the pipelines with an unfinished prune or enough old transactions."""
     ages = {spec.name: spec.keep_history for spec in specs if spec.keep_history is not None}
     parameters = {"names": [*ages], "ages": [*ages.values()], "batch": prune.BATCH, "kept": prune.KEPT}
     with ledger.begin() as conn:
-        due = set(conn.execute(_DUE, parameters).scalars())
+        due = set(conn.execute(_DUE, {**parameters, "interval": INTERVAL}).scalars())
     return [spec for spec in specs if spec.name in due]
 
 
@@ -64,12 +74,29 @@ def prune_step(ledger: Ledger, spec: Pipeline) -> list[str]:
             return []
         if mismatch := validation.find_mismatch(conn, spec):
             return [f"{spec.name}: pruning was skipped: {mismatch}"]
+        warnings: list[str] = []
         if latest is None or latest.finished_at is not None:
-            # Each prune takes the commit lock and leaves an audit row, so wait for a whole batch.
-            until = prune.last_prunable(conn, spec, line, batches=1)
-            if until < line.pruned + prune.BATCH:
+            is_recent = latest and latest.at > conn.execute(select(func.now())).scalar_one() - INTERVAL
+            until = prune.last_prunable(conn, spec, line, MAX_BATCHES)
+            if until < line.pruned + (prune.BATCH if is_recent else 1):
                 return [
                     f"{spec.name}: pruning waits for transaction {max(until, line.pruned) + 1}, which is not "
                     "compacted, has Append rows that are yet to expire, or has unfinished or undelivered work"
                 ]
-    return prune.lines_of(prune.prune(ledger, spec, "older than keep_history", "maintenance", batches=MAX_BATCHES))
+            warnings = _unrecovered(conn, spec.name, line.pruned + 1, until)
+    result = prune.prune(ledger, spec, "older than keep_history", "maintenance", batches=MAX_BATCHES)
+    return [*prune.lines_of(result), *warnings]
+
+
+def _unrecovered(conn: Connection, pipeline: str, first: int, last: int) -> list[str]:
+    """Return warnings for the work that an operator could have recovered until these transactions were pruned."""
+    warnings: list[str] = []
+    for noun, table, conditions in (
+        ("dead letter", dead_letters, ()),
+        ("voided transaction", transactions, (transactions.c.state == State.VOIDED, transactions.c.revision == 0)),
+        ("given-up replay", replays, ()),
+    ):
+        query = select(func.count()).where(table.c.pipeline == pipeline, table.c.txid.between(first, last), *conditions)
+        if count := conn.execute(query).scalar_one():
+            warnings.append(f"WARNING: {counted(count, noun)} can no longer be reprocessed")
+    return warnings

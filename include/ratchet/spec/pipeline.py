@@ -70,7 +70,8 @@ class Pipeline(Declaration, frozen=True):
     """How long a committed transaction can be revised; older deltas are merged."""
     keep_history: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=365_000))] | None = None
     """The age at which the maintenance DAG [prunes](../operations/retention.md#prune-the-ledger) transactions and runs
-    from the ledger. It must be at least `keep_deltas`. By default nothing is pruned automatically."""
+    from the ledger, except the newest 1,000. They can then no longer be replayed, nor their dead letters released. It
+    must be at least `keep_deltas`. By default nothing is pruned automatically."""
     gates: list[SerializeAsAny[InstanceOf[DeclaredGate]]] = []
     """The checks on prepared rows before each commit."""
     committers: list[InstanceOf[Committer]] = []

@@ -67,14 +67,17 @@ def test_settings_are_checked_and_not_hashed():
 def test_prunes_by_age_in_bounded_steps(sandbox, monkeypatch):
     monkeypatch.setattr(auto_prune, "MAX_BATCHES", 1)
     box = sandbox(ROWS, keep_deltas=timedelta(0))
-    commit(box, *range(8))
+    box.commit([*records(0), b"not JSON"])
+    commit(box, *range(1, 8))
     box.query("update ratchet.transactions set committed_at = now() - interval '2 days' where txid <= 5")
     assert maintain(box) == ""
     box.deploy(spec_of(ROWS, keep_deltas=timedelta(0), keep_history=DAY))
-    assert "transactions 1 to 2 are pruned" in maintain(box)
+    assert "transactions 1 to 2 are pruned" in (log := maintain(box)) and "1 dead letter can no longer" in log
     assert "transactions 3 to 4 are pruned" in maintain(box)
     assert maintain(box) == ""
-    assert box.prune(dry_run=True).rows == box.prune().rows
+    assert box.prune(dry_run=True).rows["runs"] == 1
+    box.query("update ratchet.prunes set at = at - interval '1 day'")
+    assert "transactions 5 to 5 are pruned" in maintain(box)
     assert row_counts(box)["runs"] == 3 and box.ids("s") == [*range(8)] and box.verify() == []
     scope, *_ = verify(box.ledger, box.spec)
     assert scope.what.endswith("1 to 5 are pruned")
