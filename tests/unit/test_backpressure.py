@@ -49,10 +49,11 @@ def test_commit_does_not_duplicate_a_fresh_request():
     assert tracker.may_request(1 + RUN_CREATION_SECONDS, (5, 5))
 
 
-def test_stuck_run_holds_back_others_for_a_limited_time():
-    turns = [Turn("stuck", "", 0, False)]
-    assert FairQueue(TURN_SECONDS - 1, turns, lambda _: True).must_yield("orders", "", 1)
-    assert not FairQueue(TURN_SECONDS, turns, lambda _: True).must_yield("orders", "", 1)
+@pytest.mark.parametrize(("running", "limit"), [([], 61), ([Turn("running", "", 0, True)], TURN_SECONDS)])
+def test_stuck_run_holds_back_others_for_a_limited_time(running, limit):
+    turns, lacks_slot = [Turn("stuck", "", 0, False), *running], scheduled_in(frozenset({"stuck"}))
+    assert FairQueue(limit - 1, turns, lacks_slot).must_yield("orders", "", 1, 60)
+    assert not FairQueue(limit, turns, lacks_slot).must_yield("orders", "", 1, 60)
 
 
 @pytest.mark.parametrize(("pipelines", "slots"), [(3, 1), (20, 8), (60, 2)])
@@ -64,7 +65,7 @@ def test_scheduler_that_prefers_some_dags_starves_none(pipelines, slots):
         turns = [each.turn for each in trackers.values() if each.turn]
         queue = FairQueue(now, turns, scheduled_in(frozenset(scheduled)))
         for name, tracker in trackers.items():
-            if name not in scheduled and not queue.must_yield(name, "", tracker.active_at):
+            if name not in scheduled and not queue.must_yield(name, "", tracker.active_at, 60):
                 tracker.record_request(now, commits[name])
                 scheduled.add(name)
         for name in sorted(scheduled)[:slots]:

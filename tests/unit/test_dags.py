@@ -192,7 +192,7 @@ def test_where_records_start_runs_the_dag_waits_for_an_asset_that_the_triggerer_
         "begins_late": False,
         "min_interval": 0.0,
         "large_backlog": min(SPEC.max_records, SPEC.slice_records),
-        "slot_group": "/default_pool/1/1",
+        "slot_group": "//1/1",
     }
     assert ArrivalsTrigger(**stored).serialize() == (path, stored)
 

@@ -82,7 +82,7 @@ def arrivals_of(spec: Pipeline, runs: Arrivals) -> Asset:
         pattern=spec.source.pattern,
         min_interval=runs.min_interval.total_seconds(),
         large_backlog=min(spec.max_records, spec.slice_records),
-        slot_group=f"{tasks.executor or ''}/{tasks.pool or 'default_pool'}/{tasks.pool_slots}/{tasks.priority_weight}",
+        slot_group=f"{tasks.executor or ''}/{tasks.pool or ''}/{tasks.pool_slots}/{tasks.priority_weight}",
     )
     watcher = AssetWatcher(name=f"ratchet-{spec.name}", trigger=trigger)
     return Asset(f"x-ratchet://{spec.name}/arrivals", group=GROUP, watchers=[watcher])

@@ -244,7 +244,7 @@ class _Poller:
     def _must_wait(self, watch: _Watch, now: float, queue: FairQueue, *, is_busy: bool) -> bool:
         """Return whether a new run would duplicate a pending one, or overtake tasks that wait for a worker slot."""
         arrived, name = watch.arrived, watch.settings.pipeline
-        if queue.must_yield(name, watch.settings.slot_group, arrived.active_at):
+        if queue.must_yield(name, watch.settings.slot_group, arrived.active_at, watch.settings.max_wait):
             return True
         is_pending = self._has_pending_run(watch.settings)
         if is_pending and _is_waiting(partial(lacks_slot, name, BEGIN)):
