@@ -17,6 +17,7 @@ from ratchet.operate.destinations import How
 from .filtered import EVERY_FILTER, LAST_TIMESTAMP, LONG_DECIMAL, FilteredPipeline, corrected, inserted, updated
 from .lake_readers import Filter, read_with_arrow, read_with_duckdb, started_spark
 from .spark_log import as_logged, directory_of
+from .upkeep import MAX_SNAPSHOTS, run_upkeep
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 in_delta = pytest.mark.parametrize("home", ["delta"], indirect=True)
@@ -134,3 +135,14 @@ def test_the_documented_statement_removes_duplicates(bare, log, home, spark):
     spark.sql(statement.replace("/lake/orders", home.where.name))
     pipeline.run_again(1, corrected)
     assert pipeline.faults() == pipeline.wrong_results(spark.read, [EVERY_ROW]) == []
+
+
+@pytest.mark.parametrize("home", ["delta", "iceberg"], indirect=True)
+def test_spark_reads_a_table_after_upkeep(bare, log, home, spark):
+    pipeline = FilteredPipeline(bare, log, home, "b string, ts timestamp").migrate()
+    pipeline.run(inserted)
+    # Without a checkpoint, Spark has to parse the commit that ratchet wrote.
+    with patch(MAX_SNAPSHOTS, 1), patch("deltalake.DeltaTable.create_checkpoint"):
+        counts = run_upkeep(pipeline)
+    assert counts.compacted_files or counts.expired_snapshots
+    assert pipeline.wrong_results(spark.read, [EVERY_ROW, Filter("ts", "=", LAST_TIMESTAMP)]) == []
