@@ -29,6 +29,7 @@ _WITH_TEXT_OUTPUT = (
     "Pruned",
     "Released",
     "Repaired",
+    "Optimized",
     "SkippedRows",
     "Status",
     "Upcoming",

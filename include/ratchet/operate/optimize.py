@@ -40,8 +40,10 @@ class Optimized:
     dry_run: bool
 
 
-def optimize(ledger: Ledger, spec: Pipeline, opens: Open, *, dry_run: bool = False) -> Optimized:
-    """Optimize each lake table of the pipeline, with or without `upkeep`. The first error is raised after the last.
+def optimize(
+    ledger: Ledger, spec: Pipeline, opens: Open, only: str | None = None, *, dry_run: bool = False
+) -> Optimized:
+    """Optimize all lake tables or `only` one, with or without `upkeep`. An error is raised once all have been tried.
 
     Raises:
         IllegalMove: The pipeline has no such table.
@@ -52,8 +54,10 @@ def optimize(ledger: Ledger, spec: Pipeline, opens: Open, *, dry_run: bool = Fal
         raise IllegalMove(
             f"{spec.name} has no Delta Lake or Iceberg table, and `ratchet optimize` applies to nothing else."
         )
+    if only is not None and only not in addresses:
+        raise IllegalMove(f"{spec.name} has no lake table {only!r}. Name one of {', '.join(addresses)}.")
     tables, errors = list[OptimizedTable](), list[RatchetError]()
-    for address in addresses:
+    for address in [only] if only else addresses:
         try:
             tables.append(optimize_table(ledger, spec, opens, address, dry_run=dry_run))
         except RatchetError as error:

@@ -42,7 +42,8 @@ def test_dry_run_upkeep_and_repetition(pipeline, home, command):
     assert expected in command("optimize", "line", "--dry-run")[1] and home.stored() == files
     counts = json.loads(command("optimize", "line", "--json")[1])["tables"][0]["counts"]
     assert UpkeepCounts(**counts) == (UpkeepCounts(2, 1) if is_delta else UpkeepCounts(expired_snapshots=1))
-    assert "nothing to do" in command("optimize", "line")[1]
+    assert "nothing to do" in command("optimize", "line", pipeline.address)[1]
+    assert "has no lake table 'rows'" in command("optimize", "line", "rows")[2]
     pipeline.assert_exact()
     pipeline.detach()
     assert "skipped because it is detached" in command("optimize", "line")[1]

@@ -6,12 +6,15 @@ from pathlib import Path
 
 import pyarrow as pa
 import pytest
-from deltalake import TableFeatures, write_deltalake
+from deltalake import DeltaTable, TableFeatures, write_deltalake
 from deltalake.exceptions import CommitFailedError
 
+from ratchet import Append, DeltaLake, Json, Pipeline, Topic, Upsert
 from ratchet.destinations.delta_lake import compaction, vacuum
 from ratchet.errors import DestinationRefused
+from ratchet.operate.optimize import optimize
 from ratchet.protocol.delivery.deliver import deliver_pending
+from ratchet.testing import Sandbox
 
 from . import typed
 from .direct import second
@@ -210,3 +213,21 @@ def test_files_and_rewrites_follow_the_data_size(size):
             live, rewritten = live - set(group) | {merged}, rewritten + merged.size
         assert len(live) <= 8 + hour * size // (64 << 20)
     assert rewritten <= 1000 * (6 * size + compaction.TINY_BYTES)
+
+
+@pytest.mark.slow
+def test_one_keyed_table_is_compacted_to_its_own_size(postgres, tmp_path, monkeypatch):
+    keyed, plain = (DeltaLake(str(tmp_path / name)) for name in ("keyed", "plain"))
+    columns = "id bigint not null"
+    sinks = [
+        Upsert("latest", key=columns, columns="n int not null", order="n", to=keyed),
+        Append("rows", columns=columns, to=plain),
+    ]
+    spec = Pipeline(name="line", source=Topic("t", value=Json(f"{columns}, n int not null")), sinks=sinks)
+    with Sandbox(spec, postgres.ledger_url, deliver=True) as box:
+        for number in range(4):
+            box.commit([{"id": number, "n": 1}])
+        size = max(path.stat().st_size for path in Path(keyed.name).glob("*.parquet"))
+        monkeypatch.setattr(compaction, "KEYED_TARGET_BYTES", size * 5 // 2)
+        optimize(box._ledger, box.spec, box._open, keyed.address)
+    assert [len(DeltaTable(each.name).file_uris()) for each in (keyed, plain)] == [2, 4]

@@ -136,7 +136,8 @@ class DeltaLakeClient(LakeClient):
             # A file that delta-rs has failed to remove must not be merged with its replacement.
             if not dry_run and retry_conflicts(lambda: self._relocate(self._existing_table())):
                 table = self._table_for_upkeep()
-            obsolete, groups = vacuum.obsolete_files(table, pending), compaction.plan(table)
+            obsolete = vacuum.obsolete_files(table, pending)
+            groups = compaction.plan(table, keyed=bool(self._owner.key))
             planned = sum(len(group.files) for group in groups)
             if dry_run:
                 return UpkeepCounts(planned, len(groups), deleted_files=len(obsolete))
@@ -156,8 +157,8 @@ class DeltaLakeClient(LakeClient):
     def upkeep_backlog(self, before: datetime) -> str | None:
         with self._translating_errors():
             table = self._table_for_upkeep() if self._config.upkeep else self._existing_table()
-            cutoff = before.timestamp() * 1000
-            older = (sum(file.modified_ms <= cutoff for file in group.files) for group in compaction.plan(table))
+            cutoff, groups = before.timestamp() * 1000, compaction.plan(table, keyed=bool(self._owner.key))
+            older = (sum(file.modified_ms <= cutoff for file in group.files) for group in groups)
             # One file of each group may be the result of the last compaction.
             count = sum(each for each in older if each > 1)
             return f"{count:,} small files" if count >= MANY_FILES else None

@@ -31,6 +31,8 @@ FEATURES = frozenset(
 )
 """The table features whose rules upkeep follows. Column mapping must be unused."""
 TARGET_BYTES = 128 << 20
+KEYED_TARGET_BYTES = 4 << 20
+"""Smaller, because every delivery of a keyed sink rewrites the files that have a changed key."""
 TINY_BYTES = 1 << 20
 """A larger file is rewritten only if that can double its size, so that each row is rewritten only a few times."""
 _COMMIT_FILES, _COMMIT_BYTES = 5_000, 1 << 30
@@ -63,25 +65,26 @@ class Rewrite:
     written: Sequence[DataFile]
 
 
-def plan(table: DeltaTable) -> list[Group]:
+def plan(table: DeltaTable, *, keyed: bool) -> list[Group]:
     """Return the groups of files that are worth merging."""
     files, columns = all_files(table), table.metadata().partition_columns
     if not files.num_rows:
         return []
+    target = KEYED_TARGET_BYTES if keyed else TARGET_BYTES
     names = ["path", "size_bytes", "modification_time", "num_records", *(f"partition.{name}" for name in columns)]
     partitions = defaultdict[tuple[object, ...], list[SmallFile]](list)
     for path, size, modified, rows, *values in zip(*(files[name].to_pylist() for name in names), strict=True):
         # A shallow clone refers to another table's files by absolute paths.
-        if size < TARGET_BYTES // 2 and not (urlsplit(path).scheme or path.startswith("/")):
+        if size < target // 2 and not (urlsplit(path).scheme or path.startswith("/")):
             partitions[tuple(values)].append(SmallFile(path, size, modified, rows))
     return [
         Group(logged_partition(dict(zip(columns, values, strict=True))), group)
         for values, small in partitions.items()
-        for group in pack(small)
+        for group in pack(small, target)
     ]
 
 
-def pack(files: Sequence[SmallFile]) -> list[list[SmallFile]]:
+def pack(files: Sequence[SmallFile], target: int = TARGET_BYTES) -> list[list[SmallFile]]:
     """Group a partition's files by age, which keeps each result's range of txids narrow."""
     by_size, total = sorted(files, key=lambda file: file.size), sum(file.size for file in files)
     while by_size and by_size[-1].size > max(TINY_BYTES, total / 2):
@@ -89,7 +92,7 @@ def pack(files: Sequence[SmallFile]) -> list[list[SmallFile]]:
     groups: list[list[SmallFile]] = [[]]
     size = 0
     for file in sorted(by_size, key=lambda file: file.modified_ms):
-        if size + file.size > TARGET_BYTES or len(groups[-1]) == _COMMIT_FILES:
+        if size + file.size > target or len(groups[-1]) == _COMMIT_FILES:
             groups.append([])
             size = 0
         groups[-1].append(file)

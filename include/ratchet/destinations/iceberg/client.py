@@ -33,7 +33,13 @@ from pyiceberg.schema import Schema
 from pyiceberg.table import Table, TableProperties, Transaction
 from pyiceberg.table.metadata import TableMetadata
 from pyiceberg.table.snapshots import Operation
-from pyiceberg.table.update import AssertCurrentSchemaId, AssertDefaultSpecId, AssertTableUUID
+from pyiceberg.table.update import (
+    AssertCurrentSchemaId,
+    AssertDefaultSpecId,
+    AssertTableUUID,
+    _apply_table_update,
+    _TableMetadataUpdateContext,
+)
 from pyiceberg.table.update.snapshot import _MergeAppendFiles, _OverwriteFiles
 from pyiceberg.transforms import parse_transform
 from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
@@ -345,15 +351,13 @@ class IcebergClient(LakeClient):
 class SingleAttempt(Transaction):
     """A transaction that is never rebased onto concurrent commits."""
 
-    _cached: tuple[TableMetadata, int, TableMetadata] | None = None
-
     @property
     def table_metadata(self) -> TableMetadata:
         """The metadata with the staged updates. pyiceberg would copy every snapshot on each of its many accesses."""
-        base, updates = self._table.metadata, len(self._updates)
-        if self._cached is None or self._cached[0] is not base or self._cached[1] != updates:
-            self._cached = base, updates, super().table_metadata if updates else base
-        return self._cached[2]
+        metadata, context = self._table.metadata, _TableMetadataUpdateContext()
+        for update in self._updates:
+            metadata = _apply_table_update(update, metadata, context)
+        return metadata
 
     def commit_once(self) -> None:
         """Commit, or raise CommitFailedException if the table has changed."""
