@@ -46,8 +46,13 @@ class Tally:
 
     def read(self, batch: pa.RecordBatch) -> None:
         """Count the records of a batch of the source."""
-        counts = pc.value_counts(batch.column("_partition"))
-        for partition, count in zip(counts.field(0).to_pylist(), counts.field(1).to_pylist(), strict=True):
+        partitions = batch.column("_partition")
+        numbers = partitions.to_numpy()
+        if len(numbers) and (numbers == numbers[0]).all():
+            counts = {int(numbers[0]): len(numbers)}
+        else:
+            counts = {each["values"]: each["counts"] for each in pc.value_counts(partitions).to_pylist()}
+        for partition, count in counts.items():
             self.records[partition] = self.records.get(partition, 0) + count
         self._include(pc.min_max(batch.column("_timestamp").view(pa.int64())).as_py().values())
 
