@@ -55,7 +55,7 @@ def main() -> int:
         migrate(stack.ledger_url, load_pipelines().values())
         create_topics(stack.kafka, PARTITIONS | TOPICS)
 
-    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "MINUTES": str(minutes)}
+    env = {"RATCHET_PIPELINES": PIPELINES, HOLDS: str(holds), "SOAK_MINUTES": str(minutes)}
     names = os.environ["ONLY"].split(",") if os.environ.get("ONLY") else [NAME, *PARTITIONS]
     with (
         patch.dict(os.environ, env),

@@ -8,10 +8,18 @@ from ratchet.destinations.iceberg import expiry
 from ratchet.operate import prune
 from tests.acceptance.transforms import HOLDS
 
-# A soak has too few commits to reach the real limits. Airflow's tasks get these when they load the spec.
-prune.KEPT, prune.BATCH, expiry.MAX_SNAPSHOTS = 1, 2, 2
 
-_MINUTES, _HOME = float(os.environ["MINUTES"]), os.environ[HOLDS]
+def _lower_limits() -> None:
+    """A soak has too few commits to reach the real limits."""
+    prune.KEPT, prune.BATCH, expiry.MAX_SNAPSHOTS = 1, 2, 2
+
+
+if "SOAK_MINUTES" in os.environ:
+    # Only the soak's own processes have the variable, and Airflow's tasks begin by loading this spec.
+    _lower_limits()
+
+_MINUTES, _HOME = float(os.environ.get("SOAK_MINUTES", "30")), os.environ.get(HOLDS, os.devnull)
+_RETENTION = timedelta(minutes=min(3, _MINUTES / 10))
 _COLUMNS = "id bigint, customer string, cents bigint"
 
 PIPELINE = Pipeline(
@@ -29,8 +37,8 @@ PIPELINE = Pipeline(
         Append("lakes_kafka", columns=_COLUMNS, into=KafkaTopic("lakes-out", key="customer")),
         Accumulate("lakes_sums", key="customer string", sum="cents bigint"),
     ],
-    keep_deltas=timedelta(minutes=_MINUTES / 10),
-    keep_history=timedelta(minutes=_MINUTES / 10),
+    keep_deltas=_RETENTION,
+    keep_history=_RETENTION,
     max_records=round(8_000 * _MINUTES),
     max_in_flight=2,
 )
