@@ -177,3 +177,11 @@ def test_stale_offsets_do_not_apply_to_a_new_log(ledger, log):
         begin(ledger, SPEC, Run("dag", "e"), ask, always_active)
     with ledger.begin() as conn:
         assert read_line(conn, "line").due == {"0": 3}
+
+
+def test_kafka_is_not_asked_once_all_due_records_are_planned(ledger, log):
+    log.stable = {0: 21}
+    start(ledger, PLAIN, log, "first")
+    assert waits(ledger, log, PLAIN) == 1
+    start(ledger, PLAIN, log, "second", drains=True)
+    assert waiting_records(ledger, PLAIN, lambda *_: pytest.fail("Kafka was asked")) is None
