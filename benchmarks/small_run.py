@@ -117,7 +117,7 @@ def _reset(stack: Stack) -> None:
         conn.execute("drop database ratchet with (force)")
         conn.execute("create database ratchet")
     with Kafka(stack.kafka) as kafka:
-        kafka.admin.create_topics({PIPELINE: {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True)
+        kafka.admin.create_topics({PIPELINE: {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True)  # pyright: ignore[reportCallIssue]: outdated stubs
     env = {**os.environ, "RATCHET_LEDGER_URL": stack.ledger_url}
     subprocess.run([sys.executable, "-m", "ratchet", "migrate"], cwd=HOME, env=env, check=True)
 
