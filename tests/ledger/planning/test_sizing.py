@@ -23,9 +23,9 @@ def bare(ledger_url):
         yield ledger
 
 
-def pipeline(bare, to=(), **options):
+def pipeline(bare, to=(), rows="object", **options):
     sinks = [Append("rows", columns="a bigint", to=to)]
-    spec = Pipeline(name="line", source=Topic("t", value=Json("a bigint")), sinks=sinks, **options)
+    spec = Pipeline(name="line", source=Topic("t", value=Json("a bigint", rows=rows)), sinks=sinks, **options)
     migrate(bare.url, [spec])
     return spec
 
@@ -58,6 +58,7 @@ def test_sizes_follow_backlog_and_record_size(bare, backlog, size, expected):
         ({"slice_records": 500_000}, [500_000] * 2),
         ({"timeout_seconds": 60}, [250_000] * 4),
         ({"airflow": {"default_args": {"execution_timeout": timedelta(minutes=1)}}}, [250_000] * 4),
+        ({"rows": "array"}, [4 * M]),
         ({"gates": [MaxDeadLetters(0.5)]}, [M]),
         ({"to": KafkaTopic("out")}, [M]),
         ({"to": Table("copy", database="other")}, [4 * M]),
@@ -72,15 +73,15 @@ def test_size_is_bounded_on_a_large_cluster(bare):
     assert Capacity(cores=200, record_bytes=90, is_light=True).max_records(pipeline(bare)) == 32 * M
 
 
-@pytest.mark.parametrize(("rows", "expected"), [(1_600_000, 16 * M), (1_600_001, 4 * M)])
-def test_an_accumulate_with_many_keys_gets_smaller_transactions(bare, rows, expected):
+@pytest.mark.parametrize(("records", "rows", "expected"), [(M, 100_000, 16 * M), (M, 100_001, 4 * M), (50, 49, 4 * M)])
+def test_an_accumulate_with_many_keys_gets_smaller_transactions(bare, records, rows, expected):
     sinks = [Accumulate("totals", key="a bigint", count="n")]
     spec = Pipeline(name="line", source=Topic("t", value=Json("a bigint")), sinks=sinks)
     migrate(bare.url, [spec])
     assert sizes(bare, spec, 40 * M) == [16 * M]
     with psycopg.connect(bare.url) as conn:
         votes = f'{{"totals": {{"writers": [1], "rows": {rows}, "checksum": 0}}}}'
-        conn.execute("update ratchet.slices set voted_at = now(), records = %s, sinks = %s", [16 * M, votes])
+        conn.execute("update ratchet.slices set voted_at = now(), records = %s, sinks = %s", [records, votes])
     assert sizes(bare, spec, 40 * M, run="b") == [expected]
 
 
