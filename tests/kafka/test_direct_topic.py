@@ -283,6 +283,7 @@ def test_the_pipeline_role_suffices_and_readers_see_no_chunks(roles, kafka_prope
 def test_transactions_grow_with_the_backlog_but_not_with_the_cluster():
     spec = Pipeline(name="line", source=spec_into("out").source, sinks=spec_into("out").sinks)
     assert [Capacity(cores, 90).max_records(spec) for cores in (2, 200)] == [4_000_000] * 2
+    assert Capacity(2, 90).max_records(spec.model_copy(update={"transform": "jobs:expand"})) == 1_000_000
 
 
 def test_the_driver_gets_the_connection_of_another_cluster(monkeypatch):

@@ -65,6 +65,9 @@ class Capacity:
             return spec.max_records
         per_core = min(_RECORDS_PER_CORE, _BYTES_PER_CORE // self.record_bytes)
         writes_log = any(each.is_log for sink in spec.sinks for each in sink.destinations)
+        if writes_log and (spec.transform is not None or spec.source.value.may_give_several_rows):
+            # The input's size then says little about the time that its delivery takes.
+            return spec.max_records
         shares = min(self.cores * self._shares_per_core, _MAX_LOG_SHARES if writes_log else _MAX_SHARES)
         return max(spec.max_records, shares * per_core)
 
