@@ -46,18 +46,13 @@ def warnings_of(spec: Pipeline) -> Iterator[str]:
     envelope = value.enveloping if isinstance(value, Debezium) else ()
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
     for sink in spec.sinks:
-<<<<<<< ours
-        writes_files = sink.is_direct and sink.destinations[0].user_class is None
+        writes_files = sink.is_direct and sink.destinations[0].user_class is None and not sink.destinations[0].is_log
         if (
             writes_files
             and spec.runs
             and spec.runs.min_records < FEW_RECORDS
             and spec.runs.min_interval < SHORT_INTERVAL
         ):
-=======
-        writes_files = sink.is_direct and sink.destinations[0].user_class is None and not sink.destinations[0].is_log
-        if writes_files and spec.runs is not None and spec.runs.min_records < FEW_RECORDS:
->>>>>>> theirs
             yield (
                 f"{spec.name}: sink {sink.name!r} writes at least one file per transaction, and min_records is only "
                 f"{spec.runs.min_records:,}. Set Arrivals(min_interval=…), or compact the table regularly."
