@@ -32,5 +32,5 @@ def build_spec(name: str, workload: str, topic: str, columns: str, lake_folder: 
             sink = Append(table, columns=columns)
     transform = f"benchmarks.end_to_end.transforms:{name}" if workload == "dataframe" else None
     value = Json(columns)
-    source = Topic(pattern=rf"{topic}\d+", value=value) if workload == "topics" else Topic(topic, value=value)
+    source = Topic(None, pattern=rf"{topic}\d+", value=value) if workload == "topics" else Topic(topic, value=value)
     return Pipeline(name=name, source=source, transform=transform, sinks=[sink])

@@ -38,13 +38,14 @@ def compiled(*arguments: tuple[types.Type, ...]) -> Callable[[F], F]:
     """
     hashes, bitmap = types.Array(types.uint64, 1, "C"), _array(types.uint8)
     signatures = [types.void(hashes, bitmap, types.int64, *each) for each in arguments]
+    options: dict[str, Any] = {"nogil": True, "_nrt": False}
 
     def decorate(function: F) -> F:
         try:
-            return cast(F, numba.njit(signatures, nogil=True, _nrt=False, cache=True)(function))
+            return cast(F, numba.njit(signatures, cache=True, **options)(function))
         except Exception:
             # No directory can be written, the disk is full, a file is damaged; another error comes again.
-            return cast(F, numba.njit(signatures, nogil=True, _nrt=False)(function))
+            return cast(F, numba.njit(signatures, **options)(function))
 
     return decorate
 
