@@ -5,13 +5,14 @@ from datetime import timedelta
 
 from ratchet import Accumulate, Append, Arrivals, DeltaLake, Iceberg, Json, KafkaTopic, Pipeline, Topic
 from ratchet.destinations.iceberg import expiry
-from ratchet.operate import prune
+from ratchet.operate import auto_prune, prune
 from tests.acceptance.transforms import HOLDS
 
 
 def _lower_limits() -> None:
     """A soak has too few commits to reach the real limits."""
     prune.KEPT, prune.BATCH, expiry.MAX_SNAPSHOTS = 1, 2, 2
+    auto_prune.MAX_BATCHES = 50
 
 
 if "SOAK_MINUTES" in os.environ:
