@@ -32,7 +32,7 @@ class Task:
         `between` is called when half of the first sink's rows are on their way to PostgreSQL.
         """
         # So that rows are on their way before the last of them are known.
-        self.monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 1)
+        self.monkeypatch.setattr("ratchet.sinks.writer.BUFFER_ROWS", 0)
         sinks, then = {DEAD_LETTERS: SinkVote((), 0, 0)}, between
         into, tag = Into(self.ledger_url, work.token, work.ranges, work.relations, work.source), Tag(0, attempt)
         for declared in SPEC.sinks:

@@ -25,12 +25,14 @@ from ratchet.ledger.fence import hold_try
 from ratchet.ledger.work import OffsetRange, Relation, SinkVote, SliceToken, Tag, clause
 from ratchet.sinks.binary import encoder_of, wire_batch
 from ratchet.sinks.checksum import MODULUS, batch_checksum
+from ratchet.sinks.first import First
 from ratchet.sinks.forms import canonicalize
 from ratchet.sinks.port import Sink
 from ratchet.sinks.positions import PositionLog
 from ratchet.sinks.spans import Span, outside_ranges
 from ratchet.sinks.staging import Attempt, Staging, StagingWriter
 from ratchet.sinks.types import PIPELINE, SOURCE, TXID, WRITER
+from ratchet.sinks.upsert import Upsert
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.withheld import postgres_said
 
@@ -154,7 +156,9 @@ class Writer:
         going.waiting.append(rows)
         going.waiting_rows += rows.num_rows
         going.waiting_bytes += rows.nbytes
-        if going.waiting_rows >= BUFFER_ROWS or going.waiting_bytes >= BUFFER_BYTES:
+        # Each sorted flush of these sinks is a pass over the delta's key index, so they may use all the buffers.
+        buffers = _BUFFERS if isinstance(sink, Upsert | First) else 1
+        if going.waiting_rows >= buffers * BUFFER_ROWS or going.waiting_bytes >= buffers * BUFFER_BYTES:
             self._flush(sink)
         elif sum(each.waiting_bytes for each in self._going.values()) > _BUFFERS * BUFFER_BYTES:
             self._flush(max(self._sinks, key=lambda each: self._going[each.name].waiting_bytes))
