@@ -37,6 +37,9 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
         results = _compare(ledger, spec, spark, compared, voided=selection.voided, err=as_json)
         planned = replace(planned, differences=tuple(results))
     fails = bool(planned.problems) or any(each.fails for each in planned.differences or ())
+    if txids and not planned.txids and not planned.differences:
+        print_lines([f"{spec.name}: the replay would fail, because nothing can be queued"], err=True)
+        fails = True
     if as_json and txids is None:
         print_json(asdict(planned))
         raise typer.Exit(int(fails))
