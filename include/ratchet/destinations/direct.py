@@ -6,11 +6,13 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from datetime import timedelta
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
 from ratchet.destinations.port import Mark, Outside
-from ratchet.ledger.connection import Ledger
 from ratchet.sinks.staging import Staging
+
+if TYPE_CHECKING:
+    from ratchet.ledger.connection import Ledger
 
 Epochs = Collection[tuple[int, int]]
 """Pairs of txid and epoch."""

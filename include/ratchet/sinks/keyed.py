@@ -28,7 +28,6 @@ from sqlalchemy.dialects.postgresql import insert as upsert
 from sqlalchemy.exc import IntegrityError
 
 from ratchet.errors import StageMismatch
-from ratchet.ledger.background import BackgroundRead
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import counted
 from ratchet.sinks import bulk_merge, changed_keys, delta, exchanged, fingerprints
@@ -212,6 +211,9 @@ class Keyed(Sink, frozen=True):
 
     def _fold_in_bulk(self, conn: Connection, of: Delta) -> Applied | None:
         """Merge a large delta in one pass, while a second connection computes its fingerprint and counts."""
+        # Reading a spec must not load the database driver.
+        from ratchet.ledger.background import BackgroundRead
+
         mine = self.rows_of(of.pipeline, of.txid).subquery("mine")
         merged = self.reduced(mine, self._names).subquery("merged")
         count = select(func.count()).select_from(mine)
