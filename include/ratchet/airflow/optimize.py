@@ -64,7 +64,7 @@ class OptimizeOperator(BaseOperator):
                         get_logger().info(describe(optimize_table(ledger, spec, connections.opener(spec), address)))
                 except Exception as error:
                     get_logger().exception(f"{address} was not optimized")
-                    failures.append(f"{spec.name}: {str(error).removeprefix(f'{spec.name}: ')}")
+                    failures.append(f"{spec.name}: {address}: {str(error).removeprefix(f'{spec.name}: ')}")
         if failures:
             raise AirflowFailException(
                 f"Upkeep failed for {len(failures)} of {len(tables)} tables: {'; '.join(sorted(failures))}"

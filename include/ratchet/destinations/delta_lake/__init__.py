@@ -46,5 +46,7 @@ class DeltaLake(DeltaLakeConfig, frozen=True):
         yield client(self, owner, ObjectStore.at(self.name, by) if is_in_store(self.name) else None)
 
     def erasure_advice(self, *, keyed: bool) -> str:
-        vacuum = f"DeltaTable({self.name!r}).vacuum(dry_run=False, full=True)"
-        return f"Then run `{vacuum}` after the table's retention period, and let its log expire. {VERSIONING_ADVICE}"
+        return (
+            "Once seven days and the table's retention period have passed, run `ratchet optimize`, or a full vacuum "
+            f"if the table is detached, and let its log expire. {VERSIONING_ADVICE}"
+        )
