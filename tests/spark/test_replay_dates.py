@@ -4,10 +4,11 @@ import json
 
 import pytest
 from kafka import TopicPartition
-from sqlalchemy import delete, update
+from sqlalchemy import delete
 
 from ratchet import MaxDeadLetters
-from ratchet.ledger.schema import pipelines, time_ranges
+from ratchet.ledger.schema import time_ranges
+from ratchet.operate.actions import void
 from tests.answers import answer
 from tests.ledger.running import here
 
@@ -44,6 +45,7 @@ def test_old_transactions_are_dated_compared_and_found_deleted(rig, spark_connec
     spans = ratchet("status")[0]["staleness"]["spans"]
     assert [each["why_not"] for each in spans] == ["Kafka no longer has all the records", None]
     assert ratchet("replay", "--from-time yesterday --reason x", exits=1)["txids"] == [2]
-    with rig.ledger.begin() as conn:
-        conn.execute(update(pipelines).values(compacted=1))
-    assert ratchet("replay", "--from 1 --dry-run", exits=1) == []
+    rig.send(topic, *numbered(range(3)))
+    rig.begin(spec, "c")
+    void(rig.ledger, spec, 3, "test data", "me")
+    assert ratchet("replay", "--from 3 --dry-run", exits=1) == []

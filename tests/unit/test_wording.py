@@ -36,5 +36,5 @@ def test_sinks_list_their_destinations():
 
     destinations = {kind.__name__ for kind in SECTIONS["Destinations"]}
     assert listed(Append, "to") == destinations - {"TwoPhase"}
-    assert listed(Append, "into") == {"Files", "DeltaLake", "Iceberg", "TwoPhase"}
+    assert listed(Append, "into") == {"Files", "DeltaLake", "Iceberg", "KafkaTopic", "TwoPhase"}
     assert listed(Upsert, "to") == destinations - {"TwoPhase", "Files", "KafkaTopics"}
