@@ -108,8 +108,20 @@ for module in {modules}:
     monkeypatch.setenv("AIRFLOW_HOME", str(tmp_path))
     output = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout
     failed = {line.split()[1] for line in output.splitlines() if line.startswith("FAILED")}
-    iceberg = ("catalog", "client", "deletes", "files", "login", "marks", "publisher", "reader", "staging", "types")
-    delta = ("client", "files", "log", "publisher", "reader", "relocation", "statistics")
+    iceberg = (
+        "catalog",
+        "client",
+        "deletes",
+        "files",
+        "login",
+        "marks",
+        "publisher",
+        "reader",
+        "staging",
+        "types",
+        "expiry",
+    )
+    delta = ("client", "compaction", "files", "log", "publisher", "reader", "relocation", "statistics", "vacuum")
     backends = [f"iceberg.{name}" for name in iceberg] + [f"delta_lake.{name}" for name in delta]
     assert failed == {f"ratchet.destinations.{name}" for name in backends}, output
     assert "iceberg.catalog An Iceberg destination needs the iceberg extra" in output

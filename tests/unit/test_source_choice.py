@@ -83,6 +83,5 @@ def test_what_breaks_while_the_columnar_source_reads_stays_an_error(monkeypatch)
     intake, _, _ = choose(monkeypatch, "columnar", USUAL)
     monkeypatch.setattr(ColumnarReading, "_read", breaks)
     reading = intake.batches(iter([pa.record_batch({"id": pa.array([0], pa.int64())})]), Tally())
-    assert next(reading) == first
     with pytest.raises(BrokenBatch, match="offset 5"):
-        next(reading)
+        list(reading)

@@ -8,13 +8,26 @@ from typing import TYPE_CHECKING
 from ratchet.ledger.work import counted
 
 if TYPE_CHECKING:
-    from ratchet.operate.snapshot.status import Rate
     from ratchet.spec.pipeline import Pipeline
 
 MAX_TRANSACTIONS = 30
 """The acceptable number of small transactions in the ten minutes that a rate covers."""
 SMALL_RECORDS = 50_000
 """Below this size, a run's fixed cost outweighs its work."""
+
+
+@dataclass(frozen=True)
+class Rate:
+    """What was committed lately: so many transactions and records in so many seconds, revisions not counted.
+
+    `dead_letters` are among the records. The time ends now; it is shorter than was asked for where only the newest
+    transactions are counted.
+    """
+
+    seconds: float
+    transactions: int
+    records: int
+    dead_letters: int
 
 
 @dataclass(frozen=True)

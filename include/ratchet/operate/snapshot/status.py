@@ -20,7 +20,7 @@ from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
-from ratchet.operate.snapshot.run_rate import ExcessiveRuns
+from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
 from ratchet.protocol import replays
@@ -84,20 +84,6 @@ class Standing:
     waits: Waits
     before: int | None
     releases: str | None
-
-
-@dataclass(frozen=True)
-class Rate:
-    """What was committed lately: so many transactions and records in so many seconds, revisions not counted.
-
-    `dead_letters` are among the records. The time ends now; it is shorter than was asked for where only the newest
-    transactions are counted.
-    """
-
-    seconds: float
-    transactions: int
-    records: int
-    dead_letters: int
 
 
 @dataclass(frozen=True)
