@@ -16,7 +16,7 @@ PARALLEL = -p tests.sidebyside -n $(PROCESSES) --dist loadscope --no-loadscope-r
 # Show progress even when the output is piped.
 export PYTHONUNBUFFERED = 1
 
-.PHONY: help install demo down clean test test-ledger-slow test-all test-oldest test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
+.PHONY: help install demo down clean test test-ledger-slow test-all test-oldest test-constraints test-newest test-platforms test-unit model simulate operations faults campaign soak planted mutants fuzz bench bench-threads curves lint types page reference site lock screenshot
 
 help:  ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 18
@@ -59,7 +59,17 @@ test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry
 	  || { echo "test-all needs Redis, for Celery and an example; Debian: apt-get install redis-server" >&2; exit 1; }
 	@command -v docker-compose > /dev/null \
 	  || { echo "test-all needs docker-compose on PATH, but no Docker engine; conda-forge has it" >&2; exit 1; }
-	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" $(if $(PART),--part "$(PART)")
+	@$(PY) -m pytest tests $(PARALLEL) -m "all or not all" --ignore tests/platforms $(if $(PART),--part "$(PART)")
+	@$(if $(filter-out 1/%,$(PART)),:,$(MAKE) -s test-platforms)
+
+test-platforms: install  ## test cloud logins, stores and clusters on local servers and stand-ins; part of test-all
+	@$(PY) -m tests.constraints tests/platforms -m "all or not all"
+
+test-constraints: install  ## run the format and acceptance tests under Airflow's constraints
+	@$(PY) -m tests.constraints $(PARALLEL) --quick
+
+test-newest: install  ## run the Spark and acceptance tests on the newest supported Python, Spark and pandas
+	@$(PY) -m tests.newest $(PARALLEL) --quick
 
 test-oldest: install  ## run the ledger and acceptance tests on the oldest supported Airflow, Spark, SQLAlchemy and PostgreSQL
 	@$(PY) -m tests.oldest
@@ -125,9 +135,8 @@ site: install  ## build the docs in .state/site and check their links
 LOCK = $(UV) compile --universal --python-version 3.11 --generate-hashes --no-header --quiet pyproject.toml
 lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 	@test -x .venv/bin/uv || $(MAKE) .venv/.installed
-	@$(LOCK) --all-extras --group dev -o requirements.txt
-	@$(LOCK) tests/adoption/requirements.in --extra spark --no-annotate -o tests/adoption/requirements.txt
-	@$(PY) -m tests.oldest --lock
+	@$(LOCK) --extra all --group dev -o requirements.txt
+	@for name in oldest constraints newest; do $(PY) -m tests.$$name --lock || exit; done
 
 # Nothing is resolved here, so no upstream release can change the result: --no-deps installs exactly the lock, and
 # --no-build-isolation builds source distributions with the locked setuptools.

@@ -16,12 +16,15 @@ from ratchet import extras
 from ratchet.operate.doctor import topics
 from ratchet.operate.doctor.versions import SUPPORTED
 
+ENVIRONMENTS = ("oldest", "constraints", "newest")
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = {name: [*map(Requirement, lines)] for name, lines in PROJECT["optional-dependencies"].items()}
+LOGINS = {"aws", "azure", "google", "kerberos"}
+"""Extras that only the constraints environment installs."""
 DECLARED = {
     requirement.name: requirement
-    for group in ([*map(Requirement, PROJECT["dependencies"])], *EXTRAS.values())
+    for group in ([*map(Requirement, PROJECT["dependencies"])], *(EXTRAS[name] for name in EXTRAS.keys() - LOGINS))
     for requirement in group
     if requirement.name != PROJECT["name"]
 }
@@ -67,7 +70,7 @@ def test_every_dependency_is_a_range_with_a_lower_bound():
         assert ">=" in operators and "==" not in operators, requirement
 
 
-@pytest.mark.parametrize("lock", ["requirements.txt", "tests/oldest/requirements.txt"])
+@pytest.mark.parametrize("lock", ["requirements.txt", *map("tests/{}/requirements.txt".format, ENVIRONMENTS)])
 def test_the_lock_satisfies_the_ranges(lock):
     pins = locked(lock)
     assert set(DECLARED) <= set(dict(pins))
@@ -75,8 +78,19 @@ def test_the_lock_satisfies_the_ranges(lock):
     assert dict(pins)["pyspark"] == dict(pins)["pyspark-client"]
 
 
-def test_all_includes_every_extra():
-    assert EXTRAS["all"][0].extras == set(EXTRAS) - {"all"} == set(extras.MODULES)
+def test_airflows_constraints_admit_everything_but_pyiceberg():
+    pins = dict(locked("tests/constraints/airflow.txt"))
+    declared = [*DECLARED.values(), *(each for name in LOGINS for each in EXTRAS[name])]
+    assert {each.name for each in declared if each.name in pins and pins[each.name] not in each.specifier} == {
+        "pyiceberg"
+    }
+    assert ">={}.{}".format(*extras.MIN_PYICEBERG) in str(DECLARED["pyiceberg"])
+    for lock in ("tests/constraints/requirements.txt", "tests/adoption/requirements.txt"):
+        assert {name for name, pin in locked(lock) if pins.get(name, pin) != pin} <= {"pyiceberg", "uv", "setuptools"}
+
+
+def test_all_includes_every_extra_but_the_logins():
+    assert EXTRAS["all"][0].extras | LOGINS == set(EXTRAS) - {"all"} == set(extras.MODULES)
 
 
 def test_the_oldest_lock_has_the_lower_bounds():

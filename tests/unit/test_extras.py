@@ -47,6 +47,12 @@ def test_one_command_installs_all_that_a_spec_lacks(spec, missing, request):
         extras.check_spec(spec)
 
 
+def test_the_pyiceberg_of_airflows_constraints_counts_as_missing(monkeypatch):
+    monkeypatch.setattr("pyiceberg.__version__", "0.11.1")
+    with pytest.raises(RatchetError, match=r"install .*\[iceberg\]"):
+        extras.check_spec(pipeline(to=ICEBERG))
+
+
 def test_a_spec_that_compiles_a_schema_gives_the_command(plain_install):
     with pytest.raises(RatchetError, match=r"install .*\[protobuf\]"):
         Protobuf("id bigint", schema='syntax = "proto3"; message NoExtra { int64 id = 1; }', message="NoExtra")

@@ -1,0 +1,1 @@
+"""The test environment with the newest supported Python, Spark and pandas."""
