@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 from urllib.parse import quote, urlencode, urlsplit
 
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
+from ratchet.airflow.spark_target import SparkTarget, target_of
 from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
 from ratchet.source.config import configured
@@ -37,39 +38,6 @@ UI, APPLICATION = "ui", "{application_id}"
 """In the extra of Spark's connection: the page of an application in Spark's UI, and where in it its id goes."""
 DIRECT = "direct"
 """In the extra of the ledger's connection: the id of another one, which reaches PostgreSQL without a pooler."""
-
-
-@dataclass(frozen=True)
-class SparkTarget:
-    """Where a pipeline's jobs run: a Spark Connect server, or a master that jobs are submitted to.
-
-    `url` holds the token of a Connect server, so it is never shown; `extra` is the connection's extra.
-    """
-
-    connection: str
-    connect: bool
-    url: str = field(repr=False)
-    extra: dict[str, Any] = field(repr=False, default_factory=dict)
-
-    @property
-    def cluster_mode(self) -> bool:
-        """Whether the driver runs away from this machine."""
-        return not self.connect and self.extra.get("deploy-mode") == "cluster"
-
-    @property
-    def in_clear(self) -> str | None:
-        """Why others may read what is sent to a Connect server, in a line; None where they cannot."""
-        address, _, parameters = self.url.removeprefix("sc://").partition("/;")
-        is_near = address.startswith(("localhost:", "127.", "[::1]:"))
-        # As Spark's client has it: a token is never sent without TLS.
-        is_safe = "use_ssl=true" in parameters.lower() or "token=" in parameters
-        if not self.connect or is_near or is_safe:
-            return None
-        return (
-            f"connection {self.connection!r}: traffic to Spark Connect at {address} is not encrypted, and includes "
-            "the ledger and Kafka credentials. Put a TLS proxy in front of the server, and set use_ssl in the "
-            "connection's extra."
-        )
 
 
 def ledger_url(connection: str) -> str:
@@ -211,13 +179,7 @@ def spark_target(connection: str) -> SparkTarget:
         raise SettingsError(
             f"connection {connection!r} has no host. Recreate it: " + _HOW["spark"].format(id=connection)
         )
-    if found.conn_type != "spark_connect":
-        return SparkTarget(connection, connect=False, url=found.host, extra=extra)
-    host = found.host.removeprefix("sc://").rstrip("/")
-    parameters = {"user_id": found.login, "token": found.password, "use_ssl": extra.get("use_ssl")}
-    said = "".join(f";{name}={quote(str(value), safe='')}" for name, value in parameters.items() if value)
-    port = f":{found.port}" if found.port else ""
-    return SparkTarget(connection, connect=True, url=f"sc://{host}{port}" + (f"/{said}" if said else ""), extra=extra)
+    return target_of(connection, found, extra)
 
 
 def spark_page(connection: str) -> Callable[[str], str] | None:
