@@ -27,7 +27,6 @@ x-airflow: &airflow
     AIRFLOW__DATABASE__SQL_ALCHEMY_CONN: postgresql+psycopg2://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}@postgres:5432/airflow
     AIRFLOW__DATABASE__SQL_ALCHEMY_CONN_ASYNC: postgresql+asyncpg://airflow:${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}@postgres:5432/airflow
     AIRFLOW__SCHEDULER__SCHEDULER_IDLE_SLEEP_TIME: "0.25"
-    AIRFLOW__USAGE_DATA_COLLECTION__ENABLED: "False"
     AIRFLOW_CONN_RATCHET_LEDGER: >-
       {"conn_type": "postgres", "host": "postgres", "port": 5432, "schema": "ratchet", "login": "ratchet_pipeline",
       "password": "${RATCHET_PIPELINE_PASSWORD:?set it in .env, see docs/operations/deploy.md}"}
@@ -41,7 +40,11 @@ x-airflow: &airflow
   volumes:
     - airflow:/opt/airflow
     - certificate:/opt/certificate:ro
+    - lake:/opt/lake
+  configs: [check]
   depends_on:
+    topics:
+      condition: service_completed_successfully
     init:
       condition: service_completed_successfully
     postgres:
@@ -55,6 +58,8 @@ services:
   postgres:
     image: postgres:18.4-bookworm
     restart: unless-stopped
+    # Parallel queries need more than the default 64 MB.
+    shm_size: 1gb
     environment:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set it in .env, see docs/operations/deploy.md}
       AIRFLOW_DB_PASSWORD: ${AIRFLOW_DB_PASSWORD:?set it in .env, see docs/operations/deploy.md}
@@ -105,6 +110,21 @@ services:
       timeout: 15s
       retries: 8
 
+  # The sources of the two sample pipelines.
+  topics:
+    image: apache/kafka:4.3.1
+    restart: "no"
+    command:
+      - bash
+      - -ec
+      - |
+        for topic in flights planes; do
+          /opt/kafka/bin/kafka-topics.sh --bootstrap-server kafka:9092 --create --if-not-exists --topic $$topic --partitions 4
+        done
+    depends_on:
+      kafka:
+        condition: service_healthy
+
   spark:
     <<: *ratchet
     build:
@@ -113,19 +133,29 @@ services:
         FROM python:3.11.14-slim-bookworm
         RUN mkdir -p /usr/share/man/man1 \
          && apt-get update \
-         && apt-get install -y --no-install-recommends make nginx-light openssl procps openjdk-17-jre-headless \
+         && apt-get install -y --no-install-recommends nginx-light openssl procps openjdk-17-jre-headless \
          && rm -rf /var/lib/apt/lists/*
         RUN useradd --uid 50000 --create-home ratchet \
-         && install -d -o ratchet -g ratchet /opt/ratchet /opt/airflow /opt/spark /opt/certificate
+         && install -d -o ratchet -g ratchet /opt/ratchet /opt/airflow /opt/spark /opt/certificate /opt/lake
         USER ratchet
         WORKDIR /opt/ratchet
-        COPY --chown=ratchet:ratchet Makefile pyproject.toml requirements.txt README.md LICENSE ./
+        ENV PATH="/opt/ratchet/.venv/bin:$${PATH}"
+        # Each layer changes more often than the one before it, so an edited spec reinstalls nothing.
+        COPY --chown=ratchet:ratchet pyproject.toml requirements.txt ./
+        RUN python -m venv .venv \
+         && .venv/bin/pip install --no-cache-dir $$(grep -oE '^(uv|setuptools)==[^ ]+' requirements.txt) \
+         && uv pip install --no-cache --no-build-isolation --compile-bytecode -r pyproject.toml --extra all -c requirements.txt
+        COPY --chown=ratchet:ratchet Makefile README.md LICENSE ./
+        COPY --chown=ratchet:ratchet include/ratchet include/ratchet
+        RUN uv pip install --no-cache --no-build-isolation --no-deps -e . \
+         && printf '%s\n' "$$PWD/include" "$$PWD" > .venv/lib/python3.11/site-packages/ratchet-checkout.pth \
+         && python -m ratchet.dev.stack.jars spark \
+         && python -m ratchet.source.compile \
+         && python -c 'import ratchet.sinks.xxh64, ratchet.formats.avro.scanner, ratchet.formats.protobuf.scanner, ratchet.formats.json.scanner'
         COPY --chown=ratchet:ratchet include include
         COPY --chown=ratchet:ratchet jobs jobs
-        RUN make install
         COPY --chown=ratchet:ratchet dags dags
         COPY --chown=ratchet:ratchet plugins plugins
-        ENV PATH="/opt/ratchet/.venv/bin:$${PATH}"
     environment:
       PYSPARK_PYTHON: /opt/ratchet/.venv/bin/python
       PYSPARK_DRIVER_PYTHON: /opt/ratchet/.venv/bin/python
@@ -137,11 +167,14 @@ services:
         test -f /opt/spark/spark.key -a -f /opt/certificate/spark.crt || (umask 077; openssl req -x509 -newkey rsa:3072 -nodes -days 3650 \
           -subj /CN=spark -addext subjectAltName=DNS:spark -keyout /opt/spark/spark.key -out /opt/spark/spark.crt \
           && install -m 644 /opt/spark/spark.crt /opt/certificate)
-        nginx -c /etc/tls.conf
+        nginx -c /etc/tls.conf -g 'daemon off;' &
         jars=$$(echo .jars/spark/*.jar)
-        exec spark-submit --master 'local[*]' --jars "$${jars// /,}" --properties-file /etc/spark.conf \
-          include/ratchet/spark/connect_server.py
+        spark-submit --master 'local[*]' --jars "$${jars// /,}" --properties-file /etc/spark.conf \
+          include/ratchet/spark/connect_server.py &
+        # If either process ends, the container exits and is restarted.
+        wait -n
     configs:
+      - check
       - source: spark
         target: /etc/spark.conf
       - source: tls
@@ -149,10 +182,11 @@ services:
     volumes:
       - spark:/opt/spark
       - certificate:/opt/certificate
+      - lake:/opt/lake
     healthcheck:
-      test: [CMD, python, -c, "import socket; [socket.create_connection(('localhost', p), 5) for p in (15002, 15003)]"]
+      test: [CMD, sh, /check, python, -c, "import socket; [socket.create_connection(('localhost', p), 5) for p in (15002, 15003)]"]
       interval: 5s
-      timeout: 10s
+      timeout: 30s
       retries: 24
 
   init:
@@ -177,16 +211,16 @@ services:
     ports:
       - 127.0.0.1:${AIRFLOW_PORT:-8080}:8080
     healthcheck:
-      test: [CMD, python, -c, "import urllib.request as r; r.urlopen('http://localhost:8080/api/v2/version', timeout=5)"]
+      test: [CMD, sh, /check, python, -c, "import urllib.request as r; r.urlopen('http://localhost:8080/api/v2/version', timeout=5)"]
       interval: 10s
-      timeout: 10s
+      timeout: 30s
       retries: 12
 
   scheduler:
     <<: *airflow
     command: [airflow, scheduler, --skip-serve-logs]
     healthcheck: &job-check
-      test: [CMD, airflow, jobs, check, --job-type, SchedulerJob, --local]
+      test: [CMD, sh, /check, airflow, jobs, check, --job-type, SchedulerJob, --local]
       interval: 30s
       timeout: 30s
       retries: 5
@@ -197,23 +231,31 @@ services:
     command: [airflow, dag-processor]
     healthcheck:
       <<: *job-check
-      test: [CMD, airflow, jobs, check, --job-type, DagProcessorJob, --local]
+      test: [CMD, sh, /check, airflow, jobs, check, --job-type, DagProcessorJob, --local]
 
   triggerer:
     <<: *airflow
     command: [airflow, triggerer, --skip-serve-logs]
     healthcheck:
       <<: *job-check
-      test: [CMD, airflow, jobs, check, --job-type, TriggererJob, --local]
+      test: [CMD, sh, /check, airflow, jobs, check, --job-type, TriggererJob, --local]
 
 volumes:
   airflow:
   certificate:
   kafka:
+  lake:
   postgres:
   spark:
 
 configs:
+  # Docker restarts a container only if it exits. This runs a health check, and ends a service that passed one
+  # earlier but not in the last five minutes.
+  check:
+    content: |
+      timeout 25 "$$@" && exec touch /dev/shm/healthy
+      if [ -n "$$(find /dev/shm/healthy -mmin +5 -delete -print 2> /dev/null)" ]; then pkill -KILL -P 1; fi
+      exit 1
   # Run once, by the image, when the volume is empty.
   roles:
     content: |

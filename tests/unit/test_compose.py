@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import tomllib
@@ -20,6 +21,7 @@ from ratchet.dev.stack import postgres
 from ratchet.dev.stack.connect import SERVER, SparkConnect
 from ratchet.dev.stack.jars import IVY_FILE
 from ratchet.dev.stack.prerequisites import JAVAS
+from ratchet.spec.loading import load_pipelines
 
 ROOT = Path(__file__).parents[2]
 TEXT = (ROOT / "docker-compose.yml").read_text()
@@ -86,7 +88,7 @@ def test_versions_are_those_that_the_tests_run_on(compose):
     said = subprocess.run([postgres.binary("postgres"), "--version"], capture_output=True, text=True, check=True)
     assert services["postgres"]["image"].startswith(f"postgres:{said.stdout.split()[2]}-")
     assert services["scheduler"]["image"] == f"ratchet:{PROJECT['version']}"
-    assert services["spark"]["command"][-1].split()[-1] == str(SERVER.relative_to(ROOT)) and SERVER.is_file()
+    assert str(SERVER.relative_to(ROOT)) in services["spark"]["command"][-1].split() and SERVER.is_file()
     python = re.search(r"^FROM python:(3\.\d+)", dockerfile(compose))[1]
     assert (3, 11) <= tuple(map(int, python.split(".")))
     assert int(re.search(r"openjdk-(\d+)", dockerfile(compose))[1]) in JAVAS
@@ -100,7 +102,7 @@ def test_every_service_has_a_health_check_or_is_waited_for_to_end(compose):
         for needed, how in service.get("depends_on", {}).items()
     ]
     once = {needed for needed, condition in conditions if condition == "service_completed_successfully"}
-    assert once == {"init"} and services["init"]["restart"] == "no"
+    assert once == {"init", "topics"} and all(services[name]["restart"] == "no" for name in once)
     assert {name for name, service in services.items() if "healthcheck" not in service} == once
     assert {needed for needed, _ in conditions} <= services.keys()
     assert {condition for _, condition in conditions} == {"service_completed_successfully", "service_healthy"}
@@ -212,3 +214,48 @@ def test_the_init_service_migrates_both_databases_and_gives_the_roles_that_are_m
     assert all(f"create role {role} login" in roles for role in given.values())
     known = {option for command in get_command(app).commands["migrate"].params for option in command.opts}
     assert {f"--{option}" for option in given} <= known
+
+
+def program(folder: Path, name: str, script: str) -> dict[str, str]:
+    """Write a stand-in for a program, and return an environment that finds it first."""
+    (folder / name).write_text(f"#!/bin/sh\n{script}\n")
+    (folder / name).chmod(0o755)
+    return {"PATH": f"{folder}:/usr/bin:/bin"}
+
+
+def test_the_sample_topics_are_created(compose):
+    script = compose["services"]["topics"]["command"][-1].replace("/opt/kafka/bin/kafka-topics.sh", "echo")
+    created = re.findall(r"--topic (\S+)", subprocess.check_output(["bash", "-ec", script], text=True))
+    specs = load_pipelines()
+    assert created == [specs[name].source.title for name in ("flights", "aircraft")]
+
+
+def test_an_edited_spec_runs_no_build_step(compose):
+    before, _, after = dockerfile(compose).rpartition("\nRUN ")
+    for folder in ("include", "jobs", "dags", "plugins"):
+        assert f" {folder} {folder}\n" in after and f" {folder} {folder}\n" not in before
+
+
+def test_spark_and_airflow_share_a_lake(compose):
+    assert all("lake:/opt/lake" in compose["services"][name]["volumes"] for name in ("spark", "scheduler", "init"))
+
+
+@pytest.mark.parametrize(("failing", "running"), [("nginx", "spark-submit"), ("spark-submit", "nginx")])
+def test_the_spark_service_exits_with_either_process(compose, tmp_path, failing, running):
+    program(tmp_path, running, "while kill -0 $PPID 2> /dev/null; do sleep 0.05; done")
+    script = "nginx -c" + compose["services"]["spark"]["command"][-1].partition("nginx -c")[2]
+    env = program(tmp_path, failing, "sleep 0.1; exit 7")
+    assert subprocess.run(["bash", "-ec", script], env=env, timeout=30).returncode == 7
+
+
+def test_only_a_service_that_stays_unhealthy_is_ended(compose, tmp_path):
+    script = compose["configs"]["check"]["content"].replace("/dev/shm", str(tmp_path)).replace("pkill", "echo")
+    assert "kill" not in script
+
+    def check(command):
+        result = subprocess.run(["sh", "-c", script, "check", command], capture_output=True)
+        return result.returncode, bool(result.stdout)
+
+    assert [check("false"), check("true"), check("false")] == [(1, False), (0, False), (1, False)]
+    os.utime(tmp_path / "healthy", (0, 0))
+    assert [check("false"), check("false")] == [(1, True), (1, False)]
