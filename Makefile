@@ -145,7 +145,7 @@ lock:  ## update requirements.txt and the tests' locks from pyproject.toml
 	  echo "ratchet needs Python 3.11, 3.12 or 3.13, but found $${p:-none}. Install a supported version, or run: make PYTHON=/path/to/python3.11" >&2; exit 1; fi
 	@echo "installing Python packages into .venv (about 2 GB)"
 	@"$(PYTHON)" -m venv .venv || { echo "Python cannot create a virtual environment; Debian: apt-get install python3-venv" >&2; exit 1; }
-	@awk '/^[a-z]/ { wanted = /^(uv|setuptools)==/ } wanted' requirements.txt > .venv/installer.txt
+	@awk '/^[a-z]/ { wanted = /^(uv|setuptools|cython)==/ } wanted' requirements.txt > .venv/installer.txt
 	@$(PY) -m pip install -q --disable-pip-version-check --no-deps --only-binary :all: --require-hashes -r .venv/installer.txt
 	@$(UV) install -q --no-deps --no-build-isolation --compile-bytecode --require-hashes -r requirements.txt
 	@# Version 0.1.0 was distributed as "ratchet" and owns the same files.
