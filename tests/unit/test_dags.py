@@ -276,7 +276,6 @@ def test_a_driver_that_could_not_be_told_the_secrets_is_refused_before_it_starts
     for good in (
         target("local[2]"),
         target("yarn", **{"deploy-mode": "cluster"}),
-        target("k8s://https://h", **{"deploy-mode": "cluster", "secrets-file": "/run/secrets/ratchet.json"}),
     ):
         check(good)
     with pytest.raises(SettingsError, match="secrets-file"):

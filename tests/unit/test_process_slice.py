@@ -35,7 +35,9 @@ def test_a_file_that_only_its_owner_can_read_is_read(secrets):
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620])
-def test_a_file_that_others_can_read_is_refused(secrets, mode):
+def test_a_file_that_others_can_read_is_refused(secrets, mode, monkeypatch):
+    # Even in a pod, because the file is not on a read-only mount.
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
     secrets.chmod(mode)
     with pytest.raises(SettingsError, match="chmod 600"):
         process_slice.secrets()

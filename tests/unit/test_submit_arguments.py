@@ -38,3 +38,17 @@ def test_a_missing_archive_is_reported_before_the_job_starts():
 def test_cluster_mode_needs_yarn_or_kubernetes(master, extra):
     with pytest.raises(SettingsError, match="only on YARN and Kubernetes"):
         check(SparkTarget("spark", False, master, {"deploy-mode": "cluster", **extra}))
+
+
+@pytest.mark.parametrize(
+    "extra", [{"unpacked-archive": "env"}, {"unpacked-archive": "/env", "archive": "hdfs:///a.tgz"}]
+)
+def test_an_unusable_unpacked_archive_is_refused(extra):
+    with pytest.raises(SettingsError, match="unpacked-archive must be an absolute path"):
+        check(SparkTarget("spark", False, "yarn", extra))
+
+
+def test_kubernetes_names_the_missing_provider(monkeypatch):
+    monkeypatch.setitem(sys.modules, "airflow.providers.cncf", None)
+    with pytest.raises(SettingsError, match="Install apache-airflow-providers-cncf-kubernetes"):
+        check(SparkTarget("spark", False, "k8s://https://localhost", {}))

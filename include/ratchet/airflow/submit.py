@@ -12,20 +12,24 @@ import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import asdict
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 from airflow.providers.apache.spark.operators.spark_submit import SparkSubmitOperator
 
 from ratchet.airflow.connections import SparkTarget
-from ratchet.errors import FAILED_FOR_GOOD, Fenced, Refused, SettingsError, TransformError
+from ratchet.errors import FAILED_FOR_GOOD, EngineLost, Fenced, Refused, SettingsError, TransformError
 from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.fence import read_slice
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import SliceToken, clause
+from ratchet.protocol.failures import recorded_error
 from ratchet.spark.servers import Servers
 from ratchet.spec import project
+from ratchet.spec.code import library_hash
 
 APPLICATION = Path(__file__).parents[1] / "spark" / "process_slice.py"
 SECRETS_FILE = "RATCHET_SECRETS_FILE"
@@ -35,6 +39,8 @@ SPARK_JARS = "RATCHET_SPARK_JARS"
 """Spark's Kafka jars, separated by commas, where the connection's extra names none."""
 ARCHIVE = "archive"
 """In the connection's extra: the path or URL of the file that `ratchet archive` wrote."""
+UNPACKED = "unpacked-archive"
+"""In the connection's extra: the directory in which every machine or image has that file's contents."""
 
 
 def check(target: SparkTarget) -> None:
@@ -47,6 +53,11 @@ def check(target: SparkTarget) -> None:
             f"connection {target.connection!r}: its archive {archive} does not exist on this worker. "
             "Build it with `ratchet archive`, and give its absolute path."
         )
+    if UNPACKED in target.extra and (target.extra.get(ARCHIVE) or not str(target.extra[UNPACKED]).startswith("/")):
+        raise SettingsError(
+            f"connection {target.connection!r}: {UNPACKED} must be an absolute path, and cannot be combined with "
+            f"{ARCHIVE}. Correct the connection's extra."
+        )
     if target.cluster_mode and not _is_yarn(target) and "k8s" not in target.url:
         raise SettingsError(
             f"connection {target.connection!r}: deploy-mode cluster is supported only on YARN and Kubernetes. "
@@ -57,6 +68,11 @@ def check(target: SparkTarget) -> None:
             f"connection {target.connection!r}: in deploy-mode cluster the driver cannot see this machine's files; "
             "mount a JSON file with ledger_url and kafka into the driver and put its path into the connection's "
             "extra as secrets-file, or use deploy-mode client"
+        )
+    if target.url.startswith("k8s") and not find_spec("airflow.providers.cncf"):
+        raise SettingsError(
+            f"connection {target.connection!r}: a Kubernetes master needs Airflow's Kubernetes provider. "
+            "Install apache-airflow-providers-cncf-kubernetes."
         )
 
 
@@ -89,6 +105,13 @@ class SubmitJob:
                 unguarded(self._operator, self._context)
             except Exception as error:
                 raise self._reason() or _final(error) or error from error
+        with self._ledger.begin() as conn:
+            row = read_slice(conn, token.pipeline, token.txid, token.epoch, token.slice)
+        # spark-submit also exits with 0 when a driver's pod is deleted.
+        if row.voted_at is None:
+            raise self._reason() or EngineLost(
+                f"{token.pipeline}: {token}: the Spark driver ended without a result. See its log in the cluster."
+            )
         return f"{token}: the submitted Spark job has finished"
 
     def stop(self) -> None:
@@ -99,24 +122,37 @@ class SubmitJob:
         token, extra = self._token, self._target.extra
         where: dict[str, Any] = {}
         conf = dict(extra.get("conf") or {})
-        if _uses_archive(self._target):
-            python = "./ratchet-env/bin/python"
+        application = str(APPLICATION)
+        if _uses_archive(self._target) or UNPACKED in extra:
+            python = f"{extra.get(UNPACKED, './ratchet-env')}/bin/python"
             driver = python if self._target.cluster_mode else sys.executable
             conf = {"spark.pyspark.python": python, "spark.pyspark.driver.python": driver, **conf}
+        if _uses_archive(self._target):
             # --archives would replace spark.archives.
             others = conf.pop("spark.archives", None)
             where["archives"] = ",".join(filter(None, [f"{extra[ARCHIVE]}#ratchet-env", others]))
         if self._target.cluster_mode:
             shipped = _is_yarn(self._target)
-            where["env_vars"] = {SECRETS_FILE: secrets.name if shipped else extra["secrets-file"]}
-            where["files"] = str(secrets) if shipped else None
+            where["env_vars"] = {
+                SECRETS_FILE: secrets.name if shipped else extra["secrets-file"],
+                project.VARIABLE: project.spec_package(),
+                "RATCHET_LIBRARY_HASH": library_hash(),
+            }
+            if UNPACKED in extra:
+                application = f"local://{extra[UNPACKED]}/site-packages/ratchet/spark/{APPLICATION.name}"
+            # The task holds the lease, so it must wait. A retry needs a new token, so it is left to Airflow.
+            if shipped:
+                where["files"] = ",".join(filter(None, [str(secrets), conf.pop("spark.files", None)]))
+                conf |= {"spark.yarn.submit.waitAppCompletion": "true", "spark.yarn.maxAppAttempts": "1"}
+            else:
+                conf |= {"spark.kubernetes.submission.waitAppCompletion": "true"}
         if "durable" in inspect.signature(SparkSubmitOperator.__init__).parameters:
             # A saved driver id survives a clear and would answer for another try. Older providers save none.
             where["durable"] = False
         return SparkSubmitOperator(
             task_id="submit",
             conn_id=self._target.connection,
-            application=str(APPLICATION),
+            application=application,
             application_args=[token.pipeline, *map(str, token.numbers)],
             name=f"{token.pipeline} {token.dotted}",
             jars=extra.get("jars") or os.environ.get(SPARK_JARS),
@@ -130,6 +166,8 @@ class SubmitJob:
         token = self._token
         with self._ledger.begin() as conn:
             row = read_transaction(conn, token.pipeline, token.txid, token.revision)
+            # A driver in the cluster gives this task neither its output nor its exit status.
+            recorded = recorded_error(conn, token) if self._target.cluster_mode else None
         where = f"{token.pipeline}: {token}"
         if row.epoch != token.epoch:
             return Fenced(
@@ -138,7 +176,7 @@ class SubmitJob:
             )
         if row.state == State.ABORTED:
             return Refused(f"{where} is aborted: {clause(row.reason)}; the next run retries it")
-        return None
+        return recorded
 
 
 def _final(error: Exception) -> TransformError | None:

@@ -52,6 +52,26 @@ def errors_recorded(ledger: Ledger, token: SliceToken) -> Generator[None]:
         raise
 
 
+def recorded_error(conn: Connection, token: SliceToken) -> RatchetError | None:
+    """Return the error that an attempt recorded in another process, if any."""
+    detail = conn.scalar(
+        select(events.c.detail)
+        .where(events.c.pipeline == token.pipeline, events.c.txid == token.txid, events.c.revision == token.revision)
+        .where(events.c.epoch == token.epoch, events.c.move == _TRY_FAILED, events.c.detail.has_key("code"))
+        .where(events.c.detail.contains({"slice": token.slice, "try": token.try_number}))
+        .order_by(events.c.seq.desc())
+        .limit(1)
+    )
+    if detail is None:
+        return None
+    kinds = [RatchetError]
+    for kind in kinds:
+        if getattr(kind, "code", None) == detail["code"]:
+            return kind(detail["why"])
+        kinds += kind.__subclasses__()
+    return None
+
+
 def other_code(conn: Connection, row: Transaction, code: str, slice_number: int, try_number: int, *, took: bool) -> str:
     """Note that a process with other code has come upon an epoch, and say so in a line; it changes nothing else.
 

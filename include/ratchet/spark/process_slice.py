@@ -15,10 +15,11 @@ import re
 import signal
 import sys
 import time
+from functools import partial
 from pathlib import Path
 from threading import Thread
 
-from ratchet.errors import FAILED_FOR_GOOD, WORTH_ANOTHER_TRY, RatchetError, SettingsError
+from ratchet.errors import FAILED_FOR_GOOD, WORTH_ANOTHER_TRY, OtherCode, RatchetError, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceToken
 from ratchet.logs import about, choose_form, get_logger
@@ -28,6 +29,7 @@ from ratchet.protocol.votes import load_work
 from ratchet.spark.engine import driver_session
 from ratchet.spark.servers import Servers
 from ratchet.spark.slice import run_slice
+from ratchet.spec.code import library_hash
 from ratchet.spec.loading import load_pipeline
 from ratchet.values.endpoint import CONNECTIONS, endpoints_of
 from ratchet.values.withheld import kept_out
@@ -37,16 +39,28 @@ def main(arguments: list[str]) -> None:
     """Process the slice that the arguments name."""
     token = token_of(arguments)
     ledger_url, servers = secrets()
-    spec = load_pipeline(token.pipeline)
-    with kept_out(spec.private), Ledger(ledger_url) as ledger, errors_recorded(ledger, token):
-        work = load_work(ledger, spec, token)
-        spark = driver_session(f"{token.pipeline} {token.dotted}", quiet=spec.private)
-        try:
-            with about(token):
-                result = process_slice(ledger, spec, work, lambda: run_slice(spark, spec, work, ledger_url, servers))
-                get_logger().info(str(result))
-        finally:
-            spark.stop()
+    with Ledger(ledger_url) as ledger:
+        with errors_recorded(ledger, token):
+            _check_version()
+            spec = load_pipeline(token.pipeline)
+        with kept_out(spec.private), errors_recorded(ledger, token):
+            work = load_work(ledger, spec, token)
+            spark = driver_session(f"{token.pipeline} {token.dotted}", quiet=spec.private)
+            try:
+                with about(token):
+                    job = partial(run_slice, spark, spec, work, ledger_url, servers)
+                    get_logger().info(str(process_slice(ledger, spec, work, job)))
+            finally:
+                spark.stop()
+
+
+def _check_version() -> None:
+    """A driver in the cluster runs from an archive or image, which can be older than Airflow's ratchet."""
+    if os.environ.get("RATCHET_LIBRARY_HASH", library_hash()) != library_hash():
+        raise OtherCode(
+            "The Spark driver has a different version of ratchet than Airflow. "
+            "Rebuild the archive with `ratchet archive`, and any image that contains it."
+        )
 
 
 def end_with_parent(seconds: float = 1.0) -> None:
@@ -123,7 +137,12 @@ def _read_secrets_file(file: Path) -> bytes:
 
 
 def _check_permissions(file: Path) -> None:
-    """Apply libpq's rule for keys: owner only, or group-readable if root owns the file, as in Kubernetes mounts."""
+    """Apply libpq's rule for keys: owner only, or group-readable if root owns the file.
+
+    A Kubernetes Secret has mode 0644 by default, but its read-only mount is visible only inside the container.
+    """
+    if "KUBERNETES_SERVICE_HOST" in os.environ and os.statvfs(file).f_flag & os.ST_RDONLY:
+        return
     status = file.stat()
     is_owned_by_root = status.st_uid == 0 and os.geteuid() != 0
     if status.st_mode & (0o037 if is_owned_by_root else 0o077):

@@ -1,0 +1,1 @@
+"""Cluster deploy mode on YARN and Kubernetes."""
