@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, fields
+from dataclasses import dataclass, field, fields
 from datetime import datetime, timedelta
 from typing import Any, Self
 
 from sqlalchemy import Result, RowMapping
 
+from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.topics import Topics
@@ -42,7 +43,7 @@ class _Row:
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
-        return {field.name: row[field.name] for field in fields(cls)}
+        return {each.name: row[each.name] for each in fields(cls)}
 
 
 @dataclass(frozen=True)
@@ -75,12 +76,17 @@ class Line(_Row):
     paused_by: str | None
     paused_why: str | None
     paused_at: datetime | None
+    cutoff: Cutoff | None = field(default=None, kw_only=True)
     head: int
     """Of the pipeline's row in `heads`; the other fields are those of its row in `pipelines`."""
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
-        return {**super()._columns(row), "topics": Topics.read(row["topics"])}
+        return {
+            **super()._columns(row),
+            "topics": Topics.read(row["topics"]),
+            "cutoff": Cutoff.from_json(row["cutoff"]),
+        }
 
     @property
     def turn(self) -> int:
@@ -149,10 +155,11 @@ class Transaction(_Row):
     decoder_version: int = 1
     decoder_accepted: int = 1
     row_limits: dict[str, Any] | None = None
+    cutoff: Cutoff | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
-        return {**super()._columns(row), "state": State(row["state"])}
+        return {**super()._columns(row), "state": State(row["state"]), "cutoff": Cutoff.from_json(row["cutoff"])}
 
     def __str__(self) -> str:
         return name_of(self.txid, self.revision)
@@ -204,6 +211,22 @@ class Replay(_Row):
     """Of a release, as in `Transaction`."""
     given_up: str | None
     at: datetime
+    late: bool = False
+
+
+@dataclass(frozen=True)
+class PeriodState(_Row):
+    """How far a pipeline's periods are closed, and what the next ones wait for."""
+
+    pipeline: str
+    time_column: str | None
+    closed_until: datetime | None
+    closing_until: datetime | None
+    source: int | None
+    offsets: list[tuple[str, int, int]] | None
+    after_txid: int | None
+    announced: int
+    checked_at: datetime
 
 
 @dataclass(frozen=True)
@@ -281,6 +304,7 @@ class SliceRow(_Row):
     cores: int | None = None
     earliest: datetime | None = None
     latest: datetime | None = None
+    drift: list[dict[str, Any]] | None = None
 
 
 @dataclass(frozen=True)

@@ -61,6 +61,7 @@ pipelines = Table(
     Column("paused_by", Text),
     Column("paused_why", Text),
     _time("paused_at"),
+    Column("cutoff", JSONB(none_as_null=True), comment="the cutoff of new transactions"),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"
@@ -184,6 +185,7 @@ transactions = Table(
         JSONB(none_as_null=True),
         comment="the limits that this epoch's rows are checked against before the vote",
     ),
+    Column("cutoff", JSONB(none_as_null=True), comment="{column, time}: earlier records are late"),
     CheckConstraint("num_nulls(tombstones_since, tombstones_kept) in (0, 2)", name="tombstones_have_a_term"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="transactions_pipeline"),
     CheckConstraint("txid >= 1 and epoch >= 1 and claim >= 1 and revision >= 0", name="numbers_from_one"),
@@ -270,6 +272,7 @@ slices = Table(
     Column("cores", Integer, comment="Spark's default parallelism; null if the job did not ask"),
     Column("earliest", DateTime(timezone=True), comment="the earliest Kafka timestamp of its records"),
     Column("latest", DateTime(timezone=True), comment="the latest Kafka timestamp of its records"),
+    Column("drift", JSONB(none_as_null=True), comment="The undeclared fields in a sample of the records"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -481,6 +484,7 @@ replays = Table(
     Column("releases", Text, comment="of a release: the text that errors of its dead letters contain, empty for all"),
     Column("given_up", Text, comment="why it cannot be begun any more; null while it waits"),
     _now("at"),
+    Column("late", Boolean, nullable=False, server_default="false", comment="admits late records"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="replays_pipeline"),
     UniqueConstraint("pipeline", "id", name="replays_in_order"),
     comment="revisions that are asked for and not begun; one at a time is worked on",
@@ -517,6 +521,35 @@ requests = Table(
     Column("attempt", Integer, nullable=False, comment="the latest try of that task, which fences earlier ones"),
     Column("ended_at", DateTime(timezone=True)),
     comment="the replays and loads that a DAG run must finish before it succeeds",
+)
+
+periods = Table(
+    "periods",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("time_column", Text, comment="null if the spec no longer closes periods"),
+    Column("closed_until", DateTime(timezone=True), comment="the periods before this time are closed"),
+    Column("closing_until", DateTime(timezone=True), comment="the end of the periods that close next"),
+    Column("source", SmallInteger, comment="the source generation of offsets"),
+    Column("offsets", JSONB(none_as_null=True), comment="[[topic, partition, offset]] that must be planned first"),
+    Column("after_txid", BigInteger, comment="the transaction that must be delivered first"),
+    _upto("announced", "the last event sent to Airflow"),
+    _now("checked_at"),
+    comment="the progress of each pipeline that closes periods",
+)
+
+period_events = Table(
+    "period_events",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("id", BigInteger, Identity(always=True), primary_key=True),
+    Column("kind", Text, nullable=False, comment="close, replay, release, erase, migrate or reopen"),
+    Column("from_time", DateTime(timezone=True), comment="null if there is no lower bound"),
+    Column("until_time", DateTime(timezone=True), nullable=False),
+    Column("txid", BigInteger),
+    Column("incomplete", ARRAY(BigInteger), nullable=False, comment="transactions with skipped or lost records"),
+    _now("at"),
+    comment="closings and restatements of periods",
 )
 
 expired = Table(

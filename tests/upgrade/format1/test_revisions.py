@@ -39,6 +39,7 @@ FROZEN = {
     "0007_destination_checks.py": "aa602358bb10c3d73ef154a27b0e432dc3ade8eff8cc21593a259d4d3bd45ad9",
     "0008_backfills.py": "de29322e29d2d1a3ffb85516227f2fdabb218212fd93e52523296fb1dcf26174",
     "0009_chunks.py": "76417737fae721d458e312f1664f8c9cd4bff2e3fa3826481c707b6f61fc3dc0",
+    "0010_periods.py": "868d9f425a46c7e5fc58e6f9206cd090bfd4722dc212fd8d19c0c57738b52910",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -1,0 +1,29 @@
+"""Turns the decoded records of closed periods into dead letters."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ratchet.formats.envelope import Opened
+from ratchet.ledger.cutoff import Cutoff
+
+
+def reject_late(opened: Opened, cutoff: Cutoff | None) -> Opened:
+    """Replace all rows of each record that has a late row with one dead letter."""
+    if cutoff is None or not opened.rows.num_rows:
+        return opened
+    times = opened.rows.column(cutoff.column)
+    is_late = pc.less(times, pa.scalar(cutoff.time, times.type)).to_numpy(zero_copy_only=False)
+    if not is_late.any():
+        return opened
+    is_first = opened.rows.column("_n").to_numpy() == 0
+    records = np.cumsum(is_first)
+    rejected = np.isin(records, records[is_late])
+    late = opened.rows.select(opened.dead.schema.names[:-1]).filter(pa.array(rejected & is_first))
+    late = late.append_column("error", pa.array([cutoff.error] * late.num_rows, pa.string()))
+    dead = pa.concat_batches([opened.dead, late]).sort_by([("_partition", "ascending"), ("_offset", "ascending")])
+    return replace(opened, rows=opened.rows.filter(pa.array(~rejected)), dead=dead)
