@@ -58,6 +58,7 @@ nav:
       - guides/extending.md
   - Operations:
       - operations/deploy.md
+      - operations/clusters.md
       - operations/monitoring.md
       - operations/ui.md
       - operations/runbook.md

@@ -122,9 +122,10 @@ def test_the_documented_table_has_the_supported_and_locked_versions():
     rows = {cells[0]: cells[1:] for line in lines if (cells := line.strip("| ").split(" | "))}
     assert {name: rows[name][0] for name in SUPPORTED} == {name: str(span) for name, span in SUPPORTED.items()}
     assert rows["Kafka"][0] == "{}.{} or later".format(*topics.MIN_VERSION)
-    oldest, newest = dict(locked("tests/oldest/requirements.txt")), dict(locked("requirements.txt"))
+    locks = [dict(locked(f"tests/{name}/requirements.txt")) for name in ENVIRONMENTS]
+    locks.insert(1, dict(locked("requirements.txt")))
     for product, package in {"Airflow": "apache-airflow", "Spark": "pyspark", "SQLAlchemy": "sqlalchemy"}.items():
-        assert rows[product][1:] == [oldest[package], newest[package]]
+        assert rows[product][1:] == [lock[package] for lock in locks]
     assert {f"`{extra}`" for extra in EXTRAS} <= set(rows)
 
 
