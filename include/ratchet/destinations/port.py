@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, ClassVar
 from ratchet.destinations.connections import Connections
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.reader import Reader
-from ratchet.destinations.storage.s3 import resolve_store
+from ratchet.destinations.storage import azure, gcs, s3
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.sinks.types import SENT
 from ratchet.spec.columns import Column
@@ -231,7 +231,11 @@ class Destination(DeclaredDestination, ABC, frozen=True):
             case "kafka":
                 return json.dumps(dict(connections.kafka_properties(self.connection)))
             case "aws":
-                return resolve_store(connections, self.connection or "")
+                return s3.resolve_store(connections, self.connection or "")
+            case "wasb":
+                return azure.resolve_store(connections, self.connection or "")
+            case "google_cloud_platform":
+                return gcs.resolve_store(connections, self.connection or "")
             case "iceberg":
                 from ratchet.destinations.iceberg.catalog import resolve_catalog
 

@@ -11,7 +11,7 @@ from pydantic import BeforeValidator, Field, InstanceOf, SerializeAsAny
 from ratchet.spec.columns import Column
 from ratchet.spec.declaration import Declaration
 
-ReachedBy = Literal["postgres", "kafka", "aws", "iceberg", "path"]
+ReachedBy = Literal["postgres", "kafka", "aws", "wasb", "google_cloud_platform", "iceberg", "path"]
 """A built-in Airflow connection type, or "path" for none."""
 
 

@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 from deltalake import DeltaTable
 from obstore.store import LocalStore, S3Store
 
-from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.store import ObjectStore
 
 
 def directory_of(partition: dict[str, str | None]) -> str:

@@ -11,7 +11,7 @@ from dataclasses import replace
 import pytest
 
 from ratchet.destinations.delta_lake import storage as lake_storage
-from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.store import ObjectStore
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
 from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Severity, examine
@@ -187,7 +187,7 @@ def test_store_without_conditional_puts_is_refused(in_store, bucket):
 
 
 def test_repr_hides_the_store_connection(bucket):
-    store = ObjectStore("lake", "orders", bucket.options())
+    store = ObjectStore.at("s3://lake/orders", json.dumps(bucket.options()))
     shown = repr(store), repr(lake_storage.Storage.of(store.url, store))
     assert LOGIN not in str(shown) and PASSWORD not in str(shown) and "s3://lake/orders" in shown[1]
 

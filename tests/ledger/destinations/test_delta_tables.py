@@ -248,8 +248,8 @@ def test_unsupported_columns_are_refused(columns, by, error):
     [
         ({"name": "s3://lake/orders"}, "store: .* requires the ID of an Airflow connection of type aws"),
         ({"name": "/lake/orders", "store": "a"}, "store: /lake/orders is a directory and needs no connection"),
-        ({"name": "gs://lake/orders", "store": "a"}, "other stores are not supported yet"),
-        ({"name": "abfss://lake@account/orders", "store": "a"}, "other stores are not supported yet"),
+        ({"name": "hdfs://lake/orders", "store": "a"}, "HDFS is not supported"),
+        ({"name": "abfss://lake@account/orders", "store": "a"}, "not a valid container and account"),
         ({"name": "s3a://lake/orders", "store": "a"}, "write s3://lake/orders"),
         ({"name": "S3://lake/orders", "store": "a"}, "write s3://lake/orders"),
         ({"name": "s3://lake", "store": "a"}, "is a whole bucket"),

@@ -8,7 +8,8 @@ from datetime import timedelta
 import obstore
 import pytest
 
-from ratchet.destinations.storage.s3 import ObjectStore, options_of
+from ratchet.destinations.storage.s3 import options_of
+from ratchet.destinations.storage.store import ObjectStore
 from ratchet.errors import SettingsError
 from tests.s3proxy import LOGIN, PASSWORD
 

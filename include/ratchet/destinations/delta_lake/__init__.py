@@ -11,15 +11,16 @@ from ratchet.destinations.delta_lake.config import (
     DeltaLakeConfig,
 )
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
-from ratchet.destinations.storage.s3 import VERSIONING_ADVICE, ObjectStore, is_in_store
+from ratchet.destinations.storage.locations import is_in_store
+from ratchet.destinations.storage.store import ObjectStore, erasure_advice
 from ratchet.extras import require
 
 
 class DeltaLake(DeltaLakeConfig, frozen=True):
     """A Delta Lake table that receives every row of its sink, with one table version per commit.
 
-    Its name is a directory that all Airflow processes see under the same path, or an S3-compatible location such as
-    `s3://bucket/orders`.
+    Its name is a directory that all Airflow processes see under the same path, or an `s3://`, `abfss://` or `gs://`
+    location such as `s3://bucket/orders`.
     """
 
     def dataset(self, by: str) -> Dataset:
@@ -48,5 +49,5 @@ class DeltaLake(DeltaLakeConfig, frozen=True):
     def erasure_advice(self, *, keyed: bool) -> str:
         return (
             "Once seven days and the table's retention period have passed, run `ratchet optimize`, or a full vacuum "
-            f"if the table is detached, and let its log expire. {VERSIONING_ADVICE}"
+            f"if the table is detached, and let its log expire. {erasure_advice(self.name)}"
         )

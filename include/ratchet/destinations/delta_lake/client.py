@@ -31,7 +31,7 @@ from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.storage.errors import is_transient, summarize
-from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.store import ObjectStore
 from ratchet.destinations.storage.volume import Bucket, Directory, volume_at
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column

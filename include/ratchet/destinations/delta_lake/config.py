@@ -10,7 +10,7 @@ from pydantic import field_validator, model_validator
 
 from ratchet.destinations.lake import Lake
 from ratchet.destinations.storage.local import normalize_directory, partition_problem
-from ratchet.destinations.storage.s3 import check_connection, is_in_store, normalize_url
+from ratchet.destinations.storage.locations import Location, check_connection, connection_type, is_in_store
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -22,7 +22,7 @@ class DeltaLakeConfig(Lake, ABC, frozen=True):
     ratchet_extra: ClassVar[str | None] = "delta"
     kind: Literal["delta_lake"] = "delta_lake"
     store: str | None = None
-    """The ID of the `aws` connection to the object store. Omit it for a directory."""
+    """The ID of the connection to S3, Azure Storage or Google Cloud Storage. Omit it for a directory."""
     partition_by: tuple[str, ...] = ()
     """The partition columns of a new table: dates, booleans, integers or strings with few distinct values."""
 
@@ -30,7 +30,7 @@ class DeltaLakeConfig(Lake, ABC, frozen=True):
     @classmethod
     def _normalize_name(cls, name: str) -> str:
         # Normalized, so that each table has exactly one address.
-        return normalize_url(name) if is_in_store(name) else normalize_directory(name)
+        return Location.parse(name).url if is_in_store(name) else normalize_directory(name)
 
     @model_validator(mode="after")
     def _check_store(self) -> DeltaLakeConfig:
@@ -44,7 +44,7 @@ class DeltaLakeConfig(Lake, ABC, frozen=True):
 
     @property
     def reached_by(self) -> ReachedBy:
-        return "aws" if is_in_store(self.name) else "path"
+        return connection_type(self.name)
 
     @property
     def connection(self) -> str | None:

@@ -14,7 +14,8 @@ from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.output_values import OutputValues
 from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
 from ratchet.destinations.port import Owner
-from ratchet.destinations.storage.s3 import KEY_LIMIT, ObjectStore, is_in_store, place_of
+from ratchet.destinations.storage.locations import KEY_LIMIT, Location, is_in_store
+from ratchet.destinations.storage.store import ObjectStore
 from ratchet.errors import DestinationUnreachable
 
 _DATA_FILE = "/part-00000-00000000-0000-0000-0000-000000000000-c000.snappy.parquet"
@@ -60,7 +61,7 @@ def _partition_rules(location: str, columns: Sequence[str], properties: dict[str
         # Such a table has random directory names.
         name_bytes = path_bytes = None
     elif is_in_store(location):
-        name_bytes, path_bytes = None, KEY_LIMIT - len(place_of(location)[1] + change_data + _DATA_FILE)
+        name_bytes, path_bytes = None, KEY_LIMIT - len(Location.parse(location).prefix + change_data + _DATA_FILE)
     else:
         # A local file has a suffix while it is written.
         name_bytes, path_bytes = NAME_BYTES, PATH_BYTES - len(f"{location}{change_data}{_DATA_FILE}#1".encode())

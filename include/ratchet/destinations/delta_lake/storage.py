@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from ratchet.destinations.storage.s3 import CONNECT_SECONDS, RETRIES, RETRY_SECONDS, SECONDS, ObjectStore
+from ratchet.destinations.storage.store import CONNECT_SECONDS, RETRIES, RETRY_SECONDS, SECONDS, ObjectStore
 
 _LIMITS = {
     "timeout": f"{SECONDS}s",
@@ -27,5 +27,9 @@ class Storage:
         """Build the storage for a destination's name."""
         if store is None:
             return cls(name)
+        location, options = store.location, {**store.options, **_LIMITS}
+        if location.scheme != "s3":
+            # delta-rs recognizes the hosts of Azure's public cloud only, so the account is left to the options.
+            return cls(f"{location.scheme}://{location.bucket}/{location.prefix}", options)
         # The environment must not enable unsafe renames: conditional requests decide between concurrent writers.
-        return cls(store.url, {**store.options, **_LIMITS, "AWS_S3_ALLOW_UNSAFE_RENAME": "false"})
+        return cls(store.url, options | {"AWS_S3_ALLOW_UNSAFE_RENAME": "false"})

@@ -9,14 +9,15 @@ from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.files.config import FilesConfig
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
-from ratchet.destinations.storage.s3 import VERSIONING_ADVICE, ObjectStore, is_in_store
+from ratchet.destinations.storage.locations import is_in_store
+from ratchet.destinations.storage.store import ObjectStore, erasure_advice
 
 
 class Files(FilesConfig, frozen=True):
     """Files that receive every row of an Append, in a directory or an object store.
 
     Its name is a directory that all Airflow processes see under the same path. Point readers at its `data`
-    subdirectory, which gains one directory per commit. Or it is an S3-compatible location such as
+    subdirectory, which gains one directory per commit. Or it is an `s3://`, `abfss://` or `gs://` location such as
     `s3://bucket/orders`, whose committed files `ratchet files` lists.
     """
 
@@ -40,4 +41,4 @@ class Files(FilesConfig, frozen=True):
             yield FilesClient(self, owner)
 
     def erasure_advice(self, *, keyed: bool) -> str:
-        return VERSIONING_ADVICE if is_in_store(self.name) else "Then remove file system snapshots and backups."
+        return erasure_advice(self.name) if is_in_store(self.name) else "Then remove file system snapshots and backups."

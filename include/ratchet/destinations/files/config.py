@@ -11,7 +11,7 @@ from pydantic import field_validator, model_validator
 from ratchet.destinations.compatibility import unfit_for_json
 from ratchet.destinations.port import Destination
 from ratchet.destinations.storage.local import normalize_directory, partition_problem
-from ratchet.destinations.storage.s3 import check_connection, is_in_store, normalize_url
+from ratchet.destinations.storage.locations import Location, check_connection, connection_type, is_in_store
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import ReachedBy
 
@@ -35,7 +35,7 @@ class FilesConfig(Destination, ABC, frozen=True):
     spreadsheet_safe: bool = False
     """For CSV: put an apostrophe before text that a spreadsheet would run as a formula. Numbers are unchanged."""
     store: str | None = None
-    """The ID of the `aws` connection to the object store. Omit it for a directory."""
+    """The ID of the connection to S3, Azure Storage or Google Cloud Storage. Omit it for a directory."""
 
     @model_validator(mode="after")
     def _escapes_only_csv(self) -> FilesConfig:
@@ -46,7 +46,7 @@ class FilesConfig(Destination, ABC, frozen=True):
     @field_validator("name")
     @classmethod
     def _normalize_name(cls, name: str) -> str:
-        return normalize_url(name) if is_in_store(name) else normalize_directory(name)
+        return Location.parse(name).url if is_in_store(name) else normalize_directory(name)
 
     @model_validator(mode="after")
     def _check_store(self) -> FilesConfig:
@@ -60,7 +60,7 @@ class FilesConfig(Destination, ABC, frozen=True):
 
     @property
     def reached_by(self) -> ReachedBy:
-        return "aws" if is_in_store(self.name) else "path"
+        return connection_type(self.name)
 
     @property
     def connection(self) -> str | None:

@@ -30,7 +30,7 @@ from ratchet.destinations.files.log import (
 )
 from ratchet.destinations.manifests import name_of
 from ratchet.destinations.port import Mark, Owner, Presence
-from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.store import ObjectStore
 from ratchet.destinations.storage.volume import REQUESTS, Bucket, concurrently
 from ratchet.destinations.storage.writers import DataFile
 from ratchet.sinks.staging import Attempt
@@ -166,6 +166,7 @@ class StoreFilesClient(LoggedFiles):
         # A sweep would find them too, but would have to list each attempt's files.
         directories = [name_of(reference).rpartition("/")[0] for reference in staged.manifests]
         self._bucket.remove([f"{directory}/{name}" for directory in directories for name in ("manifest", "started")])
+        self._bucket.remove_folders(directories)
         return True
 
     def _add(self, version: Version) -> bool:
@@ -187,7 +188,9 @@ class StoreFilesClient(LoggedFiles):
         return tuple(file.path for file in _committed(recent) if txid_of(file.path) == txid)
 
     def _attempts(self) -> list[str]:
-        return self._bucket.folders(STAGING)
+        # Listing folders would also return the empty directories of a hierarchical namespace.
+        paths = (path.removeprefix(f"{STAGING}/") for path in self._bucket.below(STAGING))
+        return sorted({path.partition("/")[0] for path in paths if "/" in path})
 
     def _discard(self, attempts: list[Attempt]) -> None:
         # The log decides what is published: a restored ledger may not know.
@@ -199,6 +202,7 @@ class StoreFilesClient(LoggedFiles):
     def _remove(self, writer: str, keep: set[str]) -> None:
         self._bucket.remove([path for path in self._bucket.below(object_directory(writer)) if path not in keep])
         self._bucket.remove(self._bucket.below(f"{STAGING}/{writer}"))
+        self._bucket.remove_folders([f"{STAGING}/{writer}"])
 
 
 def _committed(newest_first: Iterable[Version]) -> Iterator[File]:

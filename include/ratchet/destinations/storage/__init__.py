@@ -1,1 +1,1 @@
-"""Where files and lake tables are stored: a local directory or S3."""
+"""Where files and lake tables are stored: a local directory, S3, Azure Storage or Google Cloud Storage."""

@@ -4,27 +4,58 @@ from __future__ import annotations
 
 import re
 
-_STORAGE_SIGNS = "os error", "ObjectStore", "Object Store", "LocalFileSystem", "Generic S3 error"
+_STORAGE_SIGNS = (
+    "os error",
+    "ObjectStore",
+    "Object Store",
+    "LocalFileSystem",
+    "Generic S3 error",
+    "Generic MicrosoftAzure error",
+    "Generic GCS error",
+)
 """Substrings that identify a failure of the disk or store, as opposed to its contents."""
 _ANSI_COLOR = re.compile(r"\x1b\[[0-9;]*m")
 _STATUS = re.compile(r"\b([45]\d\d) ([A-Z][A-Za-z ]+?)(?=\s*(?::|<|$))")
 _CODE, _MESSAGE = re.compile(r"<Code>([^<]*)</Code>"), re.compile(r"<Message>([^<]*)</Message>")
 _TRANSIENT, _PERMANENT = ("408", "429"), ("501",)
 """The 4xx statuses that are transient, and the 5xx statuses that are permanent."""
-_ROLE_LOOKUP_SIGNS = "/latest/api/token", "/latest/meta-data/", "loading credentials"
+_ROLE_LOOKUP_SIGNS = (
+    "/latest/api/token",
+    "/latest/meta-data/",
+    "loading credentials",
+    "/metadata/identity/",
+    "/computeMetadata/",
+)
 """Substrings that identify a failed lookup of the machine's role."""
+_EXPIRED = re.compile(r"<Code>(ExpiredToken|TokenRefreshRequired|RequestExpired)</Code>")
+"""Temporary credentials have expired. The next attempt requests new ones."""
+_SIGNATURE = re.compile(r"(\bsig=)[\w%+/=-]+")
+"""The secret part of an Azure SAS token, which is in the URL of every request."""
 
 
 def is_transient(error: Exception) -> bool:
     """Whether the storage is temporarily unavailable, as opposed to rejecting the data or the credentials."""
+    if _EXPIRED.search(str(error)):
+        return True
     status = _STATUS.search(_plain(error))
     if status is not None:
         return status[1] in _TRANSIENT or (status[1].startswith("5") and status[1] not in _PERMANENT)
     return isinstance(error, OSError) or any(sign in str(error) for sign in _STORAGE_SIGNS)
 
 
+def redact(error: BaseException) -> None:
+    """Remove SAS signatures from an error and its causes, whose messages tracebacks show."""
+    chain = [error]
+    for each in chain:
+        each.args = tuple(_SIGNATURE.sub(r"\1***", arg) if isinstance(arg, str) else arg for arg in each.args)
+        if isinstance(each, OSError) and isinstance(each.strerror, str):
+            each.strerror = _SIGNATURE.sub(r"\1***", each.strerror)
+        chain.extend(cause for cause in (each.__cause__, each.__context__) if cause is not None and cause not in chain)
+
+
 def summarize(error: Exception, private: bool) -> str:
-    """Summarize an error in one line. If `private`, omit anything that could contain a value, including paths."""
+    """Redact an error and summarize it in one line. If `private`, omit anything that could contain a value."""
+    redact(error)
     text = _plain(error)
     status = _STATUS.search(text)
     if any(sign in text for sign in _ROLE_LOOKUP_SIGNS):

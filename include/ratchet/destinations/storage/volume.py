@@ -16,11 +16,11 @@ from secrets import token_hex
 from tempfile import TemporaryFile
 from typing import IO, TYPE_CHECKING, Any, TypeVar, cast
 
-from ratchet.destinations.storage.s3 import ObjectStore
+from ratchet.destinations.storage.store import ObjectStore
 
 if TYPE_CHECKING:
     from obstore import ReadableFile
-    from obstore.store import S3Store
+    from obstore.store import AzureStore, GCSStore, S3Store
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -143,7 +143,7 @@ class Bucket(Volume):
     store: ObjectStore
 
     @cached_property
-    def client(self) -> S3Store:
+    def client(self) -> S3Store | AzureStore | GCSStore:
         return self.store.connected()
 
     def __getstate__(self) -> dict[str, Any]:
@@ -179,8 +179,23 @@ class Bucket(Volume):
             return None
 
     def remove(self, paths: Sequence[str]) -> None:
-        if paths:
+        if self.store.location.scheme != "s3":
+            # These stores report a missing object as an error, which would end a bulk deletion early.
+            concurrently(self._remove_one, paths, self)
+        elif paths:
             self.client.delete(list(paths))
+
+    def _remove_one(self, path: str) -> None:
+        with suppress(FileNotFoundError):
+            self.client.delete(path)
+
+    def remove_folders(self, paths: Sequence[str]) -> None:
+        """Try to delete emptied prefixes, which an Azure account with a hierarchical namespace keeps as directories."""
+        from obstore.exceptions import BaseError
+
+        if self.store.location.scheme == "abfss":
+            with suppress(BaseError):
+                self.remove(paths)
 
     def put_if_absent(self, path: str, content: bytes) -> bool:
         """Write an object. Return False if it exists, even as the result of a request whose response was lost."""
@@ -194,7 +209,11 @@ class Bucket(Volume):
 
     def copy(self, source: str, target: str) -> None:
         """Copy an object within the store."""
-        self.client.copy(source, target)
+        if self.store.location.scheme == "abfss":
+            # Azure may acknowledge a copy before it is complete.
+            self.client.put(target, iter(self.client.get(source)), max_concurrency=4)
+        else:
+            self.client.copy(source, target)
 
     def below(self, prefix: str) -> list[str]:
         """Return the paths of all objects below a prefix."""
