@@ -38,8 +38,11 @@ MEMORY, ROOM = Path("/dev/shm"), 4 * 2**30
 
 def pytest_configure(config: pytest.Config) -> None:
     # The command falls back to Airflow's connections, and no test may reach the developer's own servers that way.
-    for name in [name for name in os.environ if name.startswith("AIRFLOW")]:
+    for name in [name for name in os.environ if name.startswith(("AIRFLOW", "AWS_"))]:
         del os.environ[name]
+    # Nor may an AWS client find the developer's profiles or ask for the machine's role.
+    os.environ.update(dict.fromkeys(("AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE", "BOTO_CONFIG"), os.devnull))
+    os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
     home = tempfile.TemporaryDirectory(prefix="ratchet-airflow-")
     config.add_cleanup(home.cleanup)
     os.environ["AIRFLOW_HOME"] = home.name
