@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
 
 import pyarrow as pa
@@ -13,6 +14,7 @@ from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import NAMED, WIDER
+from ratchet.transforms.lookups import provided
 from ratchet.transforms.result import (
     ESCAPED_NUL,
     GIVEN_UP,
@@ -24,6 +26,7 @@ from ratchet.transforms.result import (
     raised,
 )
 from ratchet.values.arrow import arrow_type, repeated
+from ratchet.values.endpoint import Endpoint
 
 _SAME = {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}
 """Other forms of the same values."""
@@ -35,8 +38,8 @@ class TableTransform:
     The result for a record must not depend on which others are beside it: where batches end is nobody's promise.
     """
 
-    def __init__(self, spec: Pipeline):
-        self._spec = spec
+    def __init__(self, spec: Pipeline, endpoints: Mapping[str, Endpoint] | None = None):
+        self._spec, self._endpoints = spec, endpoints or {}
         self._sinks = sinks_of(spec)
         self._function = spec.load_transform()
 
@@ -50,7 +53,8 @@ class TableTransform:
             result: dict[str, pa.Table] = {sink.name: records for sink in spec.sinks}
         else:
             try:
-                returned = self._function(records)
+                with provided(spec, self._endpoints):
+                    returned = self._function(records)
             except Exception as error:
                 told = raised(spec, error)
                 if told is error:

@@ -1,0 +1,125 @@
+"""Gives a transform the connections in its spec's `lookups`, and keeps their secrets out of errors."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from dataclasses import dataclass, field
+from traceback import format_exception
+from typing import TYPE_CHECKING, Any
+from urllib.parse import quote, quote_plus, unquote, urlsplit
+
+from ratchet.errors import RatchetError, SettingsError, TransformError
+from ratchet.ledger import iam
+from ratchet.values.endpoint import Endpoint
+
+if TYPE_CHECKING:
+    from ratchet.spec.pipeline import Pipeline
+
+PREFIX = "lookup:"
+"""Marks a lookup among a job's endpoints, where a sink may have the same connection in another form."""
+_SECRET_NAME = re.compile("auth|credential|key|pass|secret|token|connection.?string", re.IGNORECASE)
+_MIN_SECRET = 4
+"""Shorter values occur in any text."""
+
+
+@dataclass(frozen=True, repr=False)
+class Lookup:
+    """A connection as a transform sees it. The repr omits the fields."""
+
+    url: str
+    """A libpq URL with the login for `postgres`, the base URL for `http`, and otherwise the host."""
+    host: str
+    port: int | None
+    login: str | None
+    password: str | None
+    schema: str | None
+    extra: Mapping[str, Any]
+
+
+@dataclass(frozen=True, repr=False)
+class _Scope:
+    spec: Pipeline
+    endpoints: Mapping[str, Endpoint]
+    secrets: set[str] = field(default_factory=set[str])
+
+
+_SCOPE: ContextVar[_Scope] = ContextVar("lookups")
+
+
+def lookup(connection: str) -> Lookup:
+    """Return a connection that is listed in the `lookups` of the running transform's pipeline."""
+    scope = _SCOPE.get(None)
+    if scope is None:
+        raise SettingsError(
+            f"lookup({connection!r}) was called outside a running transform. Call it in the transform function, and "
+            "pass the result to any UDF or thread. In a test, use ratchet.testing.run with endpoints."
+        )
+    if connection not in scope.spec.lookups:
+        raise SettingsError(f"{scope.spec.name}: connection {connection!r} is not in the spec's lookups. Add it there.")
+    endpoint = scope.endpoints.get(PREFIX + connection) or scope.endpoints.get(connection)
+    if endpoint is None:
+        raise SettingsError(
+            f"{scope.spec.name}: lookup connection {connection!r} was not provided. Add it to endpoints in a test, or "
+            "under connections in the Spark driver's secrets file."
+        )
+    result = _lookup_of(endpoint)
+    scope.secrets.update([result.password or "", *_secrets_in(result.extra)])
+    return result
+
+
+@contextmanager
+def provided(spec: Pipeline, endpoints: Mapping[str, Endpoint]) -> Generator[None]:
+    """Make `lookup` work in the block, and mask the secrets that it returned in the block's error."""
+    scope = _Scope(spec, endpoints)
+    previous = _SCOPE.set(scope)
+    try:
+        yield
+    except Exception as error:
+        text = "".join(format_exception(error)) if scope.secrets else ""
+        if _masked(text, scope.secrets) == text:
+            raise
+        if isinstance(error, RatchetError):
+            kind, message = type(error), str(error)
+        else:
+            kind, message = TransformError, f"{spec.name}: {spec.transform} raised {type(error).__name__}: {error}"
+        raise kind(_masked(message, scope.secrets)).with_traceback(error.__traceback__) from None
+    finally:
+        _SCOPE.reset(previous)
+
+
+def _lookup_of(endpoint: Endpoint) -> Lookup:
+    """Complete the fields from the URL, so that they are the same in Airflow, commands and tests."""
+    is_postgres = endpoint.url.startswith(("postgresql://", "postgres://"))
+    url = iam.libpq_url(endpoint.url) if is_postgres else endpoint.url
+    host, port, login, password, schema = url, endpoint.port, endpoint.login, endpoint.password, endpoint.schema
+    # A list of hosts has no single port.
+    with suppress(ValueError):
+        if "://" in url:
+            parts = urlsplit(url)
+            login = login or unquote(parts.username or "") or None
+            password = password or unquote(parts.password or "") or None
+            schema = schema or (unquote(parts.path[1:]) if is_postgres else None)
+            host = parts.hostname or ""
+            port = port or parts.port
+    return Lookup(url, host, port, login, password, schema, endpoint.extra)
+
+
+def _secrets_in(value: object, is_secret: bool = False) -> Iterator[str]:
+    if isinstance(value, Mapping):
+        for name, child in value.items():
+            yield from _secrets_in(child, is_secret or bool(_SECRET_NAME.search(name)))
+    elif isinstance(value, list):
+        for child in value:
+            yield from _secrets_in(child, is_secret)
+    elif is_secret and isinstance(value, str):
+        yield value
+
+
+def _masked(text: str, secrets: set[str]) -> str:
+    for secret in sorted((each for each in secrets if len(each) >= _MIN_SECRET), key=len, reverse=True):
+        for form in (quote(secret, safe=""), quote_plus(secret), repr(secret)[1:-1], secret):
+            text = text.replace(form, "***")
+    return text
