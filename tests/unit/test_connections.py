@@ -207,7 +207,7 @@ def test_a_connection_to_an_object_store_is_read_as_airflows_provider_has_it(
         ({"login": "canary"}, "has only one of login and password"),
         ({"password": "canary"}, "has only one of login and password"),
         ({"extra": "[]"}, "its extra is not a JSON object"),
-        ({"extra": '{"role_arn": "canary"}'}, "'role_arn' in its extra is not supported for object stores"),
+        ({"extra": '{"external_id": "canary"}'}, "'external_id' in its extra is not supported for object stores"),
         ({"extra": '{"verify": false}'}, "'verify' in its extra must be true"),
         ({"extra": '{"region_name": 5}'}, "'region_name' in its extra must be a string"),
         ({"extra": '{"aws_session_token": "canary"}'}, "'aws_session_token' in its extra needs a login and a password"),

@@ -17,7 +17,8 @@ from airflow.sdk.exceptions import AirflowRuntimeError
 from psycopg import sql
 
 from ratchet.airflow.connections import DIRECT, async_direct_url, async_ledger_url
-from ratchet.errors import SettingsError
+from ratchet.errors import LedgerUnreachable, SettingsError
+from ratchet.ledger import iam
 from ratchet.ledger.channel import channel_of
 from ratchet.ledger.connection import BACKEND, BY_A_POOLER, PATIENCE, is_direct
 from ratchet.ledger.states import State
@@ -34,7 +35,13 @@ MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 15.0
 """The bounds of the exponential backoff after a lost connection."""
 
 _SETTINGS: dict[str, Any] = {"autocommit": True, "application_name": "ratchet wait", **BY_A_POOLER, **PATIENCE}
-_TRANSIENT_ERRORS = (psycopg.OperationalError, psycopg.errors.ReadOnlySqlTransaction, TimeoutError, AirflowRuntimeError)
+_TRANSIENT_ERRORS = (
+    LedgerUnreachable,
+    psycopg.OperationalError,
+    psycopg.errors.ReadOnlySqlTransaction,
+    TimeoutError,
+    AirflowRuntimeError,
+)
 """PostgreSQL is unreachable or not yet promoted, or Airflow's API server cannot supply the connection."""
 
 _FINISHED_WAITS = """
@@ -201,7 +208,7 @@ class CommitListener:
             listener = await stack.enter_async_context(await _connect(direct)) if direct else conn
             if await _can_listen(listener):
                 return listener
-        except (SettingsError, psycopg.Error) as error:
+        except (SettingsError, LedgerUnreachable, psycopg.Error) as error:
             if direct is None and isinstance(error, psycopg.OperationalError):
                 # The main connection failed, not the direct one.
                 raise
@@ -294,6 +301,8 @@ async def _can_listen(conn: psycopg.AsyncConnection) -> bool:
 
 
 async def _connect(url: str) -> psycopg.AsyncConnection:
+    if iam.is_enabled(url):
+        url = await asyncio.to_thread(iam.libpq_url, url)
     return await psycopg.AsyncConnection.connect(url, **_SETTINGS)
 
 

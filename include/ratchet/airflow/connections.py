@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, cast
-from urllib.parse import quote, urlencode, urlsplit
+from urllib.parse import quote, urlsplit
 
 from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
+from ratchet.airflow import aws, postgres
 from ratchet.airflow.spark_target import SparkTarget, target_of
 from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
@@ -38,6 +41,8 @@ UI, APPLICATION = "ui", "{application_id}"
 """In the extra of Spark's connection: the page of an application in Spark's UI, and where in it its id goes."""
 DIRECT = "direct"
 """In the extra of the ledger's connection: the id of another one, which reaches PostgreSQL without a pooler."""
+_EXCHANGES: dict[str, Callable[[str, ConnectionFields], ConnectionFields]] = {"aws": aws.exchange}
+"""By connection type, the function that replaces a provider's settings by credentials that work without Airflow."""
 
 
 def ledger_url(connection: str) -> str:
@@ -48,9 +53,15 @@ def ledger_url(connection: str) -> str:
 async def async_ledger_url(connection: str) -> str:
     """`ledger_url` for the triggerer, whose loop must not be blocked."""
     try:
-        return _libpq_url(await Connection.async_get(connection))
+        fields = _postgres_fields(await Connection.async_get(connection))
     except AirflowNotFoundException:
         raise _missing(connection, "ledger") from None
+    name, stored = postgres.aws_connection(fields), None
+    if name is None:
+        return postgres.url_of(fields, None)
+    with suppress(AirflowNotFoundException):
+        stored = await Connection.async_get(name) if name else None
+    return await asyncio.to_thread(postgres.url_of, fields, _signer(fields, name, stored))
 
 
 async def async_direct_url(connection: str) -> str | None:
@@ -99,16 +110,13 @@ def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
     endpoints = {name: endpoint(name) for name in spec.connections}
     for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
-        # Checks the connection's type, which an endpoint does not carry.
-        connection_of(spec, cast("Destination", destination))
+        reader = _AirflowConnections(spec, endpoints)
+        cast("Destination", destination).resolve_connection(reader)
         if destination.connection and destination.reached_by == "kafka":
             properties = kafka_properties(destination.connection)
             endpoints[destination.connection] = Endpoint(properties["bootstrap.servers"], extra=properties)
-        elif destination.connection:
-            stored = Connection.get(destination.connection)
-            endpoints[destination.connection] = Endpoint(
-                stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
-            )
+        elif destination.connection and destination.connection not in endpoints:
+            endpoints[destination.connection] = _as_endpoint(_fields(Connection.get(destination.connection)))
     return Servers(kafka_properties(spec.kafka), endpoints)
 
 
@@ -132,6 +140,8 @@ class _AirflowConnections:
     """Gives destinations access to Airflow's connections."""
 
     spec: Pipeline
+    endpoints: dict[str, Endpoint] = field(default_factory=dict, repr=False)
+    """Receives each connection that is read, for a job to read it again without Airflow."""
 
     def get(self, connection: str, expected: ConnectionType) -> ConnectionFields:
         label = f"connection {connection!r}"
@@ -143,8 +153,14 @@ class _AirflowConnections:
             )
         if stored.host and expected.instead_of_host:
             raise SettingsError(f"{label}: its host is not used; {expected.instead_of_host}")
-        server = stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
-        return ConnectionFields(label, *server, stored.conn_type)
+        fields = _fields(stored, connection)
+        if stored.conn_type in _EXCHANGES and expected.name != "generic":
+            fields = _EXCHANGES[stored.conn_type](connection, fields)
+        elif stored.conn_type in _EXCHANGES and connection in self.endpoints:
+            # A custom sink must not replace the credentials of a store that shares its connection.
+            return fields
+        self.endpoints[connection] = _as_endpoint(fields)
+        return fields
 
     def postgres_url(self, connection: str) -> str:
         return _libpq_url(_get(connection, "destination"))
@@ -218,30 +234,43 @@ def _missing(connection: str, what: str, command: str | None = None) -> Settings
 
 def _libpq_url(found: Any) -> str:
     """A URL whose every part is quoted; of the extra, only what libpq knows."""
+    fields = _postgres_fields(found)
+    name, stored = postgres.aws_connection(fields), None
+    if name is None:
+        return postgres.url_of(fields, None)
+    with suppress(AirflowNotFoundException):
+        stored = Connection.get(name) if name else None
+    return postgres.url_of(fields, _signer(fields, name, stored))
+
+
+def _postgres_fields(found: Any) -> ConnectionFields:
     if found.conn_type not in ("postgres", "postgresql"):
         raise SettingsError(
             f"connection {found.conn_id!r} is of type {found.conn_type!r}; the ledger needs postgres: "
             + _HOW["ledger"].format(id=found.conn_id)
         )
-    user = quote(found.login or "", safe="")
-    if found.password:
-        user += f":{quote(found.password, safe='')}"
-    options = {name: str(value) for name, value in _extra(found).items() if name in _libpq_options()}
-    host = found.host or ""
-    if host.startswith("/"):
-        options["host"], host = host, ""
-    if ":" in host:
-        host = f"[{host}]"
-    port = f":{found.port}" if found.port else ""
-    url = f"postgresql://{user}{'@' if user else ''}{host}{port}/{quote(found.schema or '', safe='')}"
-    return f"{url}?{urlencode(options, quote_via=quote)}" if options else url
+    return _fields(found)
 
 
-def _libpq_options() -> set[str]:
-    from psycopg import pq
+def _signer(database: ConnectionFields, name: str, stored: Any) -> tuple[str, ConnectionFields]:
+    """Return the connection that signs IAM tokens. The provider would use the environment for any missing one."""
+    if stored is None and name in ("", postgres.DEFAULT_AWS):
+        return name, ConnectionFields(database.label, "")
+    if stored is None or stored.conn_type != "aws":
+        raise SettingsError(
+            f"{database.label}: 'aws_conn_id' in its extra is {name!r}, which is not a connection of type aws. "
+            f"Create it: airflow connections add {name} --conn-type aws"
+        )
+    return name, _fields(stored)
 
-    taken = {"user", "password", "host", "port", "dbname"}
-    return {option.keyword.decode() for option in pq.Conninfo.get_defaults()} - taken
+
+def _fields(stored: Any, connection: str | None = None) -> ConnectionFields:
+    server = stored.host or "", stored.login, stored.password, _extra(stored), stored.port, stored.schema
+    return ConnectionFields(f"connection {connection or stored.conn_id!r}", *server, stored.conn_type)
+
+
+def _as_endpoint(fields: ConnectionFields) -> Endpoint:
+    return Endpoint(fields.host, fields.login, fields.password, fields.extra, fields.port, fields.schema)
 
 
 def _extra(found: Any) -> dict[str, Any]:

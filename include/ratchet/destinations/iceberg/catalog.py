@@ -6,6 +6,7 @@ import json
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from importlib.util import find_spec
 from time import monotonic
 from typing import Any, cast
 
@@ -14,9 +15,12 @@ from sqlalchemy import Connection, event, inspect, make_url
 from sqlalchemy.exc import ArgumentError, IntegrityError, OperationalError, ProgrammingError
 
 from ratchet.destinations.connections import Connections, ConnectionType
+from ratchet.destinations.storage.s3 import resolve_store
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
+from ratchet.ledger.iam import quiet_botocore
+from ratchet.values.login_settings import reject_unused
 
 try:
     from pyiceberg.catalog import Catalog
@@ -31,6 +35,28 @@ except ModuleNotFoundError:
 
 TYPES = ("rest", "sql")
 """The catalog types that are tested to reject one of two concurrent commits."""
+_INSTEAD = {
+    "glue": "For AWS Glue, use its REST endpoint: set the host to https://glue.REGION.amazonaws.com/iceberg and the "
+    'extra to {"warehouse": "ACCOUNT_ID", "rest.sigv4-enabled": true, "rest.signing-name": "glue", '
+    '"aws_conn_id": "…"}.',
+    "hive": "For a Hive metastore, put an Iceberg REST service in front of it, and set the host to that service.",
+}
+_FROM_STORE = {
+    "aws_access_key_id": "client.access-key-id",
+    "aws_secret_access_key": "client.secret-access-key",
+    "aws_session_token": "client.session-token",
+    "aws_region": "client.region",
+    "aws_endpoint": "s3.endpoint",
+    "aws_virtual_hosted_style_request": "s3.force-virtual-addressing",
+}
+"""The catalog property for each option of an `aws` connection."""
+_AWS_IDENTITY = [
+    f"{prefix}.{name}"
+    for prefix in ("client", "s3")
+    for name in ("access-key-id", "secret-access-key", "session-token", "role-arn", "profile-name")
+]
+_OWN_LOGIN = "auth", "credential", "oauth2-server-uri", "ssl", "token"
+"""pyiceberg's login properties that have no prefix."""
 _OBJECTS = ("auth", "ssl")
 """The REST catalog properties that are objects. All others are strings."""
 _SECONDS = 10, 120
@@ -47,7 +73,15 @@ _CONNECTION = ConnectionType(
 def resolve_catalog(connections: Connections, connection: str) -> str:
     """Return the catalog properties of an `iceberg` connection as JSON."""
     fields = connections.get(connection, _CONNECTION)
-    return properties_of(fields.label, fields.host, fields.login, fields.password, fields.extra)
+    extra = dict(fields.extra)
+    if store := extra.pop("aws_conn_id", None):
+        for name in filter(extra.get, _AWS_IDENTITY):
+            raise SettingsError(f"{fields.label}: its extra has both 'aws_conn_id' and {name!r}. Remove one of them.")
+        options = json.loads(resolve_store(connections, str(store)))
+        if "bucket_endpoint" in options:
+            raise SettingsError(f"connection {store!r}: Iceberg does not support 'bucket_endpoint'. Remove it.")
+        extra = {name: options[option] for option, name in _FROM_STORE.items() if option in options} | extra
+    return properties_of(fields.label, fields.host, fields.login, fields.password, extra)
 
 
 def properties_of(where: str, uri: str, login: str | None, password: str | None, extra: Mapping[str, Any]) -> str:
@@ -65,11 +99,11 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
             )
         properties[name] = str(value).lower() if isinstance(value, bool) else str(value)
     kind = properties.setdefault("type", "rest").lower()
+    if (uri or properties.get("uri", "")).startswith("thrift://"):
+        kind = "hive"
     if kind not in TYPES or "py-catalog-impl" in properties:
-        raise SettingsError(
-            f'{where}: only Iceberg catalogs of type {" and ".join(TYPES)} are supported. Set "type" in its extra to '
-            "one of them."
-        )
+        remedy = _INSTEAD.get(kind, 'Set "type" in its extra to one of them, and remove any "py-catalog-impl".')
+        raise SettingsError(f"{where}: only Iceberg catalogs of type {' and '.join(TYPES)} are supported. {remedy}")
     if uri:
         properties["uri"] = uri.rstrip("/")
     if not properties.get("uri"):
@@ -82,8 +116,42 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
             raise SettingsError(
                 f"{where}: only one of login and password is set. A REST catalog needs both or neither."
             )
-        properties["credential"] = f"{login}:{password}"
+        if properties.setdefault("credential", f"{login}:{password}") != f"{login}:{password}":
+            raise SettingsError(f"{where}: 'credential' in its extra differs from its login. Remove one of them.")
+    elif login or password:
+        properties["uri"] = _with_login(where, properties["uri"], login, password)
+    _check_login(where, properties)
     return json.dumps(properties)
+
+
+def _with_login(where: str, uri: str, login: str | None, password: str | None) -> str:
+    """Add the connection's login to a SQL catalog's URL."""
+    try:
+        url = make_url(uri)
+    except (ArgumentError, ValueError):
+        # `opened` reports it.
+        return uri
+    if any(ours and theirs and ours != theirs for ours, theirs in ((login, url.username), (password, url.password))):
+        raise SettingsError(f"{where}: its login or password differs from that in 'uri'. Remove one of them.")
+    return url.set(username=login or None, password=password or None).render_as_string(hide_password=False)
+
+
+def _check_login(where: str, properties: Mapping[str, Any]) -> None:
+    """Reject the login settings that pyiceberg would ignore."""
+    is_signed = properties.get("rest.sigv4-enabled", "").lower() == "true"
+    is_arrow = "fsspec" not in properties.get("py-io-impl", "")
+    ignored = {
+        "client.role-arn": is_signed,
+        "client.profile-name": is_arrow and not is_signed,
+        "s3.profile-name": is_arrow,
+    }
+    # The last two prefixes are those of Iceberg's Java library.
+    foreign = "auth.", "ssl.", "glue.", "client.assume-role.", "rest.auth."
+    used = [name for name in properties if "." in name and not name.startswith(foreign) and not ignored.get(name)]
+    remedy = "Use pyiceberg's 'auth' and 'ssl' objects, or name an aws connection in 'aws_conn_id'."
+    reject_unused(where, properties, [*used, *_OWN_LOGIN], remedy)
+    for name in filter(properties.get, ("credential", "token") if properties.get("auth") else ()):
+        raise SettingsError(f"{where}: 'auth' in its extra overrides its login or {name!r}. Remove one of them.")
 
 
 @contextmanager
@@ -154,6 +222,18 @@ class _Rest(RestCatalog):
         # The only hook before the login. A timeout on the session also covers the adapter that SigV4 mounts.
         super()._config_headers(session)
         session.request = partial(session.request, timeout=_SECONDS)  # pyright: ignore[reportAttributeAccessIssue]
+
+    def _init_sigv4(self, session: Session) -> None:
+        where = f"connection {self.name!r}: 'rest.sigv4-enabled' in its extra"
+        if not find_spec("boto3"):
+            require("aws", where)
+        quiet_botocore()
+        super()._init_sigv4(session)
+        signer = vars(session.get_adapter(self.uri))["_boto_session"]
+        if not (signer.region_name or self.properties.get("rest.signing-region")) or not signer.get_credentials():
+            raise SettingsError(
+                f"{where} needs AWS credentials and a region. Name an aws connection that has both in 'aws_conn_id'."
+            )
 
     def _create_session(self) -> Session:
         session = super()._create_session()

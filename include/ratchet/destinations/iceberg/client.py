@@ -7,6 +7,7 @@ pyiceberg's own retry is bypassed, because the marker must be compared again fir
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
@@ -68,6 +69,8 @@ from ratchet.spec.columns import Column
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner. Snapshot summaries have them too, with the txid."""
+_EXPIRED = re.compile("ExpiredToken|token included in the request is expired")
+"""AWS rejects expired credentials with status 400 or 403. The next attempt gets new ones."""
 ATTEMPTS = 5
 """The maximum number of attempts when other writers change the table during a commit."""
 MANY_SNAPSHOTS = 200
@@ -380,10 +383,9 @@ def _translating_errors(where: str, owner: Owner) -> Iterator[None]:
     except Exception as error:
         # The library also raises plain exceptions, which must not hold up other destinations.
         refused = isinstance(error, BadRequestError | ForbiddenError | OAuthError | UnauthorizedError)
-        is_transient = (
-            isinstance(error, OSError | RESTError | OperationalError | InterfaceError | NoSuchTableError)
-            and not refused
-        )
+        is_transient = isinstance(
+            error, OSError | RESTError | OperationalError | InterfaceError | NoSuchTableError
+        ) and (not refused or _EXPIRED.search(str(error)))
         # The original message may quote a value.
         message = type(error).__name__ if owner.private else " ".join(str(error).split())
         if is_transient:

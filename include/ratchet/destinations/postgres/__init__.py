@@ -9,6 +9,7 @@ from ratchet.checks.rule import Rule
 from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
 from ratchet.destinations.postgres.config import TableConfig
+from ratchet.ledger.iam import without_flag
 
 
 class Table(TableConfig, frozen=True):
@@ -17,7 +18,7 @@ class Table(TableConfig, frozen=True):
     def dataset(self, by: str) -> Dataset:
         from psycopg.conninfo import conninfo_to_dict
 
-        parameters = {name: str(value) for name, value in conninfo_to_dict(by).items()}
+        parameters = {name: str(value) for name, value in conninfo_to_dict(without_flag(by)).items()}
         host, port = (
             parameters.get(name, other).split(",")[0] for name, other in (("host", "localhost"), ("port", "5432"))
         )

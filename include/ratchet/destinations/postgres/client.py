@@ -35,6 +35,7 @@ from ratchet.destinations.content import UTF8, Change, Content, Puts, TrialEnded
 from ratchet.destinations.port import Mark, Outside, Owner, Presence, missing_table, no_answer
 from ratchet.destinations.reader import Reader
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
+from ratchet.ledger import iam
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound, driver_of
 from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
@@ -92,6 +93,7 @@ class PostgresClient(Outside):
         except (ArgumentError, ValueError):
             # The message omits the URL, which may contain a password.
             raise SettingsError(f"{owner}: the URL of {address} is invalid") from None
+        iam.authenticate(engine, url)
         try:
             yield cls(address, relation, owner, engine)
         finally:

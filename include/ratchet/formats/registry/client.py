@@ -21,6 +21,7 @@ from tenacity import RetryCallState, Retrying, retry_if_exception, stop_after_de
 from ratchet.errors import NotGranted, RatchetError, RegistryUnreachable, SettingsError
 from ratchet.formats.port import NoRow, Use
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.login_settings import reject_unused
 from ratchet.values.unfit import excerpt
 
 CONNECT_SECONDS = 5
@@ -90,6 +91,7 @@ class Registry:
         self._session = requests.Session()
         self._session.headers["Accept"] = _ACCEPTED
         token, authority = self._extra_string(endpoint, "token"), self._extra_string(endpoint, "ca")
+        _check_login(f"connection {connection!r}", endpoint)
         if token is not None:
             self._session.auth = _Authorization(f"Bearer {token}")
         elif endpoint.login is not None:
@@ -371,6 +373,15 @@ def _cause(error: BaseException) -> str:
     while error.__context__ is not None:
         error = error.__context__
     return excerpt(re.sub(r"<[^>]* at 0x[0-9a-f]+>[,:]? ?", "", str(error))) or type(error).__name__
+
+
+def _check_login(where: str, endpoint: Endpoint) -> None:
+    used = ["token", "ca", *(["verify"] if str(endpoint.extra.get("verify")).lower() == "true" else [])]
+    reject_unused(where, endpoint.extra, used, "Use the login and password, or 'token' and 'ca' in the extra.")
+    if endpoint.extra.get("token") and (endpoint.login or endpoint.password):
+        raise SettingsError(f"{where} has both a login or password and 'token' in its extra. Remove one of them.")
+    if endpoint.password and endpoint.login is None:
+        raise SettingsError(f"{where} has a password but no login. Set the login, or use 'token' in the extra.")
 
 
 def _hint(number: SchemaId) -> str:
