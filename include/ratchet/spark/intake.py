@@ -9,6 +9,7 @@ import pyarrow as pa
 
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
+from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
 from ratchet.source.coalescing import coalesce
@@ -16,6 +17,7 @@ from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
+from ratchet.spark.late import reject_late
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import Pipeline
@@ -41,6 +43,7 @@ class Intake:
     was_committed: bool = False
     repeat_value: bool = True
     whole_key: bool = False
+    cutoff: Cutoff | None = None
 
     @classmethod
     def of(
@@ -126,7 +129,8 @@ class Intake:
             repeat_value=self.repeat_value,
         )
         for batch in self.batches(inputs, tally):
-            for opened in envelope.open_in_pieces(batch):
+            for piece in envelope.open_in_pieces(batch):
+                opened = reject_late(piece, self.cutoff)
                 tally.opened(opened)
                 yield opened
 

@@ -18,6 +18,7 @@ from ratchet.spec.committer import Committer
 from ratchet.spec.dag import DagArguments
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
+from ratchet.spec.periods import Periods
 from ratchet.spec.reference import References
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
@@ -104,6 +105,8 @@ class Pipeline(Declaration, frozen=True):
     on_bad_row: Literal["halt", "dead_letter"] = "halt"
     """What happens to a record with a row that a sink or destination cannot hold. With `"dead_letter"` it becomes one
     dead letter and appears in no sink. With `"halt"` the pipeline halts before the vote."""
+    close: Periods | None = None
+    """Makes [periods of event time final](../guides/periods.md), and announces them to other DAGs."""
 
     @field_validator("sinks", "gates", "committers", mode="before")
     @classmethod
@@ -170,6 +173,8 @@ class Pipeline(Declaration, frozen=True):
         if isinstance(self.transform, Sql):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
                 yield f"transform: {misfit}"
+        if self.close is not None:
+            yield from (f"close: {problem}" for problem in self.close.problems(self.source, self.sinks, self.plan))
         for gate in self.gates:
             misfit = gate.misfit(self.sinks)
             if misfit:
