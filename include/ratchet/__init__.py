@@ -30,6 +30,7 @@ from ratchet.spec.parts import Arrivals
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import Topic
 from ratchet.spec.sql import Sql
+from ratchet.transforms.lookups import lookup
 
 __all__ = [
     "Accumulate",
@@ -66,4 +67,5 @@ __all__ = [
     "Topic",
     "TwoPhase",
     "Upsert",
+    "lookup",
 ]
