@@ -16,7 +16,16 @@ from xdist.workermanage import WorkerController
 from .selection import keep_only
 
 FAULTS, ACCEPTANCE, SPARK = "tests/proof/faults", "tests/acceptance", "tests/spark"
-SHARED_SERVERS = (FAULTS, ACCEPTANCE, SPARK, "tests/page", "tests/adoption", "tests/backfill", "tests/upgrade")
+SHARED_SERVERS = (
+    FAULTS,
+    ACCEPTANCE,
+    SPARK,
+    "tests/page",
+    "tests/adoption",
+    "tests/backfill",
+    "tests/everyday",
+    "tests/upgrade",
+)
 """Packages whose modules share an expensive set-up, and therefore one process."""
 OWN_SERVERS = tuple(f"{ACCEPTANCE}/test_{name}.py" for name in ("bad_rows", "guide", "server", "tutorial"))
 """Modules of those packages that do not use the shared servers."""

@@ -1,0 +1,1 @@
+"""The examples of everyday jobs, through one real Airflow."""

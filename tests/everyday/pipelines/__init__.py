@@ -1,0 +1,1 @@
+"""One module per example, named after its pipeline."""
