@@ -83,8 +83,8 @@ OTHER = (
 )
 NULLS = "cannot add the NOT NULL column {} because .* has rows. Declare it without not null"
 TYPE = (
-    "{} is BIGINT, but the spec declares {}; ratchet never changes a column's type, so restore the old type and cast "
-    "in the transform"
+    "{} is BIGINT, but the spec declares {}; `ratchet migrate` only widens integers and decimals, so for any other "
+    "change restore the old type and cast in the transform"
 )
 
 CHANGES = [
@@ -135,11 +135,7 @@ CHANGES = [
     Change("accumulate: sum of an integer of another width", _sink("totals", sum="a int"), begins=True, spec=SUMS),
     Change("accumulate: sum of a decimal", _sink("totals", sum="a decimal(9,0)", max=None), "a_max|a_sum is BIGINT"),
     Change("accumulate: another measure", _sink("totals", max=None, min="a bigint"), LOST.format("a_max")),
-    Change(
-        "accumulate: least of a wider type",
-        _sink("least", min="c bigint"),
-        "c_min is INTEGER, but the spec declares BIGINT",
-    ),
+    Change("accumulate: least of a wider type", _sink("least", min="c bigint")),
     Change(
         "accumulate: key changed",
         _sink("totals", key="j string"),

@@ -64,8 +64,8 @@ def test_migrating_twice_changes_nothing_and_a_table_that_does_not_fit_is_named(
     assert lines_of(migrate(ledger.url, [SPEC])) == ["ledger: up to date", *fits]
     committed(ledger, log, "a")
     with ledger.begin() as conn:
-        conn.execute(text("alter table totals alter column n type int"))
-    with pytest.raises(NotMigrated, match=r"public.totals.n is INTEGER, but the spec declares BIGINT"):
+        conn.execute(text("alter table totals alter column n type numeric"))
+    with pytest.raises(NotMigrated, match=r"public.totals.n is NUMERIC, but the spec declares BIGINT"):
         migrate(ledger.url, [SPEC])
 
 

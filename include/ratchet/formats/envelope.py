@@ -20,6 +20,7 @@ from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.connect.producers import TRUNCATION
+from ratchet.formats.drift import DriftDetector
 from ratchet.formats.headers import last
 from ratchet.formats.key_fields import UNDECLARED
 from ratchet.formats.limit_checks import LimitChecks
@@ -35,6 +36,7 @@ from ratchet.spec.sql import Sql
 from ratchet.spec.types import Integer, Map
 from ratchet.spec.types import Json as JsonType
 from ratchet.values.arrow import arrow_type
+from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 from ratchet.values.jsonb import canonical
 from ratchet.values.unfit import Unfit
@@ -85,6 +87,7 @@ class Opened:
     found: frozenset[str]
     beside: Mapping[str, frozenset[str]]
     cut: int
+    drift: Drift | None = None
 
 
 @dataclass(frozen=True)
@@ -133,7 +136,8 @@ class Envelope:
             "value", endpoints or {}, None if topic.is_several else topic.names[0], deletions or DeletionColumns()
         )
         max_rows = None if was_committed else topic.limits.rows_per_record
-        self._decoder = TopicDecoder(topic.value, replace(use, max_rows=max_rows), topics_of)
+        self._drift = DriftDetector(topic, private=private)
+        self._decoder = TopicDecoder(topic.value, replace(use, max_rows=max_rows, watch=self._drift.watch), topics_of)
         self._tombstones = topic.tombstones
         self._deletes, self._by_format = topic.deletes, topic.value.deletes
         self._columns = topic.columns
@@ -224,6 +228,7 @@ class Envelope:
             decoded.found | key.found | named,
             beside,
             decoded.cut + key.cut + parts.cut,
+            self._drift.report(decoded),
         )
 
     def _keyless(self, batch: pa.RecordBatch, parents: Rows, errors: Mapping[int, str]) -> set[int]:

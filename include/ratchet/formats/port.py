@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
@@ -71,6 +71,8 @@ class Use:
     """A value with more rows raises TooManyRows before it is parsed."""
     ignored_fields: frozenset[str] | None = None
     """If set, the only fields of a key that may be undeclared."""
+    watch: Callable[[Decoder, DeclaredFormat], Decoder] | None = None
+    """Wraps the innermost decoder, to detect schema drift."""
 
     def endpoint(self, connection: str) -> Endpoint:
         """Return the endpoint of a connection. Raises SettingsError if it was not provided."""

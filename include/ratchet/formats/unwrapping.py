@@ -23,6 +23,8 @@ _CHUNK_BYTES = 16 * 2**20
 def decoder_of(declared: DeclaredFormat, use: Use) -> Decoder:
     """Return the complete decoder of a declared format."""
     decoder = cast(Format, declared).decoder(use)
+    if use.watch is not None:
+        decoder = use.watch(decoder, declared)
     if use.ignored_fields is not None and isinstance(decoder, StructuredDecoder):
         decoder = WholeKeyDecoder(decoder, use.ignored_fields)
     decoder = _Advising(decoder, declared)

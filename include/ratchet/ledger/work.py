@@ -210,6 +210,8 @@ class Vote:
     earliest: datetime | None = None
     """The minimum Kafka timestamp of all records read, including dead letters and filtered records."""
     latest: datetime | None = None
+    drift: tuple[Mapping[str, object], ...] = ()
+    """The schema drift of each topic, in its stored form."""
 
 
 Relation = tuple[str, str]

@@ -23,7 +23,7 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import direct_schemas, missing_history, table_widths
+from ratchet.operate import direct_schemas, missing_history, source_scales, table_widths
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
@@ -96,6 +96,11 @@ def lines_of(done: Migrated) -> list[str]:
         f"the spec and run `{stale_command(pipeline)}`"
         for pipeline, sink in done.incomplete
     ]
+    said += [
+        f"{pipeline}: to load the dead letters that did not fit the old types, deploy the spec and run "
+        f"`{stale_command(pipeline)}`"
+        for pipeline in dict.fromkeys(made.pipeline for made in done.sinks if made.widened)
+    ]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
@@ -114,7 +119,7 @@ def migrate(
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
-    Missing tables, columns and indexes are made; nothing is dropped or changed. What is changed of tables that were
+    Missing tables, columns and indexes are made; nothing is dropped or narrowed. What is changed of tables that were
     there is in the pipeline's history, with `who`. A pipeline is done wholly or not at all, and one whose tables do not
     fit its spec holds up no other: PartlyMigrated, in the end, names those. Indexes of
     tables that are there are built after all else, one by one, beside those who read and write; `say` is told of each,
@@ -272,6 +277,8 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
         else tables.create(conn, spec.name, sink)
         for sink in sinks
     ]
+    for each in made:
+        source_scales.check(spec.source, each)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}
     if changed:

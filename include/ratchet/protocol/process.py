@@ -11,6 +11,7 @@ from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.values.drift import Drift
 
 
 @dataclass(frozen=True)
@@ -49,6 +50,9 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         raise
     for absent in vote.absent or ():
         get_logger().warning(f"{work.token}: {absent}")
+    for drift in map(Drift.from_json, vote.drift):
+        for message in drift.describe_undeclared():
+            get_logger().warning(f"{work.token}: {message}")
     for name, written in vote.sinks.items():
         if written.empty_ids:
             get_logger().warning(

@@ -385,6 +385,7 @@ def _vote_columns(vote: Vote) -> dict[str, Any]:
         "seconds": vote.seconds,
         "application_id": vote.application_id,
         "absent": None if vote.absent is None else [[a.column, a.field, list(a.nearest)] for a in vote.absent],
+        "drift": list(vote.drift),
         "cut": vote.cut,
         "cores": vote.cores,
         "earliest": vote.earliest,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from abc import abstractmethod
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, ClassVar
 
 import sqlalchemy as sa
@@ -18,7 +19,7 @@ from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
 from ratchet.sinks.types import SOURCE, WRITER, as_hashed, sql_type
 from ratchet.spec.columns import Column
-from ratchet.spec.types import Type
+from ratchet.spec.types import Decimal, Integer, Type
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -194,11 +195,14 @@ class Kept(Sink, frozen=True):
         names = dict.fromkeys([*(name for name, _ in known), *(c.name for c in extra)])
         rows = sa.table(table.name, *map(sa.column, names), schema=table.schema)
         cells = (_cell(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
-        query = select(rows.c._txid, *cells)
+        misfits = (_misfit(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
+        query = select(rows.c._txid, sa.or_(sa.false(), *misfits), *cells)
         query = query.where(rows.c._txid.between(txids.first, txids.last), *self.mine(rows, txids.pipeline), *which)
-        for txid, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
+        for txid, is_misfit, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
             schema = schemas.indexes[txid - txids.first]
-            yield txid, row_hash(schemas.known[schema], [cells[index] for index in schema_indexes[schema]])
+            hashed = row_hash(schemas.known[schema], [cells[index] for index in schema_indexes[schema]])
+            # Such a cell is read as null, and must not match a null that was written.
+            yield txid, hashed ^ 1 if is_misfit else hashed
 
 
 Run = tuple[int, int]
@@ -214,8 +218,32 @@ def _cell(
         return sa.null()
     if catalog.is_type(conn, existing[column.name], kind):
         return as_hashed(column, sa.type_coerce(stored, kind))
-    in_runs = sa.or_(sa.false(), *(table.c._txid.between(*run) for run in runs))
-    return sa.case((in_runs, as_hashed(column, sa.cast(stored, kind))))
+    misfit = _misfit(conn, table, column, existing, runs)
+    return sa.case((misfit, sa.null()), (_in_runs(table, runs), as_hashed(column, sa.cast(stored, kind))))
+
+
+def _misfit(
+    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], runs: Sequence[Run]
+) -> ColumnElement[bool]:
+    """Whether a widened column has a value that the cast to its old type would round or reject."""
+    actual, stored = existing.get(column.name), table.c[column.name]
+    if actual is None or catalog.is_type(conn, actual, sql_type(column.type)):
+        return sa.false()
+    if not actual.type.startswith(("NUMERIC", "INTEGER", "BIGINT")):
+        return sa.false()
+    number = sa.cast(stored, sa.Numeric())
+    match column.type:
+        case Integer(bits):
+            scale, in_range = 0, number.between(Exact(-(2 ** (bits - 1))), Exact(2 ** (bits - 1) - 1))
+        case Decimal(precision, scale):
+            in_range = sa.func.abs(number) < Exact(10 ** (precision - scale))
+        case _:
+            return sa.false()
+    return _in_runs(table, runs) & ~(in_range & (number == sa.func.round(number, scale)))
+
+
+def _in_runs(table: FromClause, runs: Sequence[Run]) -> ColumnElement[bool]:
+    return sa.or_(sa.false(), *(table.c._txid.between(*run) for run in runs))
 
 
 class _Schemas:

@@ -134,6 +134,17 @@ def nondeterministic_columns(conn: Connection, relation: Relation, names: Iterab
     return list(conn.execute(query, {"schema": schema, "name": name, "names": list(names)}).scalars())
 
 
+def was_rewritten(conn: Connection, relation: Relation) -> bool:
+    """Lock a table for reading, and return whether it was rewritten after the snapshot, to which it may look empty."""
+    schema, name = relation
+    conn.execute(sa.select(sa.null()).select_from(sa.table(name, schema=schema)).limit(0))
+    query = sa.text(
+        "select relfilenode <> pg_relation_filenode(c.oid) from pg_class c join pg_namespace n on n.oid = relnamespace "
+        "where nspname = :schema and relname = :name"
+    )
+    return bool(conn.execute(query, {"schema": schema, "name": name}).scalar())
+
+
 def has_rows(conn: Connection, relation: Relation) -> bool:
     """Return whether a table contains rows of any transaction."""
     if TXID.name not in columns(conn, relation):

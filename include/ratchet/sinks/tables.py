@@ -19,9 +19,10 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog, views
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
-from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, renames
+from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, renames, widening
 from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.schema.validation import unknown_destinations
+from ratchet.sinks.schema.widening import Widened
 from ratchet.sinks.types import TXID
 from ratchet.spec.destination import DeclaredDestination
 
@@ -46,6 +47,7 @@ class Made:
     """Addresses that get the sink's rows from the next commit on."""
     pending_columns: tuple[str, ...] = ()
     """The columns that a direct sink gains with its next commit."""
+    widened: tuple[Widened, ...] = ()
 
     @property
     def is_change(self) -> bool:
@@ -55,6 +57,7 @@ class Made:
             or self.columns
             or self.nullable
             or self.renamed
+            or self.widened
             or self.view
             or self.indexes
             or self.destinations
@@ -69,9 +72,11 @@ class Made:
             ("would create", "would rename", "would add") if dry_run else ("created", "renamed", "added")
         )
         allow = "would allow" if dry_run else "allowed"
+        widen = "would widen" if dry_run else "widened"
         made = [f"{create} {table}" for table in self.tables]
         made += [f"{rename} {old} of {table} to {new}" for table, old, new in self.renamed]
         made += [f"{add} {column} to {table}" for table, column in self.columns]
+        made += [f"{widen} {each.column} of {each.table} from {each.before} to {each.after}" for each in self.widened]
         made += [f"the next commit adds column {column}" for column in self.pending_columns]
         made += [f"{allow} nulls in {column} of {table}" for table, column in self.nullable]
         made += [f"{create} view {self.view}"] if self.view else []
@@ -85,7 +90,7 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
 
     Missing tables and columns are made, columns are renamed where the spec says what they were called, columns of ours
     may be null where the spec has them so or has them no more, and a table that the user brought is only checked.
-    Nothing that has rows is dropped or retyped; what has none, and does not fit, is made anew. From then on the tables
+    Nothing that has rows is dropped or narrowed; what has none, and does not fit, is made anew. From then on the tables
     are the pipeline's. Raises NotMigrated where they are another's, hold other types, or where the spec gives their
     deltas another meaning.
     """
@@ -146,6 +151,8 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
     fresh, renamed = renames.find(
         conn, pipeline, sink, {catalog.relation_of(t): of for t, of in held.items()}, renames.from_rules(before)
     )
+    widened = widening.find(conn, sink, held, fresh)
+    before = widening.translated(before, widened, fresh)
     merge_rules.check(conn, sink, existing, before, fresh)
     columns: list[tuple[str, str]] = []
     nullable: list[tuple[str, str]] = []
@@ -165,13 +172,18 @@ def _look(conn: Connection, pipeline: str, sink: Sink) -> _Due:
             columns += [(name, column) for column in added]
             nullable += [(name, column) for column in allowed]
             lacking += [(name, index) for index in indexes.missing(conn, table, was_index)]
+        for column in (each.column for each in widened if each.table == name):
+            found[column] = replace(found[column], type=catalog.type_of(conn, table.c[column].type))
         compatibility.check(conn, sink, table, unique, found, now)
+    widening.check(conn, pipeline, sink, widened)
     shown = list(catalog.columns(conn, sink.table)) if sink.is_view else []
     view = sink.shown if sink.is_view and sink.tables and not shown else None
     made = tuple(".".join(catalog.relation_of(table)) for table in sink.tables if table not in existing)
     changed = tuple(columns), tuple(nullable), tuple(renamed)
     new = unknown_destinations(conn, pipeline, sink)
-    return _Due(Made(pipeline, sink.name, made, *changed, view, tuple(lacking), new), existing, before, fresh)
+    return _Due(
+        Made(pipeline, sink.name, made, *changed, view, tuple(lacking), new, widened=widened), existing, before, fresh
+    )
 
 
 def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
@@ -196,6 +208,7 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
         for column in [column for of, column in made.nullable if of == name]:
             where = sql.Identifier(*catalog.relation_of(table)), sql.Identifier(column)
             catalog.driver(conn).execute(sql.SQL("alter table {} alter column {} drop not null").format(*where))
+    widening.apply(conn, pipeline, sink, made.widened)
     if sink.is_view and sink.tables:
         shown = catalog.columns(conn, sink.table)
         views.create(conn, pipeline, sink, list(shown))

@@ -2,12 +2,42 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import LiteralString
+
 from psycopg import sql
 from sqlalchemy import Connection
 
+from ratchet.errors import NotMigrated
 from ratchet.ledger.schema import heads, topics
 from ratchet.ledger.topics import PER_TOPIC
+from ratchet.sinks import catalog
 from ratchet.sinks.port import Sink
+
+_ATTACHED = """
+select distinct pg_describe_object(classid, objid, 0) from pg_depend d
+where refclassid = 'pg_class'::regclass and refobjid = {0}::regclass and deptype = 'a' order by 1
+"""
+"""The triggers, rules and defaults that DROP VIEW would silently drop too."""
+_OWNER_AND_COMMENTS = """
+select format('alter view %s owner to %s', {0}, relowner::regrole) from pg_class where oid = {0}::regclass
+union all select format(
+    'comment on %s is %L', coalesce('column ' || {0} || '.' || quote_ident(attname), 'view ' || {0}), description)
+from pg_description left join pg_attribute on attrelid = objoid and attnum = objsubid
+where classoid = 'pg_class'::regclass and objoid = {0}::regclass
+"""
+_PRIVILEGES = """
+from (select relacl, null::name from pg_class where oid = {0}::regclass
+    union all select attacl, attname from pg_attribute where attrelid = {0}::regclass) acl (items, attname),
+    aclexplode(items), coalesce(nullif(grantee, 0)::regrole::text, 'public') role_name
+where grantee <> (select relowner from pg_class where oid = {0}::regclass)
+"""
+_REVOKES = "select distinct format('revoke all on %s from %s', {0}, role_name)" + _PRIVILEGES  # noqa: S608
+_GRANTS = (
+    "select format('grant %s %s on %s to %s %s', privilege_type, '(' || quote_ident(attname) || ')', {0}, role_name, "
+    "case when is_grantable then 'with grant option' end)" + _PRIVILEGES
+)
 
 
 def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> None:
@@ -34,6 +64,32 @@ def create(conn: Connection, pipeline: str, sink: Sink, existing: list[str]) -> 
     driver = conn.connection.driver_connection
     assert driver is not None, "the connection must be open"
     driver.execute(statement)
+
+
+@contextmanager
+def recreating(conn: Connection, pipeline: str, sink: Sink) -> Generator[None]:
+    """Drop the view for the block, then restore it with its column order, owner, comments and privileges."""
+    driver, view = catalog.driver(conn), sql.Identifier(*sink.table)
+
+    def read(query: LiteralString) -> list[str]:
+        return [text for (text,) in driver.execute(sql.SQL(query).format(view.as_string(None)))]
+
+    if attached := read(_ATTACHED):
+        raise NotMigrated(
+            f"sink {sink.name!r}: its view must be recreated, which would remove {', '.join(attached)}. Drop the "
+            "dependent objects, migrate, and create them again."
+        )
+    columns, properties, grants = (
+        list(catalog.columns(conn, sink.table)),
+        read(_OWNER_AND_COMMENTS),
+        read(_GRANTS),
+    )
+    driver.execute(sql.SQL("drop view {}").format(view))
+    yield
+    create(conn, pipeline, sink, columns)
+    # Default privileges may have granted what was revoked on the old view.
+    for statement in (*read(_REVOKES), *properties, *grants):
+        driver.execute(statement)
 
 
 def _column(name: str) -> sql.Composable:

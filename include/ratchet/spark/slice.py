@@ -98,6 +98,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
         cores=cores,
         earliest=tally.earliest,
         latest=tally.latest,
+        drift=tally.stored_drift,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from typing import Any
 
@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
 from ratchet.source.timestamps import clamped
+from ratchet.values.drift import Drift, combine
 
 _MAX_SIBLINGS = 40
 """The number of sibling field names to keep as suggestions for a missing field."""
@@ -35,6 +36,11 @@ class Tally:
     cut: int = 0
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
+    drift: tuple[Drift, ...] = ()
+
+    @property
+    def stored_drift(self) -> tuple[dict[str, Any], ...]:
+        return tuple(map(asdict, self.drift))
 
     @property
     def earliest(self) -> datetime | None:
@@ -73,6 +79,8 @@ class Tally:
         self.cut += batch.cut
         self.found |= batch.found
         self._add_siblings(batch.beside)
+        if batch.drift:
+            self.drift = combine([*self.drift, batch.drift])
 
     def _add_siblings(self, siblings: Mapping[str, Iterable[str]]) -> None:
         for column, names in siblings.items():
@@ -82,7 +90,8 @@ class Tally:
     def to_json(self) -> str:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
-        return json.dumps({**vars(self), "found": sorted(self.found), "parts": sorted(self.parts), "beside": beside})
+        sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside}
+        return json.dumps({**vars(self), **sets, "drift": self.stored_drift})
 
     @classmethod
     def sum(cls, stored: Iterable[str]) -> Tally:
@@ -101,4 +110,5 @@ class Tally:
             total.cut += report["cut"]
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])
+            total.drift = combine([*total.drift, *map(Drift.from_json, report["drift"])])
         return total

@@ -18,7 +18,7 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", 
 """The fields of a pipeline that affect its results."""
 
 _IGNORED_FIELDS = {
-    "Topic": "begin name pattern join limits",
+    "Topic": "begin name pattern join limits ignored_fields",
     "DeclaredSink": "indexes keep renamed to",
     "Lake": "upkeep",
     "Committer": "timeout revisable",

@@ -61,6 +61,26 @@ class DeclaredFormat(Declaration, ABC, frozen=True):
     def _one_step_is_a_list(cls, steps: object) -> object:
         return (steps,) if isinstance(steps, str) else steps
 
+    @model_validator(mode="before")
+    @classmethod
+    def _supports_document(cls, given: dict[str, object]) -> dict[str, object]:
+        if "document" in given and "document" not in cls.model_fields:
+            raise ValueError(
+                "only Json, Debezium and KafkaConnect have document=. To keep other records whole, read the topic "
+                "with Bytes(…) in a second pipeline"
+            )
+        return given
+
+    @property
+    def documents(self) -> tuple[str, ...]:
+        """The names of the columns that hold a whole row."""
+        return ()
+
+    @property
+    def row_columns(self) -> tuple[Column, ...]:
+        """The columns that a row's fields are compared with to find undeclared ones."""
+        return tuple(column for column in self.written if column.name not in self.documents)
+
     @property
     def fields(self) -> tuple[Column, ...]:
         """All declared columns, those that come from other parts of the record among them."""
@@ -145,6 +165,9 @@ class Topic(Declaration, frozen=True):
     ignored_key_fields: tuple[str, ...] = ()
     """The fields of the Kafka key that are not needed to identify a row, such as `["shard"]` or `["meta.trace"]`. Where
     [the whole key must be declared](../guides/formats.md#kafka-keys), other undeclared fields make a dead letter."""
+    ignored_fields: tuple[str, ...] = ()
+    """The fields of the value that are not reported as [schema drift](../guides/schema-changes.md#detect-schema-drift),
+    such as `["trace_id", "meta.*"]`. `*` matches any text."""
 
     @field_validator("name", mode="before")
     @classmethod
@@ -200,6 +223,10 @@ class Topic(Declaration, frozen=True):
             if columns[0].origin is not None:
                 raise ValueError(f"column {columns[0].name!r} is the whole key, so it cannot have a from clause")
         elif isinstance(key, DeclaredFormat):
+            if key.documents:
+                raise ValueError(
+                    "only the value can have document=. For the whole key, declare `name json from _key` there"
+                )
             if not key.fields:
                 raise ValueError('the key has no columns. Declare them, as in KafkaConnect("id bigint not null")')
             if not key.one_row_per_record:

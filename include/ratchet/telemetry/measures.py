@@ -82,6 +82,12 @@ RECENT_TRANSACTIONS = Metric(
 )
 RECENT_RECORDS = Metric("ratchet.recent.records", "{record}", "Records read by the recent transactions")
 RECENT_DEAD_LETTERS = Metric("ratchet.recent.dead_letters", "{record}", "Dead letters in the recent transactions")
+UNDECLARED = Metric(
+    "ratchet.drift.undeclared_fields", "{field}", "Undeclared fields in a sample of the last 20 transactions"
+)
+VANISHED = Metric(
+    "ratchet.drift.vanished_fields", "{field}", "Declared fields that no record has in their topic's latest transaction"
+)
 LAG_RECORDS = Metric("ratchet.lag.records", "{record}", "Kafka offsets that the pipeline has not committed")
 WAITING = Metric("ratchet.lag.waiting", "{record}", "Kafka offsets not yet assigned to a transaction")
 LAG_SECONDS = Metric("ratchet.lag.age", "s", "Age of the oldest uncommitted record; 0 if there is none")
@@ -136,6 +142,8 @@ def _status_points(status: Status) -> Iterator[Point]:
     yield point(RECENT_TRANSACTIONS, status.rate.transactions)
     yield point(RECENT_RECORDS, status.rate.records)
     yield point(RECENT_DEAD_LETTERS, status.rate.dead_letters)
+    yield point(UNDECLARED, sum(each.undeclared_count for each in status.drift))
+    yield point(VANISHED, sum(len(each.vanished) for each in status.drift))
 
 
 def _lag_points(lag: Lag) -> Iterator[Point]:

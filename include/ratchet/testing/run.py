@@ -21,6 +21,7 @@ from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import check_own
+from ratchet.spark.tally import Tally
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
@@ -28,6 +29,7 @@ from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of
 from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
+from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -43,12 +45,14 @@ class Result:
     `result["orders"]` has the rows that readers of sink `orders` see: those of an Append in the order of their records,
     those of a sink with keys by key. `dead_letters` has the reason of each record that is one, by the record's number
     from 0. `given` has for each sink, `dead_letters` among them, the rows as the transform gave them, before rows of
-    one key are combined, with `_partition` 0, and the record's number in `_offset`.
+    one key are combined, with `_partition` 0, and the record's number in `_offset`. `drift` has an entry for each
+    topic with undeclared or vanished fields.
     """
 
     sinks: Mapping[str, list[Row]]
     dead_letters: Mapping[int, str]
     given: Mapping[str, list[Row]]
+    drift: tuple[Drift, ...] = ()
 
     def __getitem__(self, sink: str) -> list[Row]:
         return self.sinks[sink]
@@ -69,7 +73,8 @@ def run(
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
     Refused with the transform's own reason.
     """
-    made = outputs_of(spec, given, txn_time, spark, endpoints or {})
+    tally = Tally()
+    made = outputs_of(spec, given, txn_time, spark, endpoints or {}, tally=tally)
     for name, table in made.items():
         check_own(sink_of(spec, name), table, [OffsetRange(spec.source.title, 0, 0, len(given))])
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
@@ -78,6 +83,7 @@ def run(
         {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared},
         {row["_offset"]: row["error"] for row in rows[DEAD_LETTERS]},
         rows,
+        tuple(each for each in tally.drift if each.has_findings),
     )
 
 
@@ -89,6 +95,7 @@ def outputs_of(
     endpoints: Mapping[str, Endpoint],
     offsets: Sequence[int] | None = None,
     work: SliceWork | None = None,
+    tally: Tally | None = None,
 ) -> dict[str, pa.Table]:
     """What each sink is given, dead letters too, by position; nothing of a sink that is given no row.
 
@@ -105,6 +112,8 @@ def outputs_of(
         repeat_value=needs_value_in_every_row(spec),
     )
     opened = envelope.open(batch_of(given, offsets))
+    if tally is not None:
+        tally.opened(opened)
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 

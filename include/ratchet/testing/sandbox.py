@@ -26,6 +26,7 @@ from ratchet.ledger.work import Run, SliceWork, Tag, Vote
 from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
 from ratchet.operate.optimize import optimize
+from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct, row_limits
@@ -44,6 +45,7 @@ from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.testing.records import Record, batch_of
 from ratchet.testing.run import outputs_of
+from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
 
 _WHO = "ratchet.testing"
@@ -148,6 +150,10 @@ class Sandbox:
         """Return the faults that `ratchet verify` would report."""
         return [fault for check in verify(self._ledger, self.spec, opens=self._open) for fault in check.faults]
 
+    def drift(self) -> tuple[Drift, ...]:
+        """Return the schema drift that `ratchet status` would report."""
+        return status(self._ledger, self.spec.name).drift
+
     def query(self, statement: str, parameters: Sequence[object] | None = None) -> list[dict[str, Any]]:
         """Run SQL in the temporary database, and return its rows, if any."""
         with psycopg.connect(self.url) as conn, conn.cursor(row_factory=dict_row) as cursor:
@@ -180,7 +186,8 @@ class Sandbox:
         if letters := letters_of(work, self.url):
             offsets = [offset for batch in letters.read(work.ranges) for offset in batch["_offset"].to_pylist()]
         records = [self._records[offset] for offset in offsets]
-        outputs = outputs_of(self.spec, records, work.txn_time, None, self._endpoints, offsets, work)
+        tally = Tally()
+        outputs = outputs_of(self.spec, records, work.txn_time, None, self._endpoints, offsets, work, tally)
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
         into = Into(self.url, work.token, work.ranges, work.relations, work.source, self.spec.private, stagings)
         with Writer(into, Tag(0, 0), sinks) as writer:
@@ -188,10 +195,9 @@ class Sandbox:
                 if sink.name in outputs:
                     writer.write(sink, outputs[sink.name])
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        tally = Tally()
         tally.read(batch_of(records))
         vote = Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
-        return replace(vote, earliest=tally.earliest, latest=tally.latest)
+        return replace(vote, earliest=tally.earliest, latest=tally.latest, drift=tally.stored_drift)
 
     def _topic(self, *_: object) -> TopicOffsets:
         return TopicOffsets(Topics.one(self.spec.name, _WHO), {0: 0}, {0: len(self._records)})

@@ -139,7 +139,7 @@ def test_incompatible_pipeline_blocks_no_other(ledger, log):
     misfit = SPEC.model_copy(update={"sinks": [wider, *SPEC.sinks[1:]]})
     committed(ledger, log, "a")
     with ledger.begin() as conn:
-        conn.execute(text("alter table latest alter column a type int"))
+        conn.execute(text("alter table latest alter column a type numeric"))
     for dry_run, rest in ((True, "would be"), (False, "was")):
         with pytest.raises(PartlyMigrated) as raised:
             migrate(ledger.url, [other, misfit, third], dry_run=dry_run)
@@ -149,7 +149,7 @@ def test_incompatible_pipeline_blocks_no_other(ledger, log):
             ("ratchet_delta.public.others",),
             ("ratchet_delta.public.thirds",),
         ]
-        assert said.startswith("line: sink 'latest': public.latest.a is INTEGER, but the spec declares BIGINT")
+        assert said.startswith("line: sink 'latest': public.latest.a is NUMERIC, but the spec declares BIGINT")
         assert said.endswith(f"This pipeline was not changed; everything else {rest} migrated.")
     with ledger.begin() as conn:
         there = conn.execute(text("select attname from pg_attribute where attrelid = 'rows'::regclass and attnum > 0"))

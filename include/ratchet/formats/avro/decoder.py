@@ -30,7 +30,7 @@ from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId
 from ratchet.formats.registry.framing import Framing
 from ratchet.spec.columns import Column
-from ratchet.spec.types import Integer, String, Type
+from ratchet.spec.types import JSON, Integer, String, Type
 from ratchet.values.arrow import arrow_type
 from ratchet.values.unfit import excerpt
 
@@ -108,7 +108,7 @@ class SchemaReader:
             fields: object = schemaless_reader(BytesIO(data), self.schema.root, None)
         except _UNREADABLE:
             # Only an undeclared field can be unreadable here, such as a date beyond the year 9999.
-            fields = dict.fromkeys(self.connect_schema.fields, True)
+            fields = dict.fromkeys(self.connect_schema.fields, JSON)
         if self._wrap is not None:
             return {self._wrap: fields}
         return _renamed(fields, self._aliases) if self._aliases else fields

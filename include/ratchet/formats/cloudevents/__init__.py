@@ -64,6 +64,10 @@ class CloudEvents(Format, frozen=True):
         return (*parse_columns(self.columns), *(() if self.data is None else self.data.fields))
 
     @property
+    def documents(self) -> tuple[str, ...]:
+        return () if self.data is None else self.data.documents
+
+    @property
     def connections(self) -> tuple[str, ...]:
         return () if self.data is None else self.data.connections
 

@@ -7,7 +7,9 @@ from typing import Literal
 from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
+from ratchet.formats.document import check_document, document_columns, with_document_path
 from ratchet.formats.port import Decoder, Format, Use
+from ratchet.spec.columns import Column
 from ratchet.spec.declaration import optional_column_list
 
 
@@ -37,12 +39,23 @@ class KafkaConnect(Format, frozen=True):
     """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
     placeholder: str = PLACEHOLDER
     """The connector's `unavailable.value.placeholder`."""
+    document: str | None = None
+    """The name of an additional `json` column that holds the whole row, including undeclared fields."""
     _check_columns = field_validator("columns")(optional_column_list)
 
     @model_validator(mode="after")
     def _check_settings(self) -> KafkaConnect:
+        check_document(self.document, self.fields)
         Settings.of(self).check(self.written)
         return self
+
+    @property
+    def documents(self) -> tuple[str, ...]:
+        return () if self.document is None else (self.document,)
+
+    @property
+    def fields(self) -> tuple[Column, ...]:
+        return (*super().fields, *document_columns(self.document))
 
     @property
     def connections(self) -> tuple[str, ...]:
@@ -67,4 +80,5 @@ class KafkaConnect(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.connect.decoder import ConnectDecoder
 
-        return ConnectDecoder(self.written, Settings.of(self), use, self.registry, self.deleted)
+        columns = with_document_path(self.document, self.written)
+        return ConnectDecoder(columns, Settings.of(self), use, self.registry, self.deleted)

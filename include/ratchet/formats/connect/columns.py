@@ -39,6 +39,7 @@ class ConnectColumns:
         settings: None if the producer may not be a connector. Only logical types are converted then.
         deletions: The columns that a deletion needs, or None if no record is a deletion.
         verbatim: The columns that hold metadata, to which Connect's encodings do not apply.
+        documents: The columns that hold a whole row, in which any field can be unavailable.
     """
 
     def __init__(
@@ -48,7 +49,9 @@ class ConnectColumns:
         settings: Settings | None,
         deletions: DeletionColumns | None = None,
         verbatim: Collection[str] = (),
+        documents: Collection[str] = (),
     ):
+        self._documents = documents
         scales = settings.scales if settings else {}
         self._fields = [
             (column, path_of(column), None if column.name in verbatim else Converter(settings, scales.get(column.name)))
@@ -123,6 +126,9 @@ class ConnectColumns:
         try:
             if converter is not None:
                 self._check_available(column, value, schema)
+            if column.name in self._documents:
+                for name, field in value.items():
+                    self._check_available(column, field, schema.at([name]))
             cell = value if converter is None else converter.convert(column.type, value, schema)
             if deleted:
                 Objects().cell(column.type, cell)

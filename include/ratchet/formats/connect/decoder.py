@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow as pa
 
 from ratchet.formats.connect.columns import ConnectColumns, Record
@@ -30,9 +32,10 @@ class ConnectDecoder:
         deleted: str | None = None,
     ):
         self.columns, self._deleted, self._is_key = columns, deleted, use.part == "key"
-        self._names = {path_of(column)[0] for column in columns}
+        self._names = {name for column in columns for name in path_of(column)[:1]}
+        self._documents = {column.name for column in columns if not path_of(column)}
         self._parse = parser(registry, use, WANTED)
-        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None)
+        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None, (), self._documents)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         records = self._parse(values, headers)
@@ -41,10 +44,17 @@ class ConnectDecoder:
     def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
         return [each if isinstance(each, NoRow) else each.payload for each in self._parse(values, headers)]
 
+    def sample_rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
+        """Yield the rows of valid values without their deletion marker."""
+        for record in self._parse(values, headers):
+            if isinstance(record, Record) and isinstance(record.payload, dict):
+                record.payload.pop(self._deleted, None)
+                yield record
+
     def _checked(self, record: Record) -> Record | NoRow:
         payload = record.payload
         if not isinstance(payload, dict):
-            if len(self.columns) != 1 or payload is None:
+            if len(self.columns) - len(self._documents) != 1 or payload is None:
                 return record
             # ExtractField leaves a bare value, typically as the key.
             (name,) = self._names

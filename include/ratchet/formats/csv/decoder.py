@@ -103,6 +103,18 @@ class CsvDecoder:
         lines = (zip(self._fields, self._lines_of(value)[0], strict=True) for value in values.to_pylist())
         return [{name: text for name, (text, quoted) in line if quoted or text != self._null} for line in lines]
 
+    def sample_rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[dict[str, str]]:
+        """Return the rows of valid values by their headers. Without a header, a new field makes a dead letter."""
+        rows: list[dict[str, str]] = []
+        for value in values.to_pylist() if self._header else ():
+            first, *lines = dropwhile(_is_blank, self._lines_of(value))
+            names = tuple(text for text, _ in first)
+            declared = set(positions(self._names, names))
+            others = [index for index in range(len(names)) if index not in declared]
+            for line in (line for line in lines if len(line) == len(names)):
+                rows.append({names[i]: line[i][0] for i in others if line[i] != (self._null, False)})
+        return rows
+
     def read(self, value: bytes) -> tuple[ValueRows, tuple[str, ...]]:
         """Return the rows of one value and its header names, if any. Raises NoRow."""
         lines = self._lines_of(value)

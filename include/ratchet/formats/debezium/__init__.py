@@ -7,6 +7,7 @@ from typing import Literal
 from pydantic import Field, field_validator, model_validator
 
 from ratchet.formats.connect.config import PLACEHOLDER, Binaries, Decimals, Infinity, Settings, Times
+from ratchet.formats.document import check_document, document_columns, with_document_path
 from ratchet.formats.port import Decoder, Format, Use
 from ratchet.spec.columns import Column, FieldPath, parse_columns
 from ratchet.spec.declaration import optional_column_list
@@ -41,6 +42,8 @@ class Debezium(Format, frozen=True):
     """The result of an infinite date or timestamp. `"clamp"` gives the start of year 1 or the end of year 9999."""
     placeholder: str = PLACEHOLDER
     """The connector's `unavailable.value.placeholder`."""
+    document: str | None = None
+    """The name of an additional `json` column that holds the whole row, including undeclared fields."""
     _check_columns = field_validator("columns", "envelope")(optional_column_list)
 
     @model_validator(mode="after")
@@ -64,6 +67,7 @@ class Debezium(Format, frozen=True):
                     "transform"
                 )
             taken[column.source.names] = column.name
+        check_document(self.document, self.fields)
         Settings.of(self).check(self.written)
         return self
 
@@ -79,7 +83,15 @@ class Debezium(Format, frozen=True):
 
     @property
     def fields(self) -> tuple[Column, ...]:
-        return (*super().fields, *self.enveloping)
+        return (*super().fields, *document_columns(self.document), *self.enveloping)
+
+    @property
+    def documents(self) -> tuple[str, ...]:
+        return () if self.document is None else (self.document,)
+
+    @property
+    def row_columns(self) -> tuple[Column, ...]:
+        return self.changing
 
     @property
     def connections(self) -> tuple[str, ...]:
@@ -104,4 +116,5 @@ class Debezium(Format, frozen=True):
     def decoder(self, use: Use) -> Decoder:
         from ratchet.formats.debezium.decoder import DebeziumDecoder
 
-        return DebeziumDecoder(self.changing, self.enveloping, Settings.of(self), use, self.registry)
+        row = with_document_path(self.document, (*self.changing, *document_columns(self.document)))
+        return DebeziumDecoder(row, self.enveloping, Settings.of(self), use, self.registry)

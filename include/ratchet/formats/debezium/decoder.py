@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import Any
 
@@ -34,11 +35,19 @@ class DebeziumDecoder:
         self._parse = parser(registry, use, WANTED)
         columns = (*(_within(_ROW, column) for column in row), *(_within(_EVENT, column) for column in envelope))
         metadata = {column.name for column in envelope if path_of(column)[0] not in ("before", "after")}
-        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions, metadata)
+        documents = {column.name for column in row if not path_of(column)}
+        self._rows = ConnectColumns(columns, WANTED, settings, use.deletions, metadata, documents)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         events = self._parse(values, headers)
         return self._rows.decoded([event if isinstance(event, NoRow) else _change(event) for event in events])
+
+    def sample_rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
+        """Yield the source rows of valid events, except deletions, whose other fields may be fillers."""
+        for event in self._parse(values, headers):
+            change = _change(event) if isinstance(event, Record) else None
+            if isinstance(change, Record) and not change.deleted:
+                yield Record(change.payload[_ROW], change.schema.at([_ROW]))
 
 
 def _within(part: str, column: Column) -> Column:

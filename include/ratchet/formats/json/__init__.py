@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from typing import Literal
 
+from pydantic import model_validator
+
+from ratchet.formats.document import check_document, document_columns, with_document_path
 from ratchet.formats.port import Decoder, Format, Use
+from ratchet.spec.columns import Column
 
 
 class Json(Format, frozen=True):
-    """Each value is JSON in UTF-8. Undeclared fields are ignored."""
+    """Each value is JSON in UTF-8."""
 
     kind: Literal["json"] = "json"
     rows: Literal["object", "array"] = "object"
@@ -22,6 +26,21 @@ class Json(Format, frozen=True):
     """
     quoted_numbers: bool = False
     """Whether integers, floats and numeric timestamps may also be sent as strings, such as `"42"`."""
+    document: str | None = None
+    """The name of an additional `json` column that holds the whole object, including undeclared fields."""
+
+    @model_validator(mode="after")
+    def _check_document(self) -> Json:
+        check_document(self.document, self.fields)
+        return self
+
+    @property
+    def documents(self) -> tuple[str, ...]:
+        return () if self.document is None else (self.document,)
+
+    @property
+    def fields(self) -> tuple[Column, ...]:
+        return (*super().fields, *document_columns(self.document))
 
     @property
     def connections(self) -> tuple[str, ...]:
@@ -44,7 +63,8 @@ class Json(Format, frozen=True):
         from ratchet.formats.json.decoder import JsonDecoder
         from ratchet.formats.json.guard import GuardedJson
 
-        decoder = GuardedJson(JsonDecoder(self.written, self.rows, self.quoted_numbers))
+        columns = with_document_path(self.document, self.written)
+        decoder = GuardedJson(JsonDecoder(columns, self.rows, self.quoted_numbers))
         if self.registry is None:
             return decoder
         from ratchet.formats.json.framed import RegisteredJson

@@ -91,8 +91,8 @@ class JsonDecoder:
         rows: list[Row] = []
         for number, raw in enumerate(self._objects(value)):
             where = f"row {number}, column" if self._rows == "array" else "column"
-            members = members_of(raw)
-            rows.append([_cell(reader, c, p, members, where) for c, p in zip(self.columns, self._paths, strict=True)])
+            members, columns = members_of(raw), zip(self.columns, self._paths, strict=True)
+            rows.append([_cell(reader, column, path, raw, members, where) for column, path in columns])
         present.update(reader.nulls)
         return ValueRows(rows, reader.cut)
 
@@ -193,10 +193,14 @@ def is_too_deep(value: bytes) -> bool:
     return False
 
 
-def _cell(reader: _JsonCells, column: Column, path: tuple[str, ...], members: dict[str, Raw], where: str) -> Cell:
+def _cell(
+    reader: _JsonCells, column: Column, path: tuple[str, ...], row: bytes, members: dict[str, Raw], where: str
+) -> Cell:
     """Read one column from an object. Raises NoRow if the field does not fit."""
     try:
-        parsed = raw_field(bytes(members[path[0]]), path[1:]) if path[0] in members else None
+        parsed = row
+        if path:
+            parsed = raw_field(bytes(members[path[0]]), path[1:]) if path[0] in members else None
         cell = None if parsed is None else reader.of_json(column.type, parsed)
     except Unfit as unfit:
         raise NoRow(unfit.said(f"{where} {column.name}")) from None

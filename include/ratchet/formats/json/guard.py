@@ -6,11 +6,11 @@ import json
 from codecs import BOM_UTF8
 from functools import reduce
 
-import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.connect.columns import Record
+from ratchet.formats.connect.logical_types import parse_json
 from ratchet.formats.connect.records import json_record, split_embedded
 from ratchet.formats.connect.schema import UNKNOWN, Schema
 from ratchet.formats.json.paths import path_of
@@ -28,8 +28,9 @@ class GuardedJson:
 
     def __init__(self, decoder: Decoder):
         self.columns, self._decoder = decoder.columns, decoder
-        self._payload = [column for column in self.columns if path_of(column)[0] == "payload"]
-        self._reads_envelope = any(path_of(column)[0] in ("schema", "payload") for column in self.columns)
+        self._fields = [column for column in self.columns if path_of(column)]
+        self._payload = [column for column in self._fields if path_of(column)[0] == "payload"]
+        self._reads_envelope = any(path_of(column)[0] in ("schema", "payload") for column in self._fields)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         if pc.any(pc.starts_with(values, BOM_UTF8)).as_py():
@@ -53,7 +54,7 @@ class GuardedJson:
             logical = pc.match_substring_regex(values, r"connect\.data\.|io\.debezium\.time\.")
             return pc.indices_nonzero(logical).to_pylist()
         # No declared field is at the top level of such a record, so it gave an error or a row of nulls.
-        suspects, arrays = list(errors_of(decoded)), decoded.columns.columns
+        suspects, arrays = list(errors_of(decoded)), [decoded.columns.column(c.name) for c in self._fields]
         if arrays and all(array.null_count for array in arrays):
             suspects += decoded.parents.filter(reduce(pc.and_, (array.is_null() for array in arrays))).to_pylist()
         return suspects
@@ -79,8 +80,8 @@ class GuardedJson:
 
 def _fields(text: bytes) -> object:
     try:
-        return msgspec.json.decode(text)
-    except msgspec.ValidationError:
+        return parse_json(text)
+    except (ValueError, ArithmeticError):
         # msgspec refuses numbers that are out of range, which are valid in a string column or an undeclared field.
         return json.loads(text, parse_int=str, parse_float=str)
 

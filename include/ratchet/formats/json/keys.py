@@ -34,6 +34,9 @@ class KeyTree:
         scanner.scan_objects(
             data, objects, self._nodes, self._names, self._buckets, key, stack, layout, fields, invalid
         )
+        if 0 in self._path_nodes:
+            # The empty path is the whole object.
+            fields[0] = objects
         return [fields[node] for node in self._path_nodes], invalid.view(bool)
 
 

@@ -25,14 +25,16 @@ from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.protobuf.columns import column_builder, null_column
 from ratchet.formats.protobuf.framing import MessageFraming
+from ratchet.formats.protobuf.inference import field_type
 from ratchet.formats.protobuf.objects import Readers, message_base
 from ratchet.formats.protobuf.program import Program
 from ratchet.formats.protobuf.routes import DOCUMENTS, Route, UnresolvedPath, entry_of, route_of
 from ratchet.formats.protobuf.schema import Schema, from_registry
 from ratchet.formats.protobuf.well_known import InvalidValue
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId
+from ratchet.formats.value_types import UNREADABLE
 from ratchet.spec.columns import Column, FieldPath
-from ratchet.spec.types import Integer, String
+from ratchet.spec.types import JSON, Integer, String
 from ratchet.values.unfit import excerpt
 
 if TYPE_CHECKING:
@@ -106,17 +108,17 @@ class MessageReader:
         return self._set_fields(self._read(data), self._descriptor)
 
     def _set_fields(self, message: Any, descriptor: Descriptor) -> dict[str, object]:
-        """Return the fields that are set. Those that the schema lacks are named by their number."""
+        """Return the types of the fields that are set. Those that the schema lacks are named by their number."""
         numbers = (each.field_number for each in UnknownFieldSet(message))
-        fields: dict[str, object] = {str(n): True for n in numbers if n not in descriptor.fields_by_number}
+        fields: dict[str, object] = {str(n): UNREADABLE for n in numbers if n not in descriptor.fields_by_number}
         for field, value in self._base.ListFields(message):
             inner = None if field.is_repeated else field.message_type
             if entry_of(field) is not None or (inner is not None and inner.full_name == "google.protobuf.Struct"):
-                fields[field.name] = dict.fromkeys(value, True)
+                fields[field.name] = dict.fromkeys(map(str, value), JSON)
             elif inner is not None and inner.full_name not in DOCUMENTS:
                 fields[field.name] = self._set_fields(value, inner)
             else:
-                fields[field.name] = True
+                fields[field.name] = field_type(field)
         return fields
 
     def _closed_enums(self, data: bytes, fields: Mapping[str, Any]) -> dict[str, Any]:

@@ -65,6 +65,12 @@ def infer(message: Descriptor) -> InferredSchema:
     return _Inferrer().infer(message)
 
 
+def field_type(field: FieldDescriptor) -> Type:
+    """Return a type for one field, with `json` for a message."""
+    kind = _PLAIN.get(field.type, types.BINARY) if field.message_type is None else types.JSON
+    return Array(kind) if field.is_repeated else kind
+
+
 class _Inferrer:
     def __init__(self) -> None:
         self._builder = SchemaBuilder()

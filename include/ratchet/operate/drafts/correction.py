@@ -16,7 +16,7 @@ from decimal import Decimal
 import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 
 from ratchet.formats.port import Decoded
-from ratchet.operate.drafts.inference import decimal_type
+from ratchet.formats.value_types import decimal_type
 from ratchet.spec import types
 from ratchet.spec.columns import Column
 

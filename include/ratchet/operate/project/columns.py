@@ -170,7 +170,8 @@ def _compare_part(
     spec: Pipeline, part: Part, declared: Registered, newest: Version, known: InferredSchema | None
 ) -> Compared:
     inferred = infer_schema(newest, _message(declared))
-    columns = {column.source.names: column for column in declared.written if isinstance(column.source, FieldPath)}
+    written = (column for column in declared.written if column.name not in declared.documents)
+    columns = {column.source.names: column for column in written if isinstance(column.source, FieldPath)}
     drifts = [drift for path, column in columns.items() if (drift := _drift(inferred, path, column, declared))]
 
     new = [

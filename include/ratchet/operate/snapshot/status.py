@@ -19,6 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
+from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
@@ -29,6 +30,7 @@ from ratchet.protocol.halt_report import WayOut, refusal_ways_out
 from ratchet.protocol.offsets.generations import ends_of
 from ratchet.protocol.plan import Course
 from ratchet.spec.pipeline import DEAD_LETTERS
+from ratchet.values.drift import Drift
 
 SILENCE = timedelta(minutes=5)
 """The maintenance comes every minute; after so long without it, somebody should look."""
@@ -184,6 +186,8 @@ class Status:
     """The newest committed transactions. This and `staleness` need the spec, so `statuses` leaves them empty."""
     excessive_runs: ExcessiveRuns | None = None
     """Set if arriving records start too many small runs. This also needs the spec."""
+    drift: tuple[Drift, ...] = ()
+    """The topics with undeclared or vanished fields in the newest transactions."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
@@ -227,7 +231,7 @@ def statuses(
     next_sources, waiting = _next_sources(conn, lines), replays.waiting_of(conn, names)
     given_up, otherwise = replays.given_up(conn, names), replays.committed_with_other_code(conn, names)
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
-    made = _migrated(conn, names)
+    made, drift = _migrated(conn, names), recent_drift(conn, names)
     found: dict[str, Status] = {}
     for name in names:
         line = lines[name].line if name in lines else None
@@ -266,6 +270,7 @@ def statuses(
             tuple(each.name for each in line.topics if each.left),
             calls,
             _given_up(rows, [row for row in given_up if row.pipeline == name]),
+            drift=drift.get(name, ()),
         )
     return found
 

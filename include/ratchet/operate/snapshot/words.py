@@ -36,6 +36,8 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  PAUSED: {pause}"] if pause else []
     if excess := status.excessive_runs:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
+    for drift in status.drift:
+        lines += [f"  SCHEMA DRIFT: {line}" for line in (*drift.describe_undeclared(), *drift.describe_vanished())]
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
     queued = describe_queue(status)
     lines += [f"  {queued}"] if queued else []

@@ -24,8 +24,9 @@ from ratchet.protocol.applied import voted_of
 from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.resends import needs_all_keys
 from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_from_json
-from ratchet.sinks import delta, erasures
+from ratchet.sinks import catalog, delta, erasures
 from ratchet.sinks.port import Sink
+from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.spec.columns import Column
 
 
@@ -33,7 +34,10 @@ def all_rows(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()
     """Return all visible rows of a sink, for rebuilding a destination."""
     relation = sink.table if sink.key_columns else sink.home
     ids = tuple(skip.row for skip in skips)
-    return Content(driver_of(conn), relation, head, sink.declared, added=sink.sent, key=sink.key_columns, skipped=ids)
+    if catalog.was_rewritten(conn, relation):
+        raise StageMismatch(f"{'.'.join(relation)} was rewritten concurrently; nothing was sent. Repeat the command.")
+    fields = with_stored_types(conn, relation, sink.declared)
+    return Content(driver_of(conn), relation, head, fields, added=sink.sent, key=sink.key_columns, skipped=ids)
 
 
 def next_change(
@@ -129,7 +133,7 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
         {commit.txid: None for commit in commits if needs_all_keys(conn, target, sink, commit.txid, commit.revision)}
     )
     committed = voted_of(conn, target.pipeline, sink, commits[-1].txid) if commits else None
-    fields = (committed and committed.columns) or sink.declared
+    fields = with_stored_types(conn, sink.table, (committed and committed.columns) or sink.declared)
     return Puts(
         driver_of(conn),
         sink.table,
@@ -203,7 +207,7 @@ def _check_deltas(
 def _fields(conn: Connection, step: StepRow, sink: Sink) -> tuple[Column, ...]:
     """Return the columns that the rows were written with, which may differ from those in this process's spec."""
     committed = voted_of(conn, step.pipeline, sink, step.txid)
-    return (committed and committed.columns) or sink.declared
+    return with_stored_types(conn, sink.home, (committed and committed.columns) or sink.declared)
 
 
 def _rebuild_command(target: DestinationRow) -> str:

@@ -33,8 +33,9 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
                 f"declare that type, or run ALTER TABLE … ALTER COLUMN {column.name} TYPE {expected}"
                 if sink.brings_table
                 else (
-                    "ratchet never changes a column's type, so restore the old type and cast in the transform, give "
-                    "the new column another name, or give the sink a new table and fill it with `ratchet replay`"
+                    "`ratchet migrate` only widens integers and decimals, so for any other change restore the old type "
+                    "and cast in the transform, give the new column another name, or give the sink a new table and "
+                    "fill it with `ratchet replay`"
                 )
             )
             return f"{where} is {actual.type}, but the spec declares {expected}; {remedy}"

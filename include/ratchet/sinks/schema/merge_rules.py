@@ -16,7 +16,7 @@ from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
-from ratchet.sinks.schema import renames
+from ratchet.sinks.schema import renames, widening
 from ratchet.sinks.schema.renames import Rename
 from ratchet.spec.pipeline import Pipeline
 
@@ -26,8 +26,18 @@ def find_difference(conn: Connection, spec: Pipeline) -> str | None:
     rules = of_pipeline(conn, spec)
     for sink in sinks_of(spec):
         difference = _describe_difference(rules[sink.table], sink.meaning) if sink.table in rules else None
+        difference = difference or _outdated_type(rules.get(sink.table, {}), sink)
         if difference:
             return f"sink {sink.name!r}: {difference}"
+    return None
+
+
+def _outdated_type(stored: Mapping[str, Any], sink: Sink) -> str | None:
+    """Describe a column that was widened for a newer spec. A merge in the old type could round its values."""
+    types = stored.get("types", {})
+    for column in sink.declared if types else ():
+        if widening.is_wider(widening.number_type(types.get(column.name, "")), column.type):
+            return f"its column {column.name} was widened to {types[column.name]}, but the spec declares {column.type}"
     return None
 
 
@@ -149,6 +159,8 @@ def register(
     schema, name = sink.table
     renamed = [*renames.from_rules(before), *new_renames]
     fold = {**sink.meaning, "renamed": renamed} if renamed else sink.meaning
+    if "types" in (before or {}):
+        fold = {**fold, "types": {column.name: str(column.type) for column in sink.declared if column.exact}}
     conn.execute(
         upsert(targets)
         .values(schema=schema, name=name, pipeline=pipeline, fold=fold)

@@ -28,6 +28,11 @@ export interface Staleness {
   code: string; timezone: string; incomplete_sinks: Record<string, number>; unexamined: [number, number] | null; pruned: number; kafka_checked: boolean;
   spans: { first: number; last: number; code: string; time_range: TimeRange | null; missing_sinks: string[]; why_not: string | null; pending: boolean }[];
 }
+export interface Drift {
+  topic: string; sampled: number; undeclared_count: number;
+  undeclared: { field: string; rows: number; column: string | null }[];
+  vanished: { field: string; rows: number; column: string }[];
+}
 export interface Pipeline {
   pipeline: string; at: string; topic: string; topics: string[]; left_topics: string[]; head: number; last_txid: number; in_flight: number; compacted: number;
   committed_at: string | null;
@@ -35,7 +40,7 @@ export interface Pipeline {
   halt: number | null; unattended: string | null; replays: number; releases: number; unfinished: Unfinished[];
   sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
-  timezone: string; given_up_replays: GivenUp[];
+  timezone: string; given_up_replays: GivenUp[]; drift: Drift[];
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;
 }

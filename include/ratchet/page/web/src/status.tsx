@@ -52,7 +52,7 @@ export function progress(transaction: Unfinished): string {
 
 export function Status({ pipeline }: { pipeline: Pipeline }) {
   const [kind, label, detail] = statusOf(pipeline);
-  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}</>;
+  return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.length > 0 && <small>Schema drift</small>}</>;
 }
 
 export function LagValue({ lag }: { lag: Lag | undefined }) {

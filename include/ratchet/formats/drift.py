@@ -1,0 +1,150 @@
+"""Detects schema drift while a topic is decoded.
+
+Decoders skip undeclared fields, so a sample of the values is parsed again to find them. Vanished fields need no sample.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Any
+
+import pyarrow as pa
+
+from ratchet.formats.connect.columns import Record
+from ratchet.formats.connect.inference import column_type
+from ratchet.formats.connect.schema import UNKNOWN, Schema
+from ratchet.formats.coverage import Coverage, format_path
+from ratchet.formats.port import Decoded, Decoder
+from ratchet.formats.registry.inference import ELEMENT, Path, column_names
+from ratchet.formats.value_types import UNREADABLE, value_type
+from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.source import DeclaredFormat, Topic
+from ratchet.values.drift import MAX_FIELDS, Drift, UndeclaredField, VanishedField
+
+_FIRST_BYTES = 2**16
+"""A task's initial budget for sampling, so that a small transaction is examined completely."""
+_SHARE = 1 / 2000
+"""The budget grows by this share of the decoded bytes."""
+_MAX_VALUES = 100
+"""The most values that are sampled from one batch."""
+_MAX_NAME_LENGTH = 200
+_GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
+"""Its multiples spread evenly over a batch and, unlike a fixed stride, do not miss a field of every n-th record."""
+
+
+@dataclass
+class _Occurrences:
+    schema: Schema
+    values: list[Any] = field(default_factory=list[Any])
+    """One for each row."""
+
+
+class DriftDetector:
+    """Compares one task's values with the columns of their topic."""
+
+    def __init__(self, topic: Topic, *, private: bool):
+        self._topic, self._private = topic, private
+        patterns = (re.escape(each).replace(r"\*", ".*") for each in topic.ignored_fields)
+        self._is_ignored = re.compile("|".join(patterns), re.DOTALL).fullmatch
+        self._expected = [column for column in topic.value.written if not self._is_ignored(str(column.source))]
+        declared = [*map(str, topic.columns), topic.ignored_fields, private]
+        self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]
+        self._budget: float = _FIRST_BYTES
+        self._sampled = 0
+        self._fields: dict[Path, _Occurrences] = {}
+
+    def watch(self, decoder: Decoder, declared: DeclaredFormat) -> Decoder:
+        """Wrap a decoder so that its values are sampled, if it has `sample_rows` or `all_fields`."""
+        if "*" in self._topic.ignored_fields or not (hasattr(decoder, "sample_rows") or hasattr(decoder, "all_fields")):
+            return decoder
+        # A value often repeats the fields of its key, which a spec can declare only once.
+        return _Sampling(decoder, Coverage((*declared.row_columns, *self._topic.key_columns)), self)
+
+    def choose(self, values: pa.BinaryArray, decoded: Decoded) -> list[int]:
+        """Return the indexes of the valid values to sample. The last one is always among them."""
+        parents, size = decoded.parents.to_numpy(), values.total_values_length
+        self._budget = min(self._budget + size * _SHARE, _FIRST_BYTES)
+        if not len(parents) or self._budget <= 0:
+            return []
+        average = max(size / len(values), 1)
+        # Half of the budget is left for later batches.
+        count = min(math.ceil(self._budget / 2 / average), _MAX_VALUES)
+        if count < len(parents):
+            parents = parents[[-1 - int(step * _GOLDEN_RATIO % 1 * len(parents)) for step in range(count)]]
+        indexes = sorted(set(parents.tolist()))
+        self._budget -= len(indexes) * average
+        return indexes
+
+    def examine(self, rows: Iterable[Record], coverage: Coverage) -> None:
+        for row in rows:
+            self._sampled += 1
+            for path, value in {
+                path: value for path, value in coverage.unread(row.payload) if value is not None
+            }.items():
+                if path not in self._fields:
+                    self._fields[path] = _Occurrences(row.schema.at(path))
+                self._fields[path].values.append(value)
+
+    def report(self, decoded: Decoded) -> Drift | None:
+        """Return the drift of the batch that was just decoded, or None if it has no rows except deletions."""
+        fields, sampled, self._fields, self._sampled = self._fields, self._sampled, {}, 0
+        rows = len(decoded.parents) - (0 if decoded.deleted is None else decoded.deleted.true_count)
+        if not rows:
+            return None
+        paths = {name: path for path in fields if not self._is_ignored(name := format_path(path))}
+        listed = {} if self._private else {name: paths[name] for name in sorted(paths)[:MAX_FIELDS]}
+        undeclared = tuple(self._describe(listed, fields)) if listed else ()
+        vanished = tuple(VanishedField(str(c.source), c.name, rows) for c in self._expected if c.name in decoded.beside)
+        return Drift(self._topic.title, self._declaration, sampled, len(paths), undeclared, vanished)
+
+    def _describe(self, paths: dict[str, Path], fields: dict[Path, _Occurrences]) -> Iterator[UndeclaredField]:
+        readable = [
+            path
+            for name, path in paths.items()
+            if name == _printable(name)
+            and all(isinstance(step, str) and step != ELEMENT for step in path)
+            and fields[path].values[0] is not UNREADABLE
+        ]
+        names = column_names(readable, [column.name for column in self._topic.columns])
+        for name, path in paths.items():
+            seen, column = fields[path], None
+            if path in names:
+                # The Avro reader has already converted the values of Avro's own logical types.
+                is_described = seen.schema is not UNKNOWN and type(seen.values[0]) in (bool, int, str, list, dict)
+                is_described = is_described or seen.schema.logical or seen.schema.type in ("float", "double")
+                kind = column_type(seen.schema) if is_described else value_type(seen.values)
+                column = str(Column(names[path], kind, origin=None if path == (names[path],) else FieldPath(path)))
+            yield UndeclaredField(_printable(name), len(seen.values), column)
+
+
+class _Sampling:
+    def __init__(self, decoder: Any, coverage: Coverage, detector: DriftDetector):
+        self.columns: tuple[Column, ...] = decoder.columns
+        self._decoder, self._coverage, self._detector = decoder, coverage, detector
+
+    def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
+        decoded = self._decoder.decode(values, headers)
+        if chosen := self._detector.choose(values, decoded):
+            indexes = pa.array(chosen, pa.int32())
+            # A field that the decoder has skipped may be too deep to parse, which must not fail the transaction.
+            with suppress(RecursionError):
+                rows = self._rows(values.take(indexes), None if headers is None else headers.take(indexes))
+                self._detector.examine(rows, self._coverage)
+        return decoded
+
+    def _rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
+        parse = getattr(self._decoder, "sample_rows", None) or self._decoder.all_fields
+        for value in parse(values, headers):
+            for row in value if isinstance(value, list) else [value]:
+                yield row if isinstance(row, Record) else Record(row, UNKNOWN)
+
+
+def _printable(name: str) -> str:
+    """Escape and shorten a name that a producer has chosen, for logs and the ledger."""
+    name = name if name.isprintable() else ascii(name)[1:-1]
+    return name if len(name) <= _MAX_NAME_LENGTH else f"{name[:_MAX_NAME_LENGTH]}…"

@@ -1,0 +1,32 @@
+"""Refuses to widen a decimal's scale if that could change how Kafka Connect records are read.
+
+Without a schema, a precise decimal is an unscaled integer. Its scale defaults to the declared one, so a change from
+`decimal(12,2)` to `decimal(14,4)` would divide every amount by 100.
+"""
+
+from __future__ import annotations
+
+from ratchet.errors import NotMigrated
+from ratchet.formats.connect import KafkaConnect
+from ratchet.formats.debezium import Debezium
+from ratchet.sinks.schema.widening import changes_scale, number_type
+from ratchet.sinks.tables import Made
+from ratchet.spec.source import Topic
+from ratchet.spec.types import Decimal
+
+
+def check(source: Topic, made: Made) -> None:
+    """Raise NotMigrated if the source declares a sink's new scale without stating the producer's."""
+    types = (number_type(change.after) for change in made.widened if changes_scale(change))
+    scales = {kind.scale for kind in types if isinstance(kind, Decimal)}
+    for declared in (source.value, source.key):
+        if not isinstance(declared, Debezium | KafkaConnect) or declared.registry or declared.decimals != "precise":
+            continue
+        for column in declared.row_columns:
+            if isinstance(column.type, Decimal) and column.type.scale in scales and column.name not in declared.scales:
+                raise NotMigrated(
+                    f"sink {made.sink!r}: cannot change a scale, because records without a schema would be read as if "
+                    f"{column.name} had {column.type.scale} decimal places in the source. State the source's scale in "
+                    f"{type(declared).__name__}(scales={{{column.name!r}: …}}). If that scale has changed, do not "
+                    "replay older records that have no schema."
+                )

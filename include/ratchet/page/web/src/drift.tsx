@@ -1,0 +1,35 @@
+import type { Drift } from "./api";
+import { Command, Table } from "./components";
+import { counted, number } from "./format";
+
+/** The fields of a topic's recent records that differ from its declared columns. */
+export function DriftNotice({ drift }: { drift: Drift }) {
+  const { topic, undeclared, vanished } = drift;
+  const columns = undeclared.flatMap((each) => each.column ?? []).join(", "), unnamed = drift.undeclared_count - undeclared.length;
+  return (
+    <section className="note long" aria-label={`Schema drift in ${topic}`}>
+      <strong>Schema drift in topic {topic}</strong>
+      {undeclared.length + vanished.length > 0 && (
+        <Table label={`Changed fields of ${topic}`} head={["Field", "Change", "Details"]}>
+          {vanished.map((each) => (
+            <tr key={each.column}>
+              <th scope="row">{each.field}</th>
+              <td>Vanished</td>
+              <td className="text">Column {each.column} is null in the last {counted(each.rows, "row")}. Check the producer.</td>
+            </tr>
+          ))}
+          {undeclared.map((each) => (
+            <tr key={each.field}>
+              <th scope="row">{each.field}</th>
+              <td>Undeclared</td>
+              <td className="text">In {number(each.rows)} of {counted(drift.sampled, "sampled row")}.{!each.column && " Add it to the enclosing type or schema."}</td>
+            </tr>
+          ))}
+        </Table>
+      )}
+      {unnamed > 0 && <p>{undeclared.length ? `And ${counted(unnamed, "more undeclared field")}.` : `${counted(unnamed, "undeclared field")}, not named because the pipeline is private. Compare a record with the spec.`}</p>}
+      {columns && <p>Add to the columns of the format and the sink: <Command line={columns} /></p>}
+      <p>To stop reporting a field, list it in <code>Topic(ignored_fields=…)</code>.</p>
+    </section>
+  );
+}

@@ -1,0 +1,167 @@
+"""Lossless changes of column types: wider integers, and decimals with more digits.
+
+No stored hash changes. Fingerprints ignore the width and the scale of a number, and `verify` converts a value back to
+the type with which its checksum was computed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass, replace
+from typing import Any, LiteralString, cast
+
+from psycopg import errors, sql
+from sqlalchemy import Connection, Table
+
+from ratchet.errors import NotMigrated
+from ratchet.ledger import steps
+from ratchet.ledger.work import Relation
+from ratchet.sinks import catalog, views
+from ratchet.sinks.catalog import CatalogColumn
+from ratchet.sinks.port import Sink
+from ratchet.sinks.schema import renames
+from ratchet.spec.columns import Column
+from ratchet.spec.types import BIGINT, INT, SMALLINT, Decimal, Integer, Type
+
+_INTEGERS = {"SMALLINT": SMALLINT, "INTEGER": INT, "INT": INT, "BIGINT": BIGINT}
+_DECIMAL = re.compile(r"(?:NUMERIC|DECIMAL)\((\d+),(\d+)\)")
+_MAX_PRECISION = 38
+_NEW_TABLE = "give the sink a new table and fill it with `ratchet replay`"
+
+
+@dataclass(frozen=True)
+class Widened:
+    """A column whose type a migration widens."""
+
+    table: str
+    column: str
+    before: str
+    after: str
+
+
+def number_type(name: str) -> Integer | Decimal | None:
+    """Parse an integer or decimal type, as PostgreSQL or a spec names it."""
+    match = _DECIMAL.fullmatch(name.upper())
+    return Decimal(int(match[1]), int(match[2])) if match else _INTEGERS.get(name.upper())
+
+
+def is_wider(new: Type | None, old: Type | None) -> bool:
+    """Whether a column can change from `old` to `new` without rounding."""
+    if isinstance(new, Integer) and isinstance(old, Integer):
+        return new.bits > old.bits
+    if isinstance(new, Decimal) and isinstance(old, Decimal) and new != old and new.scale >= old.scale:
+        # Sums have 38 digits and cannot gain any. PostgreSQL raises an error if a stored value no longer fits.
+        return (
+            new.precision - new.scale >= old.precision - old.scale or new.precision == old.precision == _MAX_PRECISION
+        )
+    return False
+
+
+def changes_scale(change: Widened) -> bool:
+    return change.before.partition(",")[2] != change.after.partition(",")[2]
+
+
+def find(
+    conn: Connection,
+    sink: Sink,
+    existing: Mapping[Table, Mapping[str, CatalogColumn]],
+    renamed: Sequence[renames.Rename],
+) -> tuple[Widened, ...]:
+    """Return the columns to widen, under their new names. Empty tables are recreated instead."""
+    changes: list[Widened] = []
+    for table, columns in () if sink.brings_table else existing.items():
+        for old_name, column in columns.items():
+            name, old = renames.current_name(old_name, renamed), number_type(column.type)
+            new = number_type(catalog.type_of(conn, table.c[name].type)) if name in table.c else None
+            if is_wider(new, old):
+                changes.append(Widened(".".join(catalog.relation_of(table)), name, str(old), str(new)))
+    is_needed = changes and any(catalog.has_rows(conn, catalog.relation_of(table)) for table in existing)
+    return tuple(changes) if is_needed else ()
+
+
+def check(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened]) -> None:
+    """Raise NotMigrated if the sink's key or destinations rule out the changes."""
+    if not changes:
+        return
+    for change in changes:
+        if change.column in sink.key_names and changes_scale(change):
+            raise NotMigrated(
+                f"{_problem(sink, [change])}, because a key with another scale is another key in Kafka and other "
+                f"systems. Keep the scale, or {_NEW_TABLE}."
+            )
+    declared = {destination.address for destination in sink.destinations}
+    for each in (each for each in steps.destinations_of(conn, pipeline) if each.sink == sink.name):
+        if each.skips and each.destination in declared:
+            raise NotMigrated(
+                f"{_problem(sink, changes)}, because the rows that {each.destination} has skipped are identified by "
+                f"their stored form. Cancel the skips with `ratchet attach {pipeline} {each.destination} --anew "
+                f"--with-skipped --reason …` under the previous spec, or {_NEW_TABLE}."
+            )
+        if each.is_attached:
+            raise NotMigrated(
+                f"{_problem(sink, changes)} while {each.destination} expects the old type. Run `ratchet detach "
+                f"{pipeline} {each.destination} --reason …` and migrate again. Then change the type in the destination "
+                "and attach it, or rebuild it with `ratchet attach --anew`."
+            )
+
+
+def translated(
+    rules: dict[str, Any] | None, changes: Sequence[Widened], renamed: Sequence[renames.Rename]
+) -> dict[str, Any] | None:
+    """Return the merge rules with the widened types."""
+    if rules is None or not changes:
+        return rules
+    types = {change.column: change.after for change in changes}
+
+    def declared(column: str) -> str:
+        name, kind, *rest = column.split(" ")
+        return " ".join([name, types.get(renames.current_name(name, renamed), kind), *rest])
+
+    key = {"key": list(map(declared, rules["key"]))} if isinstance(rules.get("key"), list) else {}
+    return {**rules, **key, "types": types}
+
+
+def apply(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened]) -> None:
+    """Alter the columns, with at most one rewrite of each table. The caller holds the pipeline's lock."""
+    if not changes:
+        return
+    has_view = sink.is_view and catalog.kind_of(conn, *sink.table)
+    try:
+        with views.recreating(conn, pipeline, sink) if has_view else nullcontext():
+            for relation in map(catalog.relation_of, sink.tables):
+                _alter(conn, relation, [change for change in changes if change.table == ".".join(relation)])
+    except (errors.DependentObjectsStillExist, errors.FeatureNotSupported) as error:
+        dependents = "; ".join((error.diag.message_detail or str(error)).splitlines()).replace("rule _RETURN on ", "")
+        raise NotMigrated(
+            f"{_problem(sink, changes)}, because {dependents}. Drop the dependent objects, migrate, and create them "
+            "again."
+        ) from error
+    except errors.NumericValueOutOfRange:
+        raise NotMigrated(
+            f"{_problem(sink, changes)}, because a stored value has too many digits before the decimal point. Declare "
+            "a smaller scale."
+        ) from None
+
+
+def with_stored_types(conn: Connection, relation: Relation, columns: Iterable[Column]) -> tuple[Column, ...]:
+    """Return the columns of an earlier commit or spec with the types to which their table has since been widened."""
+    stored = {name: number_type(column.type) for name, column in catalog.columns(conn, relation).items()}
+    return tuple(replace(c, type=kind) if is_wider(kind := stored.get(c.name), c.type) else c for c in columns)
+
+
+def _alter(conn: Connection, relation: Relation, changes: Sequence[Widened]) -> None:
+    if not changes:
+        return
+    clause, table = sql.SQL("alter column {} type {}"), sql.Identifier(*relation)
+    # The type names are generated, and contain no user input.
+    clauses = [clause.format(sql.Identifier(c.column), sql.SQL(cast("LiteralString", c.after))) for c in changes]
+    catalog.driver(conn).execute(sql.SQL("alter table {} {}").format(table, sql.SQL(", ").join(clauses)))
+    # PostgreSQL discards the statistics of an altered column.
+    catalog.driver(conn).execute(sql.SQL("analyze {}").format(table))
+
+
+def _problem(sink: Sink, changes: Sequence[Widened]) -> str:
+    columns = dict.fromkeys(f"{change.column} to {change.after}" for change in changes)
+    return f"sink {sink.name!r}: cannot widen {', '.join(columns)}"

@@ -1,0 +1,129 @@
+"""Schema drift: the differences between the fields of a topic's records and its declared columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Any
+
+MAX_FIELDS = 50
+"""The most undeclared fields that are named for one topic."""
+
+
+@dataclass(frozen=True)
+class UndeclaredField:
+    """A field that no column reads, and the number of sampled rows in which it has a value.
+
+    `column` is a declaration that reads it. It is null if the field cannot have its own column, as inside an array.
+    """
+
+    field: str
+    rows: int
+    column: str | None
+
+
+@dataclass(frozen=True)
+class VanishedField:
+    """A declared field, and the number of newest rows whose records all lack it."""
+
+    field: str
+    column: str
+    rows: int
+
+
+@dataclass(frozen=True)
+class Drift:
+    """The schema drift of one `Topic` of a spec.
+
+    `declaration` is a digest of the columns that the records were compared with. `undeclared_count` can exceed the
+    length of `undeclared`, which has at most 50 entries and is empty in a private pipeline.
+    """
+
+    topic: str
+    declaration: str
+    sampled: int
+    undeclared_count: int
+    undeclared: tuple[UndeclaredField, ...]
+    vanished: tuple[VanishedField, ...]
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Drift:
+        undeclared = tuple(UndeclaredField(**each) for each in stored["undeclared"])
+        vanished = tuple(VanishedField(**each) for each in stored["vanished"])
+        return replace(cls(**stored), undeclared=undeclared, vanished=vanished)
+
+    @property
+    def has_findings(self) -> bool:
+        return bool(self.undeclared_count or self.vanished)
+
+    @property
+    def columns(self) -> str:
+        """The declarations to add to the format's columns."""
+        return ", ".join(each.column for each in self.undeclared if each.column)
+
+    def describe_undeclared(self) -> Iterator[str]:
+        if not self.undeclared_count:
+            return
+        problem = f"topic {self.topic} has {self.undeclared_count} undeclared field{'s' * (self.undeclared_count != 1)}"
+        if self.undeclared:
+            problem += ": " + ", ".join(f"{each.field} (in {each.rows:,})" for each in self.undeclared)
+            problem += f", of {self.sampled:,} sampled row{'s' * (self.sampled != 1)}"
+            remedies = [f"add `{self.columns}` to the columns of the format and the sink"] if self.columns else []
+            if others := ", ".join(each.field for each in self.undeclared if not each.column):
+                remedies.append(f"extend the enclosing type or schema for {others}")
+        else:
+            problem += ", not named because the pipeline is private"
+            remedies = ["compare a record with the spec and declare what is new"]
+        yield f"{problem}. Either {' and '.join(remedies)}, or set Topic(ignored_fields=…)"
+
+    def describe_vanished(self) -> Iterator[str]:
+        for each in self.vanished:
+            yield (
+                f"topic {self.topic} has no field {each.field} in the last {each.rows:,} row{'s' * (each.rows != 1)}, "
+                f"so column {each.column} is null. Check the producer, or set Topic(ignored_fields=…) if the field is "
+                "optional"
+            )
+
+
+def combine(reports: Iterable[Drift]) -> tuple[Drift, ...]:
+    """Add up reports by topic. A field has vanished only if every report of its topic lacks it."""
+    totals: dict[str, Drift] = {}
+    for report in reports:
+        totals[report.topic] = _add(totals[report.topic], report) if report.topic in totals else report
+    return tuple(totals.values())
+
+
+def _add(first: Drift, second: Drift) -> Drift:
+    fields = {each.field: each for each in first.undeclared}
+    for each in second.undeclared:
+        if known := fields.get(each.field):
+            each = UndeclaredField(each.field, known.rows + each.rows, _wider(known.column, each.column))
+        fields[each.field] = each
+    lacking = {each.column: each.rows for each in second.vanished}
+    return Drift(
+        first.topic,
+        first.declaration,
+        first.sampled + second.sampled,
+        max(first.undeclared_count, second.undeclared_count, len(fields)),
+        tuple(fields[name] for name in sorted(fields)[:MAX_FIELDS]),
+        tuple(
+            replace(each, rows=each.rows + lacking[each.column]) for each in first.vanished if each.column in lacking
+        ),
+    )
+
+
+def _wider(first: str | None, second: str | None) -> str | None:
+    """Return a declaration for the values of two samples."""
+    if first is None or second is None or first == second:
+        return first or second
+    name, kind, *source = first.split(" ", 2)
+    kinds = {kind, second.split(" ", 2)[1]}
+    if kinds == {"string", "timestamp"}:
+        kind = "string"
+    elif all(each in ("smallint", "int", "bigint") for each in kinds):
+        kind = "bigint"
+    elif all(each == "bigint" or each.startswith("decimal") for each in kinds):
+        kind = max(kinds - {"bigint"}, key=lambda each: (len(each), each))
+    elif len(kinds) > 1:
+        kind = "json"
+    return " ".join([name, kind, *source])
