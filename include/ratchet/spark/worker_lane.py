@@ -60,7 +60,7 @@ class WriteTask:
                 f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
                 f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
-        transform, sinks = TableTransform(self.spec), sinks_of(self.spec)
+        transform, sinks = TableTransform(self.spec, self.intake.servers.endpoints), sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         with Writer(self.into, tag, sinks) as writer:
             for opened in self.intake.opened(batches, tally):
@@ -94,7 +94,7 @@ class SinkRowsTask:
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform = TableTransform(self.spec)
+        transform = TableTransform(self.spec, self.intake.servers.endpoints)
         screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
         for opened in self.intake.opened(batches, Tally()):
             tables: list[pa.Table] = []

@@ -96,6 +96,8 @@ class Pipeline(Declaration, frozen=True):
     """The id of the Airflow connection to the ledger's database."""
     ledger_owner: str | None = None
     """The id of the Airflow connection that prunes for `keep_history`, if `ledger` does not log in as the owner."""
+    lookups: list[Annotated[str, Field(min_length=1)]] = []
+    """The ids of the Airflow connections that the transform reads with `ratchet.lookup`."""
     tags: list[str] = []
     """Tags of the DAG."""
     airflow: DagArguments = DagArguments()
@@ -175,6 +177,11 @@ class Pipeline(Declaration, frozen=True):
                 yield f"transform: {misfit}"
         if self.close is not None:
             yield from (f"close: {problem}" for problem in self.close.problems(self.source, self.sinks, self.plan))
+        if self.lookups and not isinstance(self.transform, str):
+            yield (
+                'lookups: only a Python transform can use a connection. Set transform to "module:function", or remove '
+                "lookups"
+            )
         for gate in self.gates:
             misfit = gate.misfit(self.sinks)
             if misfit:
