@@ -12,6 +12,7 @@ from airflow.configuration import conf
 
 from ratchet.airflow.connections import ledger_url
 from ratchet.errors import SpecError
+from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
 from ratchet.spec import project
 from ratchet.spec.loading import modules, read_specs
@@ -64,7 +65,7 @@ class Pipelines:
         url, key = ledger_url(spec.ledger), (spec.ledger, waits)
         with self._lock:
             cached = self._ledgers.get(key)
-            if cached is None or cached.url != url:
+            if cached is None or iam.renewed(cached.url) != url:
                 # Requests that use the old ledger keep their connections until they end.
                 seconds = 0 if waits else LOCK_SECONDS
                 self._ledgers[key] = Ledger(url, "ratchet page", waits=False, lock_seconds=seconds)

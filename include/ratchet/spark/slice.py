@@ -15,6 +15,7 @@ from pyspark.sql import DataFrame, SparkSession
 
 from ratchet.errors import IncompleteRead, RecordsLost, TopicChanged, UnknownTopic
 from ratchet.formats.missing import nearest
+from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import Absent, OffsetRange, SinkVote, SliceWork, Vote
@@ -46,6 +47,7 @@ from ratchet.spec.columns import FieldPath
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.subscription import Subscription
 from ratchet.transforms.kinds import Kind, kind_of
+from ratchet.transforms.lookups import provided
 from ratchet.transforms.screen import Screen
 from ratchet.values.endpoint import Endpoint
 
@@ -64,12 +66,16 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
     Raises TransformError, EngineLost, WritingFailed, IncompleteRead, RecordsLost, TopicChanged, Fenced,
     LedgerUnreachable, and Refused with the transform's own reason; then nothing is voted.
     """
+    ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
     clock = _Clock()
     with Kafka(servers.kafka) as client:
         # Step 1
         with clock.step("start"):
             _check_topic(spec, work, client)
-        with explained(_where(spec, work), _transform(spec), lambda: _check_topic(spec, work, client), spec.private):
+        with (
+            provided(spec, servers.endpoints),
+            explained(_where(spec, work), _transform(spec), lambda: _check_topic(spec, work, client), spec.private),
+        ):
             # Step 2
             votes, tally = dict.fromkeys((sink.name for sink in sinks_of(spec)), NOTHING), Tally()
             if _is_to_be_read(work):
@@ -107,7 +113,7 @@ def failing(
 ) -> dict[str, int]:
     """{error: number} of the records that slices of a release would make dead letters again. Nothing is written."""
     found: Counter[str] = Counter()
-    with explained(_where(spec, works[0]), _transform(spec), lambda: None, spec.private):
+    with provided(spec, endpoints), explained(_where(spec, works[0]), _transform(spec), lambda: None, spec.private):
         for work in works:
             dead = _given(spark, spec, work, Servers({}, endpoints), ledger_url).get(DEAD_LETTERS)
             counts = [] if dead is None else dead.groupBy("error").count().collect()
@@ -174,7 +180,10 @@ def _again(
                 _check_topic(spec, work, client)
 
         check()
-        with explained(_where(spec, works[0]), _transform(spec), check, spec.private):
+        with (
+            provided(spec, servers.endpoints),
+            explained(_where(spec, works[0]), _transform(spec), check, spec.private),
+        ):
             for work in filter(_is_to_be_read, works):
                 for name, rows in _given(spark, spec, work, servers).items():
                     found[name].append(rows)
@@ -210,6 +219,7 @@ def _given(
     spark: SparkSession, spec: Pipeline, work: SliceWork, servers: Servers, ledger_url: str = ""
 ) -> dict[str, DataFrame]:
     """What each sink is given of a slice, dead letters among them."""
+    ledger_url, work = iam.renewed(ledger_url), replace(work, ledger_url=iam.renewed(work.ledger_url))
     intake, given = _intake(spark, spec, work, servers, ledger_url)
     if not kind_of(spec).only_spark:
         return {

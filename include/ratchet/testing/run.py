@@ -27,6 +27,7 @@ from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of
+from ratchet.transforms.lookups import provided
 from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
 from ratchet.values.drift import Drift
@@ -68,7 +69,7 @@ def run(
 ) -> Result:
     """What the pipeline makes of these records, each a value or a Record.
 
-    Without a server, but for those that formats ask, of which `endpoints` says where they are, and without Spark unless
+    Without a server, but for those of formats and lookups, which `endpoints` locates, and without Spark unless
     the transform is over DataFrames; that one runs in the session `spark`, or in a local one, which takes some seconds
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
     Refused with the transform's own reason.
@@ -117,9 +118,10 @@ def outputs_of(
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 
-        made = transformed(spec, opened.rows, txn_time, spark)
+        with provided(spec, endpoints):
+            made = transformed(spec, opened.rows, txn_time, spark)
     else:
-        made = TableTransform(spec)(records(opened.rows, txn_time)) if opened.rows.num_rows else {}
+        made = TableTransform(spec, endpoints)(records(opened.rows, txn_time)) if opened.rows.num_rows else {}
     limits = work.limits if work else row_limits.current(None, spec)
     screen = Screen(spec, limits, Topics.one(spec.source.title), work.ledger_url if work else "")
     made = screen(pa.Table.from_batches([opened.rows]), made)
