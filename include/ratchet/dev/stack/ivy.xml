@@ -14,6 +14,8 @@
     <conf name="iceberg" description="a REST catalog of Iceberg tables, 22 MB, for `make test-all`"/>
     <!-- Iceberg has no runtime for the Spark release that pyspark brings. -->
     <conf name="lakes" description="a second Spark that reads and compacts lake tables, 254 MB, for `make test-all`"/>
+    <conf name="yarn" description="Hadoop's mini cluster, for `make test-platforms`"/>
+    <conf name="oldest-broker" description="Kafka 2.8 and its ZooKeeper, for `make test-oldest`"/>
   </configurations>
   <dependencies>
     <dependency org="org.apache.spark" name="spark-sql-kafka-0-10_2.13" rev="${spark.series}.0" conf="spark->default" transitive="false"/>
@@ -72,5 +74,10 @@
     </dependency>
     <dependency org="io.delta" name="delta-spark_2.13" rev="4.0.0" conf="lakes->default"/>
     <dependency org="org.apache.iceberg" name="iceberg-spark-runtime-4.0_2.13" rev="1.10.0" conf="lakes->default" transitive="false"/>
+    <dependency org="org.apache.hadoop" name="hadoop-client-minicluster" rev="3.5.0" conf="yarn->default" transitive="false"/>
+    <dependency org="org.bouncycastle" name="bcpkix-jdk18on" rev="1.78.1" conf="yarn->default"/>
+    <dependency org="org.mockito" name="mockito-core" rev="4.11.0" conf="yarn->default"/>
+    <dependency org="org.junit.jupiter" name="junit-jupiter-api" rev="5.13.3" conf="yarn->default"/>
+    <dependency org="org.apache.kafka" name="kafka_2.13" rev="2.8.2" conf="oldest-broker->default"/>
   </dependencies>
 </ivy-module>
