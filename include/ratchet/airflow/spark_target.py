@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, unquote
+
+from ratchet.errors import SettingsError
+
+_NOT_PARAMETERS = frozenset(
+    "ui archive conf jars py-files secrets-file deploy-mode spark-binary queue namespace principal keytab".split()
+)
+"""Keys of the extra that belong to ratchet or to spark-submit."""
+_CLIENT_PARAMETERS = ("user_id", "token", "use_ssl", "user_agent")
+"""Spark's client sends all other parameters as gRPC headers."""
 
 
 @dataclass(frozen=True)
@@ -30,7 +40,7 @@ class SparkTarget:
         address, _, parameters = self.url.removeprefix("sc://").partition("/;")
         is_near = address.startswith(("localhost:", "127.", "[::1]:"))
         # As Spark's client has it: a token is never sent without TLS.
-        is_safe = "use_ssl=true" in parameters.lower() or "token=" in parameters
+        is_safe = re.search(r"(^|;)(use_ssl=true(;|$)|token=)", parameters.lower())
         if not self.connect or is_near or is_safe:
             return None
         return (
@@ -44,8 +54,46 @@ def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget
     """Return the target of an Airflow connection that has a host."""
     if found.conn_type != "spark_connect":
         return SparkTarget(connection, connect=False, url=found.host, extra=extra)
-    host = found.host.removeprefix("sc://").rstrip("/")
-    parameters = {"user_id": found.login, "token": found.password, "use_ssl": extra.get("use_ssl")}
-    said = "".join(f";{name}={quote(str(value), safe='')}" for name, value in parameters.items() if value)
-    port = f":{found.port}" if found.port else ""
-    return SparkTarget(connection, connect=True, url=f"sc://{host}{port}" + (f"/{said}" if said else ""), extra=extra)
+    host, _, inline = found.host.removeprefix("sc://").partition(";")
+    host = host.rstrip("/")
+    if found.port and not host.endswith(f":{found.port}"):
+        if re.search(r":\d+$", host):
+            raise SettingsError(f"connection {connection!r}: its host and its port name different ports. Remove one.")
+        host += f":{found.port}"
+    pairs = [pair.partition("=") for pair in inline.split(";") if pair]
+    if not all(equals for _, equals, _ in pairs):
+        raise SettingsError(f"connection {connection!r}: a parameter in its host has no value. Write ;NAME=VALUE.")
+    given = [
+        *((name, unquote(value)) for name, _, value in pairs),
+        ("user_id", found.login),
+        ("token", found.password),
+        *extra.items(),
+    ]
+    text = "".join(f";{name}={quote(value, safe='')}" for name, value in _parameters(connection, given).items())
+    return SparkTarget(connection, connect=True, url=f"sc://{host}" + (f"/{text}" if text else ""), extra=extra)
+
+
+def _parameters(connection: str, given: list[tuple[str, Any]]) -> dict[str, str]:
+    """Merge the Connect parameters of a connection's fields. Errors never quote a value, which may be a secret."""
+    parameters: dict[str, str] = {}
+    for key, value in given:
+        name, text = key.lower(), str(value)
+        # Airflow's form stores use_ssl=false when its box is left alone.
+        if name in _NOT_PARAMETERS or value in (None, "") or (name == "use_ssl" and not value):
+            continue
+        label = f"connection {connection!r}: Spark Connect parameter {key!r}"
+        if name == "session_id":
+            raise SettingsError(f"{label} is not supported, because ratchet chooses its sessions. Remove it.")
+        is_header = re.fullmatch(r"[a-z0-9_.-]+(?<!-bin)", name) and text.isascii() and text.isprintable()
+        if isinstance(value, dict | list) or not (is_header or name in _CLIENT_PARAMETERS):
+            if name.startswith("x-") or name in ("authorization", *_CLIENT_PARAMETERS):
+                raise SettingsError(f"{label} cannot be sent as a header. Give it a name and a value in plain ASCII.")
+            # Other tools keep their own notes in the extra.
+            continue
+        if name == "use_ssl":
+            text = text.capitalize()
+        elif isinstance(value, bool):
+            text = text.lower()
+        if parameters.setdefault(name, text) != text:
+            raise SettingsError(f"{label} is set twice, to different values. Remove one.")
+    return parameters

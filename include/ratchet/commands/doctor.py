@@ -104,7 +104,7 @@ def _spark(url: str) -> Check:
     def check() -> Iterator[Finding]:
         import pyspark
 
-        from ratchet.spark.engine import shared_session
+        from ratchet.spark.engine import needs_upload, shared_session
 
         with shared_session(url, "doctor", "") as session:
             server_version, count = session.version, session.range(3).count()
@@ -119,7 +119,8 @@ def _spark(url: str) -> Check:
             message = f"Spark at {address} is {server_version}, but the local client is {pyspark.__version__}"
             yield warning("spark", message, "Install pyspark-client, and pyspark if present, in the server's version.")
         else:
-            yield ok("spark", f"Spark {server_version} at {address} is reachable")
+            upload = "; jobs upload ratchet and the project to it" if needs_upload(url, "doctor") else ""
+            yield ok("spark", f"Spark {server_version} at {address} is reachable{upload}")
 
     return Check("spark", check)
 

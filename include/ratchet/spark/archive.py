@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import importlib
 import io
+import re
 import sys
 import tarfile
 import tempfile
@@ -56,11 +57,30 @@ class Contents:
     @property
     def data_files(self) -> list[str]:
         """The files of `packages` that are not Python code, which the user may not want on executors."""
-        return sorted(name for name, file in _package_files(self.packages) if file.suffix not in (".py", ".pyc"))
+        return sorted(name for name, file in package_files(self.packages) if file.suffix not in (".py", ".pyc"))
+
+
+@dataclass(frozen=True)
+class Imports:
+    """The top-level packages and modules that the user's code imports."""
+
+    local: list[str]
+    installed: list[str]
 
 
 def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Contents:
-    """Follow the imports of the specs and their transforms, and the requirements of what they import.
+    """Follow the imports of the specs and their transforms, and the requirements of what they import."""
+    # The archive is built without connections, so it has whichever login libraries are installed.
+    return resolve(imports_for(specs, include), ["protobuf", "kerberos", *extras_for(specs)])
+
+
+def extras_for(specs: Sequence[Pipeline]) -> list[str]:
+    """Return the extras of all formats and destinations. Executors check rows even for those they do not write."""
+    return sorted(set(extras_of(list(specs))))
+
+
+def imports_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Imports:
+    """Follow the imports of the specs and their transforms.
 
     Args:
         include: Further modules, for imports that cannot be seen in the source.
@@ -71,12 +91,10 @@ def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Cont
     pending = [*modules(), *(module for spec in specs for module in spec.worker_modules), *include]
     for module in pending:
         if not code.exists(module):
-            raise SettingsError(f"There is no module {module!r}, so no archive was written. Check the name.")
-    owners = metadata.packages_distributions()
-    # Executors evaluate a Delta Lake table's constraints with its library.
-    extras = "protobuf,delta" if "delta" in extras_of(specs) else "protobuf"
-    requirements = [Requirement(f"{DISTRIBUTION}[{extras}]"), Requirement("pyspark-client")]
-    packages: set[str] = set()
+            raise SettingsError(f"There is no module {module!r}, so it cannot be packed for Spark. Check the name.")
+    own = {module.partition(".")[0] for spec in specs for module in spec.worker_modules}
+    local: set[str] = set()
+    installed: set[str] = set()
     seen: set[str] = set()
     while pending:
         module = pending.pop()
@@ -85,12 +103,31 @@ def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Cont
             continue
         seen.add(module)
         paths = _paths_of(top)
-        if top in owners and all(map(project.is_installed, paths)):
-            requirements += map(Requirement, owners[top])
-        elif paths:
-            packages.add(top)
+        if not paths:
+            continue
+        if top not in local | installed:
+            is_listed = all(map(project.is_installed, paths)) and any(_owners(top))
+            (installed if is_listed else local).add(top)
+        if top in local | own:
             pending += code.imports_of(module)
-    return Contents(sorted(packages), _closure(requirements))
+    return Imports(sorted(local), sorted(installed))
+
+
+def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
+    """Find the distributions that ratchet, these extras of it and the imports require."""
+    requirements = [Requirement(f"{DISTRIBUTION}[{','.join(extras)}]"), Requirement("pyspark-client")]
+    # Executors renew AWS credentials with boto3, which the aws extra installs through Airflow's provider.
+    requirements.append(Requirement("boto3"))
+    requirements += (Requirement(owner) for top in imports.installed for owner in _owners(top))
+    return Contents(imports.local, _closure(requirements))
+
+
+def _owners(top: str) -> Iterator[str]:
+    """Yield the distributions that install a top-level name. `packages_distributions` is too slow for every job."""
+    for distribution in metadata.distributions(path=[str(path.parent) for path in _paths_of(top)]):
+        listing = f"\n{distribution.read_text('RECORD') or distribution.read_text('top_level.txt') or ''}\n"
+        if re.search(rf"\n{top}[/.\n]", listing):
+            yield distribution.name
 
 
 def write(contents: Contents, target: Path) -> None:
@@ -138,7 +175,13 @@ def _paths_of(top: str) -> list[Path]:
 
 def _files(contents: Contents) -> Iterator[tuple[str, Path]]:
     """Yield each file's name inside site-packages, and its path here."""
-    for name, distribution in contents.distributions.items():
+    yield from distribution_files(contents.distributions)
+    yield from package_files(["ratchet", *contents.packages])
+
+
+def distribution_files(distributions: dict[str, metadata.Distribution]) -> Iterator[tuple[str, Path]]:
+    """Yield the importable files of distributions, each with its name on the import path."""
+    for name, distribution in distributions.items():
         if distribution.files is None:
             raise SettingsError(f"Package {name} does not list its files. Reinstall it with pip.")
         for file in distribution.files:
@@ -146,10 +189,10 @@ def _files(contents: Contents) -> Iterator[tuple[str, Path]]:
                 yield str(file), Path(file.locate())
                 if file.suffix == ".py":
                     yield cache_from_source(str(file)), Path(cache_from_source(str(file.locate())))
-    yield from _package_files(["ratchet", *contents.packages])
 
 
-def _package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
+def package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
+    """Yield the files of top-level packages and modules, each with its name on the import path."""
     for package in packages:
         for path in _paths_of(package):
             yield from _tree(package if path.is_dir() else path.name, path)

@@ -5,16 +5,21 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager, nullcontext, suppress
+from functools import partial
+from uuid import uuid4
 
 from py4j.protocol import Py4JError
 from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
-from ratchet.errors import EngineUnreachable
+from ratchet.errors import EngineUnreachable, SettingsError
 from ratchet.spark import failure
-from ratchet.spark.sessions import Kept
+from ratchet.spark.sessions import Registry, shared_ids
+from ratchet.spark.upload.layers import Environment
+from ratchet.spark.upload.probe import bare_executors
+from ratchet.spark.upload.uploader import Uploader
 from ratchet.spec.code import library_hash
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import Kind, kind_of
@@ -52,8 +57,15 @@ def connect_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSe
     the block in any case: one that is left open would, at exit, try for ten minutes to reach a server that is gone.
     Raises EngineUnreachable when no server answers.
     """
-    with Kept(url, pipeline, f"{code_hash} {library_hash()}").lent() as ids:
-        session = _open_session(url, pipeline, ids)
+    with _registry(url, pipeline) as registry, _lent_session(registry, url, pipeline, code_hash) as session:
+        yield session
+
+
+@contextmanager
+def _lent_session(registry: Registry, url: str, pipeline: str, code_hash: str) -> Iterator[SparkSession]:
+    with registry.lent(f"{pipeline} {code_hash} {library_hash()}") as ids:
+        with _preparing(url, pipeline):
+            session = _open_session(url, pipeline, ids)
         try:
             _drop_views(session)
             yield session
@@ -71,22 +83,80 @@ def shared_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSes
     Its workers have the code loaded; jobs of other code, of the transform or of this library, have another session.
     Whoever ends a job interrupts its own operations by their tag. Raises EngineUnreachable when no server answers.
     """
-    with Kept(url, "", f"{code_hash} {library_hash()}").shared() as ids:
-        session = _open_session(url, pipeline, ids)
-        try:
+    session = _open_session(url, pipeline, shared_ids(url, f"{code_hash} {library_hash()}"))
+    try:
+        yield session
+    finally:
+        _leave(session)
+
+
+@contextmanager
+def session_for(spec: Pipeline, url: str, include: Sequence[str] = ()) -> Iterator[SparkSession]:
+    """The session in which a pipeline's slices are processed, shared where its lane leaves nothing behind.
+
+    Executors without ratchet are sent it, the project, the modules in `include` and their dependencies. Each version of
+    those files has its own sessions, and so its own Python workers.
+    """
+    with _registry(url, spec.name) as registry:
+        uploader, version, temporary = None, "", partial(_temporary_session, url, spec.name)
+        with _preparing(url, spec.name):
+            if executors := bare_executors(registry, temporary):
+                environment = Environment(spec, include)
+                uploader = Uploader(environment, executors, registry, temporary)
+                version = environment.key
+        if kind_of(spec) is Kind.FRAMES:
+            opening = _lent_session(registry, url, spec.name, spec.code_hash + version)
+        else:
+            opening = shared_session(url, spec.name, version or spec.worker_code_hash)
+        with opening as session, uploader.watching() if uploader else nullcontext():
+            if uploader:
+                with _preparing(url, spec.name):
+                    uploader.prepare(session)
             yield session
-        finally:
-            _leave(session)
 
 
-def session_for(spec: Pipeline, url: str) -> AbstractContextManager[SparkSession]:
-    """The session in which a pipeline's slices are processed, shared where its lane leaves nothing behind."""
-    if kind_of(spec) is Kind.FRAMES:
-        return connect_session(url, spec.name, spec.code_hash)
-    return shared_session(url, spec.name, spec.worker_code_hash)
+def needs_upload(url: str, pipeline: str) -> bool:
+    """Whether the server's executors lack ratchet. Raises SettingsError if they could not run an upload."""
+    with _registry(url, pipeline) as registry, _preparing(url, pipeline):
+        return bare_executors(registry, partial(_temporary_session, url, pipeline)) is not None
 
 
-def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:
+@contextmanager
+def _registry(url: str, pipeline: str) -> Iterator[Registry]:
+    session = _open_session(url, pipeline, shared_ids(url, "registry"), activate=False)
+    with closing(session.client):
+        yield Registry(session)
+
+
+@contextmanager
+def _temporary_session(url: str, pipeline: str) -> Iterator[SparkSession]:
+    session = _open_session(url, pipeline, iter([str(uuid4())]), activate=False)
+    try:
+        yield session
+    finally:
+        _release(session)
+        _leave(session)
+
+
+@contextmanager
+def _preparing(url: str, pipeline: str) -> Iterator[None]:
+    """Report a failure before the job starts as one of the server or this machine, never of the transform."""
+    try:
+        with failure.quiet(False):
+            yield
+    except PySparkException as error:
+        raise EngineUnreachable(
+            f"{pipeline}: could not prepare a Spark Connect session at {url.partition(';')[0]}: {failure.said(error)}; "
+            "check that the server and its executors are running"
+        ) from error
+    except OSError as error:
+        raise SettingsError(
+            f"{pipeline}: could not pack the code for Spark: {error}. Make the project's files readable, and point "
+            "TMPDIR at a writable directory with 1 GB free."
+        ) from error
+
+
+def _open_session(url: str, pipeline: str, ids: Iterator[str], *, activate: bool = True) -> SparkSession:
     """The server never opens an id again that was stopped or has expired, so then the next one is taken."""
     # A submitted driver has no use for these.
     from pyspark.sql.connect.client import DefaultChannelBuilder
@@ -104,12 +174,13 @@ def _open_session(url: str, pipeline: str, ids: Iterator[str]) -> SparkSession:
         os.environ["SPARK_CONNECT_MODE_ENABLED"] = "1"
         # Without settings this asks the server nothing yet.
         channel = DefaultChannelBuilder(f"{url}{separator}session_id={session}", list(_KEEPALIVE.items()))
-        opened = ConnectSession.builder.channelBuilder(channel).create()
+        opened = ConnectSession.builder.channelBuilder(channel).create() if activate else ConnectSession(channel)
         opened.client.set_retry_policies([DefaultPolicy(**_PATIENCE)])
         try:
             # One round trip, which a closed session refuses.
             pairs = [KeyValue(key=name, value=value) for name, value in SETTINGS.items()]
-            opened.client.config(ConfigRequest.Operation(set=ConfigRequest.Set(pairs=pairs)))
+            with failure.quiet(False):
+                opened.client.config(ConfigRequest.Operation(set=ConfigRequest.Set(pairs=pairs)))
             return opened
         except PySparkException as error:
             _leave(opened)

@@ -30,6 +30,7 @@ from ratchet.errors import (
     EngineLost,
     RatchetError,
     RecordsLost,
+    SettingsError,
     TopicChanged,
     TransformError,
     UnknownTopic,
@@ -90,7 +91,7 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
     """
     package = package_of(transform)
     try:
-        with _quiet(private):
+        with quiet(private):
             yield
     except RatchetError:
         raise
@@ -102,6 +103,11 @@ def explained(where: str, transform: str, check_topic: Callable[[], None], priva
                 # The driver's own look says it of the whole slice.
                 check_topic()
             raise (_noted(own, error, package, private) if isinstance(own, TransformError) else own) from error
+        if isinstance(error, AnalysisException) and "Failed to find data source: kafka" in str(error):
+            raise SettingsError(
+                f"{where}: this pipeline reads through Spark's Kafka source, which Spark does not have. Start Spark "
+                "with --packages org.apache.spark:spark-sql-kafka-0-10_2.13:VERSION, using its own version."
+            ) from error
         if is_sparks(error):
             silent = _look_again(check_topic)
             if is_of_the_engine(error):
@@ -128,7 +134,7 @@ def _noted(wrong: TransformError, error: Exception, package: str, private: bool)
 
 
 @contextmanager
-def _quiet(private: bool) -> Iterator[None]:
+def quiet(private: bool) -> Iterator[None]:
     """Keep out of this process's logs what PySpark says of a query's error by itself, with all that it quotes.
 
     It writes some of it to stderr as soon as the error is made. The client of Spark Connect logs each error that it has

@@ -16,6 +16,8 @@ RELOADS = "RATCHET_WORKER_RELOADS"
 """Set in workers that restart when a loaded file changes, so that their code is always what is on disk."""
 IN_ARCHIVE = "RATCHET_IN_ARCHIVE"
 """Set in workers that run from an archive."""
+UPLOADED = "uploaded"
+"""The value of IN_ARCHIVE in workers whose code came through Spark Connect."""
 _REMEDY = "Install the driver's version on every executor, or rebuild the archive with `ratchet archive`."
 
 
@@ -44,6 +46,8 @@ def checked(
             raise OtherCode(f"A Spark executor has a different version of ratchet ({hashes}). {_REMEDY}")
         for name, digest in sources.items() if IN_ARCHIVE in os.environ else ():
             if code.source_hash(name) != digest:
+                if os.environ[IN_ARCHIVE] == UPLOADED:
+                    raise OtherCode(f"{name} changed after it was uploaded to Spark. Run the job again.")
                 raise OtherCode(f"The executors' archive lacks the current {name}. Rebuild it with `ratchet archive`.")
         yield from pickle.loads(payload)(iter(batches))
 

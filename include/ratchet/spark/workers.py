@@ -44,9 +44,7 @@ def main(arguments: list[str]) -> None:
     module, *replaced = arguments
     os.environ[RELOADS] = "1"
     started = int(replaced[1]) if replaced else _now() - _age()
-    _keep_freed_memory()
-    for library in LIBRARIES:
-        importlib.import_module(library)
+    preload()
     worker: Any = importlib.import_module(module)
     worker.main = ReloadingMain(module, worker.main, started, is_new=not replaced)
     if "worker_main" in vars(daemon):
@@ -57,8 +55,20 @@ def main(arguments: list[str]) -> None:
     if replaced:
         _serve_tasks(socket.socket(fileno=int(replaced[0])))
     else:
-        _defer_hangups()
-        daemon.manager()
+        run_daemon()
+
+
+def preload() -> None:
+    """Do the start-up work that all forks share."""
+    _keep_freed_memory()
+    for library in LIBRARIES:
+        importlib.import_module(library)
+
+
+def run_daemon() -> None:
+    """Fork workers for Spark until it closes the daemon's input."""
+    _defer_hangups()
+    daemon.manager()
 
 
 def _keep_freed_memory() -> None:

@@ -153,8 +153,8 @@ PLANTS = [
     plant(
         "a session of Spark is used by two jobs at once",
         "spark/sessions.py",
-        "                file.unlink()\n                taken.append",
-        "                taken.append",
+        "            if self.session.catalog.dropTempView(ticket):\n",
+        "            self.session.conf.set(pool + ticket, session)\n            if True:\n",
         layers=SPARK,
     ),
     plant(
