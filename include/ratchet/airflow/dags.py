@@ -9,19 +9,21 @@ from airflow.sdk import DAG, BaseOperator, get_parsing_context
 from airflow.sdk.exceptions import AirflowFailException
 
 from ratchet.airflow.arguments import fault
+from ratchet.airflow.closing import periods_dag
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.maintenance import maintenance_dag
 from ratchet.airflow.optimize import optimize_dag
 from ratchet.airflow.run import START
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.spec.loading import load_pipeline, modules, read_specs
+from ratchet.spec.periods import PERIODS_DAG
 
 MAINTENANCE = "ratchet_maintenance"
 BROKEN_SPECS = "ratchet_broken_specs"
 
 
 def create_dags() -> dict[str, DAG]:
-    """Return a DAG for each pipeline, for maintenance and for any lake upkeep, by DAG id. No server is contacted.
+    """Return a DAG for each pipeline, maintenance, and any lake upkeep or periods, by id. No server is contacted.
 
     An import error would remove all of the file's DAGs, so invalid specs are reported by a failing DAG,
     `ratchet_broken_specs`, which exists only while there are any. A running task builds only its own DAG.
@@ -31,6 +33,8 @@ def create_dags() -> dict[str, DAG]:
         return {MAINTENANCE: _maintenance_dag()}
     if wanted == OPTIMIZE_DAG:
         return {OPTIMIZE_DAG: optimize_dag()}
+    if wanted == PERIODS_DAG:
+        return {PERIODS_DAG: periods_dag()}
     if wanted and wanted != BROKEN_SPECS:
         return {wanted: make_dag(load_pipeline(wanted))}
     dags = {MAINTENANCE: _maintenance_dag()}
@@ -51,6 +55,8 @@ def create_dags() -> dict[str, DAG]:
             problems.append(f"{name}: {problem}")
     if any(map(with_upkeep, specs.values())):
         dags[OPTIMIZE_DAG] = optimize_dag()
+    if any(spec.close for spec in specs.values()):
+        dags[PERIODS_DAG] = periods_dag()
     if problems or wanted:
         dags[BROKEN_SPECS] = _broken_specs_dag(problems)
     return dags

@@ -42,6 +42,7 @@ def release(
         bool, typer.Option("--dry-run", help="Report how many would fail again, without changing anything.")
     ] = False,
     as_json: Annotated[bool, JSON] = False,
+    late: Annotated[bool, typer.Option("--late", help="Load late records, and restate their closed periods.")] = False,
 ) -> None:
     """Reprocess dead letters with the current code.
 
@@ -52,18 +53,20 @@ def release(
 
     if first is not None and last is not None:
         check_order(first, last)
+    if late and errors:
+        raise typer.BadParameter("--late takes all late records; select with --from and --to", param_hint="--error")
     spec = load_pipeline(name)
     if dry_run:
-        _dry_run(spec, first, last, errors, as_json=as_json)
+        _dry_run(spec, first, last, errors, as_json=as_json, late=late)
         return
     if reason is None:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     with ledger_of_environment() as ledger:
-        result = releases.ask(ledger, spec, first, last, errors, parse_reason(reason), who())
+        result = releases.ask(ledger, spec, first, last, errors, parse_reason(reason), who(), late=late)
     print_done(result, releases.lines_of(result), as_json)
 
 
-def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool) -> None:
+def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool, late: bool) -> None:
     from ratchet.operate.release import Trial, left_out_lines, trial_lines, trials
     from ratchet.protocol import row_limits
     from ratchet.spark.engine import session_for
@@ -77,7 +80,7 @@ def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *
         session = stack.enter_context(session_for(spec, url)) if url else None
         reprocess = partial(failing, spec, ledger_url=ledger.url, endpoints=endpoints(spec), spark=session)
         reports = row_limits.ask(spec, partial(connection_of, spec))
-        for trial in trials(ledger, spec, reprocess, first, last, errors, reports):
+        for trial in trials(ledger, spec, reprocess, first, last, errors, reports, late=late):
             lines = trial_lines(trial) if isinstance(trial, Trial) else left_out_lines(spec.name, [trial])
             results += [trial] if isinstance(trial, Trial) else []
             reporter.step()

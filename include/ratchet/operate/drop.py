@@ -150,6 +150,8 @@ def _warnings(conn: Connection, line: Line) -> Iterator[str]:
                 f"{each.destination} was not inspected, and ratchet will no longer clean it up. Delete any staged "
                 "files or, for a TwoPhase sink, abort this pipeline's attempts in pending()."
             )
+    if line.cutoff:
+        yield "The closed periods are forgotten, so a new pipeline loads their late records and closes them again."
     if erasures.affected_txids(conn, line.pipeline, 1, line.head):
         yield "The erasures are forgotten, so a new pipeline restores the erased rows if it reads their records."
 

@@ -11,7 +11,7 @@ from sqlalchemy import ColumnElement, Connection, func, select, text
 from sqlalchemy.exc import DataError, DBAPIError, IntegrityError, ProgrammingError
 
 from ratchet.errors import IllegalMove, SettingsError
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, periods, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
@@ -29,7 +29,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
 MOVE = "erase"
 """The action's name in the history."""
@@ -171,6 +171,8 @@ def record(
         detail = {"why": reason, "sink": sink.name, "columns": sorted(key), "rows": erased[txid][0]}
         history.record(conn, row, who=who, move=MOVE, detail=detail)
     erasures.record(conn, spec.name, sink.table, erased, who, reason)
+    if erased and sink.name != DEAD_LETTERS:
+        periods.restate(conn, spec.name, MOVE)
     beyond = conn.execute(select(func.count()).select_from(transactions).where(*_pending_conditions(spec.name)))
     waiting = replays.waiting(conn, spec.name)
     rows = {txid: rows for txid, (rows, _) in sorted(erased.items())}

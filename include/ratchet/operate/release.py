@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 from ratchet.errors import IllegalMove, NotRevisable, Refused, TransformError
 from ratchet.ledger import letters
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
@@ -110,11 +111,14 @@ def ask(
     who: str,
     *,
     dry_run: bool = False,
+    late: bool = False,
 ) -> Released:
     """Queue a release of the dead letters in transactions `first` to `last` whose error contains `errors`.
 
     Later runs process the releases. Raises NotRevisable, and queues nothing, if no dead letter can be released.
+    `late` selects the late records instead, and admits them to their closed periods.
     """
+    errors = LATE if late else errors
     released: dict[int, int] = {}
     before: list[int] = []
     left_out: list[tuple[int, str]] = []
@@ -126,6 +130,11 @@ def ask(
             assert line is not None, "it has dead letters"
             wanted, refused = _releasable(conn, spec, line, part, errors)
             queued = replays.enqueue(conn, spec, wanted, who, reason, errors)
+            if late:
+                queued = replays.admit_late(conn, spec.name, list(wanted), who, reason)
+                busy = "a release of other dead letters is queued; repeat this command after it"
+                refused += [(txid, busy) for txid in wanted if txid not in queued]
+                wanted = {txid: wanted[txid] for txid in queued}
             waiting = replays.waiting(conn, spec.name)
         released |= {txid: wanted[txid] for txid in queued}
         before += [txid for txid in wanted if txid not in released]
@@ -143,11 +152,14 @@ def trials(
     last: int | None,
     errors: str,
     reports: row_limits.Reports | None = None,
+    *,
+    late: bool = False,
 ) -> Iterator[Trial | tuple[int, str]]:
     """Preview each transaction's release with the current code, without writing anything.
 
     Yields (txid, reason) for a transaction that would be skipped. Raises NotRevisable if no dead letter matches.
     """
+    errors = LATE if late else errors
     for txid in _txids_with_dead_letters(ledger, spec, first, last, errors):
         try:
             with ledger.snapshot() as conn:
@@ -160,7 +172,7 @@ def trials(
             yield txid, _skip_reason(spec, txid, error)
             continue
         try:
-            trial = Trial(txid, number, failing(works))
+            trial = Trial(txid, number, failing([replace(work, cutoff=None) for work in works] if late else works))
         except (Refused, TransformError) as error:
             trial = Trial(txid, number, {}, str(error))
         yield trial

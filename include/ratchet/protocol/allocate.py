@@ -196,7 +196,7 @@ def _allocate(
     window = (
         tombstones.read_window(observations, {r.partition: r.from_offset for r in planned}) if observations else None
     )
-    row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=window)
+    row = claims.open_transaction(conn, spec, run, next_txid(conn, line), term=window, cutoff=line.cutoff)
     store(conn, spec.name, row.txid, line.source, planned)
     slice_records = kafka.capacity.slice_records(sum(map(len, planned))) if kafka.capacity else spec.slice_records
     store_cut(conn, spec.name, row.txid, cut(planned, slice_records))

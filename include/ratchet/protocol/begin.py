@@ -26,7 +26,7 @@ from ratchet.ledger.rows import Binding, Line, Replay, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, move, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted, utc
-from ratchet.protocol import claims, decoders, due, halts, replays, sizing, tombstones
+from ratchet.protocol import claims, cutoffs, decoders, due, halts, replays, sizing, tombstones
 from ratchet.protocol.allocate import (
     OffsetsRequest,
     OffsetsResponse,
@@ -196,6 +196,7 @@ def _decide(
     line = lock_pipeline(conn, spec.name)
     if line is None:
         return OffsetsRequest(generations.NOTHING_KNOWN)
+    cutoffs.check(spec, line)
     abort_overdue(conn, spec.name)
     if wants.for_request:
         return _for_request(conn, spec, line, run, lambda dag, run: asked.get((dag, run), True), kafka, wants)
@@ -303,7 +304,8 @@ def _resume(
         # A begin that is repeated asks no second time.
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
-    claim = revise(conn, spec, line, before.txid, run, asked_code=replays.dequeue(conn, spec.name, before.txid))
+    asked_code, late = replays.dequeue(conn, spec.name, before.txid)
+    claim = revise(conn, spec, line, before.txid, run, asked_code=asked_code, late=late)
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )

@@ -13,6 +13,7 @@ from ratchet.errors import Fenced
 from ratchet.ledger import history
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import Binding, Line, Transaction
 from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
@@ -140,6 +141,7 @@ def open_transaction(
     asked_code: str | None = None,
     releases: str | None = None,
     term: ReadWindow | None = None,
+    cutoff: Cutoff | None = None,
 ) -> Transaction:
     """A new row of the ledger, OPEN and claimed by `run`; its plan and its cut are the caller's to store.
 
@@ -166,6 +168,7 @@ def open_transaction(
             txn_time=txn_time or func.date_trunc("milliseconds", func.clock_timestamp()),
             tombstones_since=term and term.since,
             tombstones_kept=term and term.kept,
+            cutoff=cutoff and cutoff.to_json(),
             **decoders.CURRENT,
         )
         .returning(transactions)

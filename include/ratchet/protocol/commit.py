@@ -38,7 +38,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import decoders, direct, orphans, repair, revise
+from ratchet.protocol import cutoffs, decoders, direct, orphans, repair, revise
 from ratchet.protocol.applied import newest_applied, newest_whole
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -245,11 +245,13 @@ def advance(conn: Connection, spec: Pipeline, line: Line, by: Transaction | None
     other = merge_rules.find_difference(conn, spec)
     if by is not None and by.state == State.PREPARED:
         _check_meaning(by, other)
+        cutoffs.check(spec, line)
     while head < line.last_txid and not line.is_paused_before(turn_of(head)):
         is_own = by is not None and by.txid == turn_of(head)
         row = by if by is not None and is_own else read_transaction(conn, spec.name, turn_of(head), lock=True)
         is_ready = row.state == State.PREPARED and row.halted_at is None and row.code_hash == spec.code_hash
         is_ready = is_ready and not decoders.is_outdated(spec, row) and direct.may_commit(spec, row, checked)
+        is_ready = is_ready and cutoffs.is_respected(spec, line)
         if row.state != State.VOIDED and not (is_ready and other is None and is_passed(spec, row)):
             break
         if orphans.of_transaction(conn, row):
@@ -375,6 +377,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         "next in commit order" if by is not None and row.txid == by.txid else together,
         calls,
     )
+    cutoffs.record_commit(conn, spec, line, row, row)
 
 
 class _IsBehind(Exception):
@@ -474,6 +477,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if _check_replaceable(conn, spec, line, now) != repaired:
         raise _IsAwaited
     assert line is not None, "a foreign key holds each transaction to its pipeline"
+    cutoffs.check(spec, line)
     if exchanged.sinks_with_destinations(conn, spec.name) != awaited:
         raise _IsAwaited
     if steps.behind(conn, line):
@@ -489,6 +493,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if original.state == State.VOIDED:
         why = f"revision {row.revision} is committed"
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
+    if not repaired:
+        cutoffs.record_commit(conn, spec, line, now, original)
     notify(conn, spec.name)
     how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how

@@ -9,6 +9,7 @@ from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
+from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line, Replay, Transaction
 from ratchet.ledger.schema import replays, transactions
@@ -47,7 +48,7 @@ def enqueue(
         statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
         upsert = statement.on_conflict_do_update(
             index_elements=["pipeline", "txid"],
-            set_={**values, "at": func.clock_timestamp()},
+            set_={**values, "at": func.clock_timestamp(), "late": replays.c.late & replays.c.given_up.is_(None)},
             where=or_(replays.c.given_up.is_not(None), covers_existing & differs),
         )
         if conn.execute(upsert.returning(replays.c.txid)).scalar_one_or_none() is None:
@@ -55,6 +56,17 @@ def enqueue(
         added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
     return added
+
+
+def admit_late(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> list[int]:
+    """Let the queued entries that process all late records of these transactions load them. Returns their txids."""
+    c = replays.c
+    covers = c.releases.is_(None) | c.releases.in_(["", LATE])
+    statement = update(replays).where(*_is_waiting(pipeline), among(c.txid, txids), covers).values(late=True)
+    admitted = sorted(conn.scalars(statement.returning(c.txid)))
+    for txid in admitted:
+        _record(conn, pipeline, txid, who, f"admits late records: {why}", RELEASE)
+    return admitted
 
 
 def cancel_queued(conn: Connection, pipeline: str, first: int, last: int, who: str, why: str) -> list[int]:
@@ -199,20 +211,20 @@ def begin_next(
 def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run) -> Claim:
     code = entry.code_hash
     if entry.releases is None:
-        return revise(conn, spec, line, entry.txid, run, asked_code=code)
-    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code)
+        return revise(conn, spec, line, entry.txid, run, asked_code=code, late=entry.late)
+    return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code, late=entry.late)
 
 
-def dequeue(conn: Connection, pipeline: str, txid: int) -> str | None:
+def dequeue(conn: Connection, pipeline: str, txid: int) -> tuple[str | None, bool]:
     """Remove a transaction's entry because a revision has started. A replay also covers a queued release.
 
-    Returns the requester's code version if the entry was a replay.
+    Returns the requester's code version if the entry was a replay, and whether it admits late records.
     """
     conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
-    entry = conn.execute(
-        delete(replays).where(*conditions).returning(replays.c.code_hash, replays.c.releases)
-    ).one_or_none()
-    return None if entry is None or entry.releases is not None else entry.code_hash
+    entry = Replay.one_or_none(conn.execute(delete(replays).where(*conditions).returning(replays)))
+    if entry is None:
+        return None, False
+    return entry.code_hash if entry.releases is None else None, entry.late and entry.given_up is None
 
 
 def _is_waiting(pipeline: str) -> tuple[ColumnElement[bool], ...]:

@@ -26,33 +26,52 @@ SURPLUS = "surplus rows"
 
 
 def revise(
-    conn: Connection, spec: Pipeline, line: Line, txid: int, run: Run, *, asked_code: str | None = None
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    txid: int,
+    run: Run,
+    *,
+    asked_code: str | None = None,
+    late: bool = False,
 ) -> Claim:
     """Begin the next revision of a transaction, for `run`; the caller holds the pipeline's lock.
 
-    `asked_code` is that with which it was asked for, where it had to wait.
+    `asked_code` is that with which it was asked for, where it had to wait. `late` admits late records.
 
     The older rows stay as they are and visible until the revision commits; an unfinished older revision is
     superseded. Raises NotRevisable when the transaction is not behind the head, when its deltas are a base by now, when
     a destination cannot take its rows back, and when it stands for lost records.
     """
     check(conn, spec, line, txid)
-    check_sent(conn, spec, txid)
+    is_repair = bool(check_sent(conn, spec, txid))
     original = read_transaction(conn, spec.name, txid)
     whole = newest_whole(conn, spec.name, txid)
     assert whole is not None, "the original is no release"
     check_cut(conn, whole)
-    late = tombstones.overdue(conn, spec, original) if original.state == State.VOIDED else None
-    if late:
-        raise NotRevisable(f"{late}. The transaction remains voided")
+    overdue = tombstones.overdue(conn, spec, original) if original.state == State.VOIDED else None
+    if overdue:
+        raise NotRevisable(f"{overdue}. The transaction remains voided")
+    if original.cutoff and not late:
+        # A replay takes over the work of the release that it supersedes.
+        newest = newest_revision(conn, spec.name, txid)
+        late = newest.is_unfinished and newest.halted_at is None and newest.cutoff is None
     why = f"replays {original.state} transaction {txid}"
-    row = _open(conn, spec, run, original, why, asked_code)
+    row = _open(conn, spec, run, original, why, asked_code, late=late and not is_repair)
     copy_cut(conn, row, whole.epoch)
     return row.token
 
 
 def release(
-    conn: Connection, spec: Pipeline, line: Line, txid: int, run: Run, errors: str, *, asked_code: str | None = None
+    conn: Connection,
+    spec: Pipeline,
+    line: Line,
+    txid: int,
+    run: Run,
+    errors: str,
+    *,
+    asked_code: str | None = None,
+    late: bool = False,
 ) -> Claim:
     """Begin a release of the dead letters of a transaction whose errors contain a text, as `revise` does a revision.
 
@@ -62,7 +81,7 @@ def release(
     applied, number = check_release(conn, spec, line, txid, errors)
     original = read_transaction(conn, spec.name, txid)
     why = f"releases {counted(number, 'dead letter')} of transaction {txid}"
-    row = _open(conn, spec, run, original, why, asked_code, errors)
+    row = _open(conn, spec, run, original, why, asked_code, errors, late=late)
     cut_letters(conn, line, row, applied.epoch, errors)
     return row.token
 
@@ -75,6 +94,8 @@ def _open(
     why: str,
     asked_code: str | None,
     releases: str | None = None,
+    *,
+    late: bool,
 ) -> Transaction:
     """The row of the next revision, in place of an unfinished older one."""
     txid = original.txid
@@ -95,6 +116,7 @@ def _open(
         txn_time=original.txn_time,
         asked_code=asked_code,
         releases=releases,
+        cutoff=None if late else original.cutoff,
         # Nothing of it is committed: as the original, it has to read its records in time.
         term=tombstones.of(original) if original.state == State.VOIDED else None,
     )

@@ -1,0 +1,56 @@
+"""The progress of closing periods, and the log of closings and restatements.
+
+A pipeline's row in `periods` is locked after all other locks, and orders its events.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+
+from sqlalchemy import Connection, insert, select, update
+
+from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.rows import PeriodState
+from ratchet.ledger.schema import period_events, periods, pipelines
+
+CLOSE = "close"
+"""The kind of event that closes periods. All others are restatements."""
+NOT_CLOSING = dict.fromkeys(("closing_until", "source", "offsets", "after_txid"))
+
+
+def read(conn: Connection, pipeline: str, *, lock: bool = False) -> PeriodState | None:
+    """Return the pipeline's progress, or None if it was never migrated with `close`."""
+    query = select(periods).where(periods.c.pipeline == pipeline)
+    return PeriodState.one_or_none(conn.execute(query.with_for_update() if lock else query))
+
+
+def change(conn: Connection, pipeline: str, **values: object) -> PeriodState:
+    statement = update(periods).where(periods.c.pipeline == pipeline).values(values)
+    return PeriodState.one(conn.execute(statement.returning(periods)))
+
+
+def set_cutoff(conn: Connection, pipeline: str, cutoff: Cutoff | None) -> None:
+    """Set the cutoff of the transactions that are allocated from now on. The caller holds the pipeline's lock."""
+    conn.execute(update(pipelines).where(pipelines.c.pipeline == pipeline).values(cutoff=cutoff and cutoff.to_json()))
+
+
+def record(
+    conn: Connection,
+    pipeline: str,
+    kind: str,
+    start: datetime | None,
+    end: datetime,
+    txid: int | None,
+    incomplete: Sequence[int] = (),
+) -> None:
+    """Add an event. The caller has locked the pipeline's progress."""
+    values = {"kind": kind, "from_time": start, "until_time": end, "txid": txid, "incomplete": list(incomplete)}
+    conn.execute(insert(period_events).values(pipeline=pipeline, **values))
+
+
+def restate(conn: Connection, pipeline: str, kind: str, start: datetime | None = None, txid: int | None = None) -> None:
+    """Record that the closed periods from `start` on, if there are any, may change in this database transaction."""
+    state = read(conn, pipeline, lock=True)
+    if state and state.closed_until and (start is None or start < state.closed_until):
+        record(conn, pipeline, kind, start, state.closed_until, txid)

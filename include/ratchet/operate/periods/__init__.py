@@ -1,0 +1,1 @@
+"""Closing periods, announcing them, and registering them in `migrate`."""

@@ -1,0 +1,55 @@
+"""Summarizes the closings and restatements that Airflow has not been told about."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC
+from typing import Any
+
+from sqlalchemy import RowMapping, exists, select, update
+
+from ratchet.ledger import periods, schema
+from ratchet.ledger.connection import Ledger
+from ratchet.operate.periods.closing import is_delivered
+
+
+def pending(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
+    """Return the `extra` of the next asset event, or None if there is nothing to announce yet."""
+    c = schema.period_events.c
+    with ledger.snapshot() as conn:
+        state = periods.read(conn, pipeline)
+        if state is None:
+            return None
+        query = select(schema.period_events).where(c.pipeline == pipeline, c.id > state.announced)
+        events = conn.execute(query.order_by(c.id)).mappings().all()
+        if not events or not is_delivered(conn, pipeline, 0):
+            return None
+    # Reopening revokes the closings before it.
+    reopened = max((each["id"] for each in events if each["kind"] == "reopen"), default=0)
+    return {
+        "pipeline": pipeline,
+        "closed_until": state.closed_until and state.closed_until.astimezone(UTC).isoformat(),
+        "closed": _span([each for each in events if each["kind"] == periods.CLOSE and each["id"] > reopened]),
+        "restated": _span([each for each in events if each["kind"] != periods.CLOSE]),
+        "incomplete": sorted({txid for each in events for txid in each["incomplete"]}),
+        "event_id": events[-1]["id"],
+    }
+
+
+def confirm(ledger: Ledger, pipeline: str, event_id: int) -> None:
+    """Record that the events up to this one are announced, unless a restore or a drop has removed it."""
+    p, e = schema.periods.c, schema.period_events.c
+    is_known = exists().where(e.pipeline == pipeline, e.id == event_id)
+    statement = update(schema.periods).where(p.pipeline == pipeline, p.announced < event_id, is_known)
+    with ledger.begin() as conn:
+        conn.execute(statement.values(announced=event_id))
+
+
+def _span(events: Sequence[RowMapping]) -> dict[str, str | None] | None:
+    if not events:
+        return None
+    starts = [each["from_time"] for each in events]
+    return {
+        "from": None if None in starts else min(starts).astimezone(UTC).isoformat(),
+        "until": max(each["until_time"] for each in events).astimezone(UTC).isoformat(),
+    }

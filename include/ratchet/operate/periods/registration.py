@@ -1,0 +1,34 @@
+"""The part of `ratchet migrate` that starts or stops closing periods."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+
+from sqlalchemy import Connection, insert
+
+from ratchet.ledger import periods, schema
+from ratchet.ledger.transactions import lock_pipeline
+from ratchet.ledger.work import utc
+from ratchet.sinks.tables import Made
+from ratchet.spec.pipeline import Pipeline
+
+
+def register_periods(conn: Connection, spec: Pipeline, changes: Sequence[Made], say: Callable[[str], None]) -> None:
+    """Store the spec's time column. A different one reopens all periods, and changed tables restate them."""
+    column, state = spec.close.column if spec.close else None, periods.read(conn, spec.name)
+    if state is None:
+        if column:
+            conn.execute(insert(schema.periods).values(pipeline=spec.name, time_column=column))
+    elif state.time_column != column:
+        lock_pipeline(conn, spec.name)
+        periods.restate(conn, spec.name, "reopen")
+        periods.set_cutoff(conn, spec.name, None)
+        periods.change(conn, spec.name, time_column=column, closed_until=None, **periods.NOT_CLOSING)
+        if state.closed_until:
+            say(
+                f"{spec.name}: the spec no longer closes periods by column {state.time_column}, so this migration "
+                f"reopens those before {utc(state.closed_until)}"
+            )
+    elif any(replace(each, indexes=(), destinations=()).is_change for each in changes):
+        periods.restate(conn, spec.name, "migrate")
