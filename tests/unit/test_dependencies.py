@@ -20,7 +20,7 @@ ENVIRONMENTS = ("oldest", "constraints", "newest")
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
 EXTRAS = {name: [*map(Requirement, lines)] for name, lines in PROJECT["optional-dependencies"].items()}
-LOGINS = {"aws", "azure", "google", "kerberos"}
+LOGINS = {"aws", "azure", "kerberos"}
 """Extras that only the constraints environment installs."""
 DECLARED = {
     requirement.name: requirement

@@ -21,6 +21,7 @@ from airflow.providers.apache.spark.operators.spark_submit import SparkSubmitOpe
 from ratchet.airflow.connections import SparkTarget
 from ratchet.errors import FAILED_FOR_GOOD, EngineLost, Fenced, Refused, SettingsError, TransformError
 from ratchet.extras import require
+from ratchet.ledger import iam
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.fence import read_slice
 from ratchet.ledger.states import State
@@ -82,7 +83,7 @@ class SubmitJob:
     def __init__(self, target: SparkTarget, token: SliceToken, ledger: Ledger, servers: Servers, context: Any):
         self._target, self._token, self._ledger, self._context = target, token, ledger, context
         self._secrets = {
-            "ledger_url": ledger.url,
+            "ledger_url": iam.renewed(ledger.url),
             "kafka": servers.kafka,
             "connections": {name: asdict(endpoint) for name, endpoint in servers.endpoints.items()},
         }
