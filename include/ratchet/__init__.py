@@ -28,6 +28,7 @@ from ratchet.spec.committer import Committer
 from ratchet.spec.limits import Limits
 from ratchet.spec.parts import Arrivals
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.routes import Route
 from ratchet.spec.source import Topic
 from ratchet.spec.sql import Sql
 from ratchet.transforms.lookups import lookup
@@ -60,6 +61,7 @@ __all__ = [
     "Pipeline",
     "Protobuf",
     "Refused",
+    "Route",
     "Table",
     "Text",
     "Sql",

@@ -90,6 +90,7 @@ sources = Table(
         "begun", JSONB, comment="of the first one: {rule, starts, logs, told}, where the line began and by which rule"
     ),
     Column("looks", JSONB, comment="of a compacted topic: [{at, kept, stable}], by which lost tombstones are told"),
+    Column("topic_partitions", JSONB, comment="with routes: {topic number: partition count}"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="sources_pipeline"),
     comment="the logs whose records a pipeline has taken, numbered from 1: its topics, and what they became where a "
     "person accepted that one was cut or made again, or that its keys have gone to other partitions",

@@ -40,6 +40,7 @@ FROZEN = {
     "0008_backfills.py": "de29322e29d2d1a3ffb85516227f2fdabb218212fd93e52523296fb1dcf26174",
     "0009_chunks.py": "76417737fae721d458e312f1664f8c9cd4bff2e3fa3826481c707b6f61fc3dc0",
     "0010_periods.py": "868d9f425a46c7e5fc58e6f9206cd090bfd4722dc212fd8d19c0c57738b52910",
+    "0011_routes.py": "50f4061f545c993721479c7df1503dc3d99f2ebf7d5eaa123c0b8ac7328e173d",
 }
 EXTRA_REVISION = f"""
 from alembic import op
