@@ -1,6 +1,7 @@
 """Connections to Kafka as people have them: Java's names and librdkafka's, and settings that mean nothing here."""
 
 import re
+from unittest.mock import ANY
 
 import pytest
 from hypothesis import given
@@ -46,6 +47,7 @@ def test_librdkafkas_names_are_javas():
     )
     assert found.ignored == ()
     assert "scram.ScramLoginModule" in found.properties["sasl.jaas.config"]
+    assert found.properties["ssl.endpoint.identification.algorithm"] == ""
     assert client_settings(found.properties) == {
         "bootstrap_servers": ["a:9092"],
         "security_protocol": "SASL_SSL",
@@ -53,7 +55,7 @@ def test_librdkafkas_names_are_javas():
         "sasl_plain_username": "ann",
         "sasl_plain_password": 'p"w\\;=d',
         "ssl_cafile": "/ca.pem",
-        "ssl_check_hostname": False,
+        "ssl_context": ANY,
     }
 
 
@@ -63,7 +65,7 @@ def test_librdkafkas_names_are_javas():
         ({"auto.offset.rest": "x"}, "Unknown Kafka property auto.offset.rest. Check the spelling or remove it"),
         ({"isolation.level": "read_uncommitted"}, "isolation.level=read_uncommitted is not supported"),
         ({"enable.ssl.certificate.verification": "false"}, "Set ssl.ca.location to the broker's CA certificate"),
-        ({"oauth_cb": "a:b"}, "oauth_cb is not supported; a callback cannot be passed to the workers"),
+        ({"oauth_cb": "a:b"}, "oauth_cb requires sasl.mechanism=OAUTHBEARER"),
         (
             {"sasl.mechanism": "OAUTHBEARER"},
             "requires sasl.oauthbearer.token.endpoint.url, sasl.oauthbearer.client.cred",
@@ -88,7 +90,7 @@ def test_librdkafkas_names_are_javas():
         ({"security.protocol": "TLS"}, "security.protocol=TLS is not supported; use one of PLAINTEXT, SSL"),
         (
             {"ssl.key.location": "/k", "ssl.certificate.location": "/c"},
-            "in one PEM file, and set ssl.keystore.location",
+            "ssl.key.location requires security.protocol=SSL",
         ),
         ({"ssl.keystore.location": "/k.p12"}, "ssl.keystore.location requires ssl.keystore.type=PEM"),
         ({"sasl.username": "a", "sasl.password": "s3cret"}, "sasl.mechanism is missing. With sasl.username"),

@@ -1,5 +1,8 @@
 """Java-style client properties as the Python client's settings; never a connection less safe than asked for."""
 
+import socket
+from unittest.mock import ANY
+
 import pytest
 
 from ratchet import Json, Topic
@@ -23,19 +26,17 @@ def test_a_login_as_java_writes_it():
         "bootstrap_servers": ["a:9092", "b:9092"],
         "security_protocol": "SASL_SSL",
         "sasl_mechanism": "SCRAM-SHA-512",
+        "ssl_context": ANY,
         "sasl_plain_username": "ann",
         "sasl_plain_password": 'p"w;=d',
     }
 
 
-def test_pem_files_and_the_check_of_the_host_name():
-    ssl = {
-        "ssl.truststore.type": "PEM",
-        "ssl.truststore.location": "/ca.pem",
-        "ssl.endpoint.identification.algorithm": "",
-    }
-    settings = client_settings({**AT, **ssl})
-    assert (settings["ssl_cafile"], settings["ssl_check_hostname"]) == ("/ca.pem", False)
+@pytest.mark.parametrize("algorithm", ["", "https"])
+def test_the_check_of_the_host_name(algorithm):
+    settings = client_settings({**AT, "security.protocol": "SSL", "ssl.endpoint.identification.algorithm": algorithm})
+    with settings["ssl_context"].wrap_socket(socket.socket(), server_hostname="a") as unconnected:
+        assert unconnected.context.check_hostname == bool(algorithm)
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Self, TypeVar, cast
 
@@ -13,12 +14,15 @@ from tenacity import Retrying, retry_if_exception, stop_after_delay, wait_fixed
 
 from ratchet.errors import BrokerUnreachable, NotGranted, SettingsError
 from ratchet.source.properties import client_settings
+from ratchet.source.tls import certificate_rejection
 from ratchet.source.token_provider import Tokens, user_of
 
 TIMEOUT_MS = 10_000
 """The timeout for bootstrapping and for each request."""
 TAKEOVER_SECONDS = 20
 """How long to retry while a partition has no leader. Kafka detects an unresponsive broker after 9 seconds."""
+_LOGIN_LOGGERS = ("kafka.admin.client", "kafka.net.connection", "kafka.protocol.parser")
+"""Their debug messages contain passwords, tokens and tickets."""
 
 T = TypeVar("T")
 
@@ -33,6 +37,9 @@ class Client:
         self._properties = properties
         self._settings = client_settings(properties)
         self._admin: KafkaAdminClient | None = None
+        if "sasl_mechanism" in self._settings:
+            for name in _LOGIN_LOGGERS:
+                logging.getLogger(name).addFilter(_is_above_debug)
 
     def __enter__(self) -> Self:
         return self
@@ -87,9 +94,9 @@ class Client:
                 try:
                     await connection
                     return None
-                except OSError as error:
-                    return f"cannot load a PEM file: {error}"
                 except client_errors.KafkaError as error:
+                    if reason := certificate_rejection(error):
+                        return reason
                     if "Handshake failed" in str(error):
                         return str(error).rpartition("KafkaConnectionError: ")[2]
                     if connection.broker_version is not None:
@@ -151,6 +158,10 @@ class Client:
                 f"Kafka at {self.servers} is unreachable ({type(error).__name__}: {error}). Check that it is running "
                 "and that bootstrap.servers and the security properties are correct."
             ) from error
+
+
+def _is_above_debug(record: logging.LogRecord) -> bool:
+    return record.levelno > logging.DEBUG
 
 
 def _is_transient(error: BaseException) -> bool:

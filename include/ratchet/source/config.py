@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from ratchet.errors import SettingsError
-from ratchet.source import tokens
+from ratchet.source import jaas, kerberos, tls, tokens
 from ratchet.source.properties import KNOWN
 
 TUNING = frozenset(
@@ -114,26 +114,17 @@ _JAVA_NAMES = {
     "sasl.mechanisms": "sasl.mechanism",
     "sasl.oauthbearer.client.id": tokens.CLIENT_ID,
     "sasl.oauthbearer.client.secret": tokens.CLIENT_SECRET,
-    "ssl.ca.location": "ssl.truststore.location",
+    "ssl.ca.location": tls.TRUSTSTORE,
+    "ssl.ca.pem": tls.CA_TEXT,
+    "ssl.certificate.pem": tls.CHAIN_TEXT,
+    "ssl.key.pem": tls.KEY_TEXT,
 }
 """Maps librdkafka's property names to the Java client's."""
 
 _FIXED_VALUES = {"sasl.oauthbearer.method": "oidc", "sasl.oauthbearer.grant.type": "client_credentials"}
 """Properties that are accepted only with the value that ratchet always uses."""
 
-_UNSUPPORTED = {
-    "oauth_cb": (
-        "a callback cannot be passed to the workers. Use a client id and secret with sasl.oauthbearer.method=oidc"
-    ),
-    "ssl.certificate.location": (
-        "put the certificate and key in one PEM file, and set ssl.keystore.location and ssl.keystore.type=PEM"
-    ),
-    "ssl.key.location": (
-        "put the certificate and key in one PEM file, and set ssl.keystore.location and ssl.keystore.type=PEM"
-    ),
-    "ssl.ca.pem": "save the certificate to a file, and set ssl.ca.location",
-    "interceptor.classes": "records are always read unmodified",
-}
+_UNSUPPORTED = {"interceptor.classes": "records are always read unmodified"}
 
 
 @dataclass(frozen=True)
@@ -168,6 +159,8 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
                 raise SettingsError(
                     f"Kafka property isolation.level={value} is not supported. Remove it, or set it to read_committed."
                 )
+        elif name == "sasl.oauthbearer.method" and value.lower() == "default" and "oauth_cb" in given:
+            continue
         elif name in _FIXED_VALUES:
             if value.lower() != _FIXED_VALUES[name]:
                 raise SettingsError(
@@ -192,25 +185,25 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
             properties[java] = value
         else:
             raise SettingsError(f"Unknown Kafka property {name}. Check the spelling or remove it from the connection.")
-    if "ssl.ca.location" in given:
+    if "ssl.ca.location" in given or tls.CA_TEXT in properties:
         properties.setdefault("ssl.truststore.type", "PEM")
     for name in ("security.protocol", "sasl.mechanism"):
         if name in properties:
             properties[name] = properties[name].upper()
     if properties.get("ssl.endpoint.identification.algorithm") == "none":
         properties["ssl.endpoint.identification.algorithm"] = ""
-    return KafkaConfig(_with_login(properties), tuple(ignored))
+    return KafkaConfig(_with_kerberos(_with_login(properties)), tuple(ignored))
 
 
 def _oauth_jaas_config(extensions: str) -> str:
     """Convert librdkafka's `name=value,name=value` OAuth extensions to a JAAS configuration."""
-    options: list[str] = []
+    options: dict[str, str] = {}
     for extension in extensions.split(","):
         name, separator, value = extension.partition("=")
         if not separator or not name.isalnum():
             raise SettingsError("Kafka property sasl.oauthbearer.extensions is invalid. Use the form name=value,…")
-        options.append(f" extension_{name}={_quoted(value)}")
-    return f"org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required{''.join(options)};"
+        options[f"extension_{name}"] = value
+    return jaas.format_config("org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule", options)
 
 
 def _with_login(properties: dict[str, str]) -> dict[str, str]:
@@ -232,11 +225,28 @@ def _with_login(properties: dict[str, str]) -> dict[str, str]:
             "to PLAIN, SCRAM-SHA-256 or SCRAM-SHA-512."
         )
     module = "plain.PlainLoginModule" if mechanism == "PLAIN" else "scram.ScramLoginModule"
-    user, password = (_quoted(credentials[name]) for name in ("sasl.username", "sasl.password"))
-    login = f"org.apache.kafka.common.security.{module} required username={user} password={password};"
-    return {**properties, "sasl.jaas.config": login}
+    options = {name.removeprefix("sasl."): value for name, value in credentials.items()}
+    return {**properties, jaas.PROPERTY: jaas.format_config(f"org.apache.kafka.common.security.{module}", options)}
 
 
-def _quoted(text: str) -> str:
-    escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{escaped}"'
+def _with_kerberos(properties: dict[str, str]) -> dict[str, str]:
+    """Replace librdkafka's keytab and principal properties with a JAAS configuration."""
+    keytab, principal = properties.pop("sasl.kerberos.keytab", None), properties.pop("sasl.kerberos.principal", None)
+    if keytab is not None or principal is not None:
+        name = f"sasl.kerberos.{'principal' if keytab is None else 'keytab'}"
+        if jaas.PROPERTY in properties:
+            raise SettingsError(
+                f"Kafka property {name} conflicts with sasl.jaas.config and sasl.username. Set only one."
+            )
+        if kerberos.login_of(properties) is None:
+            raise SettingsError(f"Kafka property {name} requires sasl.mechanism=GSSAPI and a SASL security.protocol")
+        if not principal or keytab == "":
+            raise SettingsError(
+                "The Kerberos login is incomplete. Set sasl.kerberos.keytab and sasl.kerberos.principal."
+            )
+        source = {"useKeyTab": "true", "storeKey": "true", "keyTab": keytab} if keytab else {"useTicketCache": "true"}
+        properties[jaas.PROPERTY] = jaas.format_config(kerberos.MODULE, {**source, "principal": principal})
+    if jaas.PROPERTY in properties and (login := kerberos.login_of(properties)):
+        # The Java client has no default.
+        properties[kerberos.SERVICE] = login.service
+    return properties

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from threading import Lock
 from time import monotonic
 from typing import Any, cast
@@ -14,6 +14,7 @@ from kafka.net.sasl.oauth import AbstractTokenProvider
 from tenacity import Retrying, retry_if_exception_type, stop_after_delay, wait_random_exponential
 
 from ratchet.errors import BrokerUnreachable, SettingsError
+from ratchet.source.token_callback import Callback
 from ratchet.source.tokens import AUTHORITY, CLIENT_ID, CLIENT_SECRET, ENDPOINT, SCOPE, Grant
 from ratchet.values.unfit import excerpt
 
@@ -24,44 +25,50 @@ _REFRESH_FRACTION = 0.8
 """The fraction of a token's lifetime after which it is refreshed, as in Kafka's clients."""
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)
 class _Token:
     text: str
     until: float
     """The refresh time, on the monotonic clock."""
+    extensions: dict[str, str] = field(default_factory=dict)
 
 
-_cache: dict[Grant, _Token] = {}
-_lock = Lock()
+_cache: dict[Grant | Callback, _Token] = {}
+_locks: dict[Grant | Callback, Lock] = {}
 
 
 class Tokens(AbstractTokenProvider):
-    """Provides the current token of a grant.
+    """Provides the current token of a grant or callback.
 
     `token` raises SettingsError if the endpoint rejects the client, and BrokerUnreachable if it does not respond.
     """
 
-    def __init__(self, grant: Grant):
+    def __init__(self, grant: Grant | Callback):
         super().__init__()
         self.grant = grant
+        self._extensions: dict[str, str] = {}
 
     def token(self) -> str:  # pyright: ignore[reportIncompatibleMethodOverride]
         """Return a valid token."""
-        with _lock:
+        with _locks.setdefault(self.grant, Lock()):
             cached = _cache.get(self.grant)
             if cached is None or cached.until <= monotonic():
                 cached = _cache[self.grant] = _fetch_token(self.grant)
+            self._extensions = cached.extensions
             return cached.text
 
     def extensions(self) -> dict[str, str]:
-        return dict(self.grant.extensions)
+        return dict(self.grant.extensions) | self._extensions
 
 
 class _EndpointUnavailable(Exception):
     """The endpoint is temporarily unavailable."""
 
 
-def _fetch_token(grant: Grant) -> _Token:
+def _fetch_token(grant: Grant | Callback) -> _Token:
+    if isinstance(grant, Callback):
+        text, seconds, extensions = grant.fetch()
+        return _Token(text, monotonic() + _REFRESH_FRACTION * seconds, extensions)
     parts = urlsplit(grant.endpoint)
     safe_url = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
     form = {"grant_type": "client_credentials", **({"scope": grant.scope} if grant.scope else {})}
@@ -124,6 +131,9 @@ def _parse_token(response: requests.Response, safe_url: str, grant: Grant, reque
 
 
 def user_of(settings: Mapping[str, Any]) -> str | None:
-    """Return the username or client id in kafka-python's settings, if there is one."""
+    """Return the username, client id or principal in kafka-python's settings, if there is one."""
     provider = settings.get("sasl_oauth_token_provider")
-    return provider.grant.client_id if isinstance(provider, Tokens) else settings.get("sasl_plain_username")
+    if isinstance(provider, Tokens):
+        return provider.grant.client_id if isinstance(provider.grant, Grant) else f"from oauth_cb {provider.grant.path}"
+    kerberos = settings.get("sasl_kerberos_name")
+    return kerberos.principal if kerberos else settings.get("sasl_plain_username")

@@ -18,6 +18,7 @@ SCOPE = "sasl.oauthbearer.scope"
 AUTHORITY = "https.ca.location"
 """librdkafka's property for the CA certificate file of the token endpoint."""
 PROPERTIES = frozenset({ENDPOINT, CLIENT_ID, CLIENT_SECRET, SCOPE, AUTHORITY})
+JAAS_OPTIONS = frozenset({"clientId", "clientSecret", "scope"})
 
 
 @dataclass(frozen=True)
@@ -51,11 +52,15 @@ def grant(properties: Mapping[str, str], login: Mapping[str, str]) -> Grant:
     ]
     if missing:
         raise SettingsError(
-            f"OAUTHBEARER authentication requires {', '.join(missing)}. Only the client credentials grant (client id "
-            "and secret) is supported."
+            f"OAUTHBEARER authentication requires {', '.join(missing)}. Set these, or name a function that "
+            "returns tokens in oauth_cb."
         )
     assert client_id and secret
-    prefix = "extension_"
-    extensions = tuple((k.removeprefix(prefix), v) for k, v in sorted(login.items()) if k.startswith(prefix))
     scope = properties.get(SCOPE) or login.get("scope")
-    return Grant(properties[ENDPOINT], client_id, secret, scope, properties.get(AUTHORITY), extensions)
+    return Grant(properties[ENDPOINT], client_id, secret, scope, properties.get(AUTHORITY), extensions_of(login))
+
+
+def extensions_of(login: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    """Return the SASL extensions among JAAS options."""
+    prefix = "extension_"
+    return tuple((k.removeprefix(prefix), v) for k, v in sorted(login.items()) if k.startswith(prefix))

@@ -19,7 +19,6 @@ from uuid import UUID
 import numpy as np
 from kafka.errors import KafkaError, for_code
 from kafka.net.sasl import get_sasl_mechanism
-from kafka.net.transport import KafkaSSLTransport
 from kafka.protocol.consumer import FetchRequest, FetchResponse, ListOffsetsRequest, ListOffsetsResponse
 from kafka.protocol.metadata import (
     ApiVersionsRequest,  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
@@ -35,6 +34,7 @@ from kafka.protocol.sasl import (
 )
 
 from ratchet.errors import SettingsError
+from ratchet.source.tls import certificate_rejection
 from ratchet.source.token_provider import user_of
 
 CONNECT_SECONDS = 5
@@ -146,8 +146,10 @@ class Connection:
         self._socket = self._connect()
         try:
             self._log_in()
-        except BaseException:
+        except BaseException as error:
             self.close()
+            if isinstance(error, ConnectionLost) and (reason := certificate_rejection(error)):
+                raise self._settings_error(reason) from error
             raise
 
     def fileno(self) -> int:
@@ -252,13 +254,7 @@ class Connection:
     # Connecting and authenticating
 
     def _connect(self) -> socket.socket:
-        secure = str(self._settings.get("security_protocol", "PLAINTEXT")).endswith("SSL")
-        try:
-            # Let kafka-python build the TLS context, so that all of its options apply.
-            options = {**KafkaSSLTransport.DEFAULT_CONFIG, **self._settings}
-            context: Any = KafkaSSLTransport._build_ssl_context(options) if secure else None
-        except OSError as error:
-            raise self._settings_error(f"cannot load a PEM file: {error}") from error
+        context = self._settings.get("ssl_context")
         try:
             plain = socket.create_connection(self.address, CONNECT_SECONDS)
         except OSError as error:
@@ -267,7 +263,7 @@ class Connection:
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             plain.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             plain.settimeout(ANSWER_SECONDS)
-            return context.wrap_socket(plain, server_hostname=self.address.host.rstrip(".")) if secure else plain
+            return context.wrap_socket(plain, server_hostname=self.address.host.rstrip(".")) if context else plain
         except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ssl.SSLSyscallError) as error:
             plain.close()
             raise ConnectionLost(f"{self.address}: the connection closed during the TLS handshake: {error}") from error

@@ -166,7 +166,7 @@ class Airflow:
         }
         if version("apache-airflow").startswith("3.2."):
             # Its audit log masks the extra fields of a connection only by their names.
-            settings["CORE__SENSITIVE_VAR_CONN_NAMES"] = "jaas,ssl.key"
+            settings["CORE__SENSITIVE_VAR_CONN_NAMES"] = "jaas,ssl.key,oauthbearer.config"
         named = {f"AIRFLOW__{name}": str(value) for name, value in settings.items()}
         pool = {} if self._slices_at_once is None else {"RATCHET_PROCESS_POOL": POOL}
         return {
