@@ -41,8 +41,6 @@ UI, APPLICATION = "ui", "{application_id}"
 """In the extra of Spark's connection: the page of an application in Spark's UI, and where in it its id goes."""
 DIRECT = "direct"
 """In the extra of the ledger's connection: the id of another one, which reaches PostgreSQL without a pooler."""
-_EXCHANGES: dict[str, Callable[[str, ConnectionFields], ConnectionFields]] = {"aws": aws.exchange}
-"""By connection type, the function that replaces a provider's settings by credentials that work without Airflow."""
 
 
 def ledger_url(connection: str) -> str:
@@ -154,9 +152,9 @@ class _AirflowConnections:
         if stored.host and expected.instead_of_host:
             raise SettingsError(f"{label}: its host is not used; {expected.instead_of_host}")
         fields = _fields(stored, connection)
-        if stored.conn_type in _EXCHANGES and expected.name != "generic":
-            fields = _EXCHANGES[stored.conn_type](connection, fields)
-        elif stored.conn_type in _EXCHANGES and connection in self.endpoints:
+        if stored.conn_type == expected.name == "aws":
+            fields = aws.exchange(connection, fields)
+        elif stored.conn_type == "aws" and connection in self.endpoints:
             # A custom sink must not replace the credentials of a store that shares its connection.
             return fields
         self.endpoints[connection] = _as_endpoint(fields)

@@ -15,7 +15,7 @@ from sqlalchemy import Connection, event, inspect, make_url
 from sqlalchemy.exc import ArgumentError, IntegrityError, OperationalError, ProgrammingError
 
 from ratchet.destinations.connections import Connections, ConnectionType
-from ratchet.destinations.storage.s3 import resolve_store
+from ratchet.destinations.storage.s3 import CA_FILE, resolve_store
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
@@ -78,8 +78,9 @@ def resolve_catalog(connections: Connections, connection: str) -> str:
         for name in filter(extra.get, _AWS_IDENTITY):
             raise SettingsError(f"{fields.label}: its extra has both 'aws_conn_id' and {name!r}. Remove one of them.")
         options = json.loads(resolve_store(connections, str(store)))
-        if "bucket_endpoint" in options:
-            raise SettingsError(f"connection {store!r}: Iceberg does not support 'bucket_endpoint'. Remove it.")
+        for option, name in (("bucket_endpoint", "bucket_endpoint"), (CA_FILE, "verify")):
+            if option in options:
+                raise SettingsError(f"connection {store!r}: Iceberg does not support {name!r} in its extra. Remove it.")
         extra = {name: options[option] for option, name in _FROM_STORE.items() if option in options} | extra
     return properties_of(fields.label, fields.host, fields.login, fields.password, extra)
 

@@ -8,9 +8,11 @@ from __future__ import annotations
 import json
 import os
 import re
+import ssl
 from collections.abc import Mapping
 from contextlib import suppress
 from ipaddress import ip_address
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -35,6 +37,10 @@ _BUCKET_HOST = re.compile(r".+\.(s3-accesspoint(-fips)?|s3-object-lambda|s3-outp
 _SUPPORTED_EXTRAS = (
     "aws_session_token, bucket_endpoint, config_kwargs, endpoint_url, region_name, service_config, verify"
 )
+CA_FILE = "certificate_path"
+"""The option of delta-rs for a private certificate authority."""
+_CLIENT_TUNING = "connect_timeout", "max_pool_connections", "read_timeout", "retries", "tcp_keepalive"
+"""botocore's settings that apply only to requests for credentials, because stores have fixed limits."""
 _TOKENS = ("aws_session_token", "aws_token", "session_token", "token")
 """The names, in any case, under which delta-rs looks for a session token, including in the environment."""
 _REGION = "us-east-1"
@@ -53,9 +59,23 @@ def options_at(location: Location, options: dict[str, str]) -> dict[str, str]:
                     f"{location.url}: its connection has a login but no session token, so the token in the environment "
                     f"variable {variable} would be used with it. Unset the variable, or remove the login."
                 )
+    if CA_FILE in options:
+        read_ca_file(options[CA_FILE])
     if options.pop("bucket_endpoint", None):
         return options | {"aws_virtual_hosted_style_request": "true"}
     return options | _virtual_addressing(location.bucket, options)
+
+
+def read_ca_file(path: str) -> bytes:
+    """Return the certificates in a PEM file. Raises SettingsError if there are none."""
+    try:
+        ssl.create_default_context(cafile=path)
+        return Path(path).read_bytes()
+    except OSError as error:
+        raise SettingsError(
+            f"cannot read certificates from {path}, the 'verify' of a store's connection: {error.strerror}. "
+            "Put a PEM file there on every Airflow and Spark machine."
+        ) from None
 
 
 def resolve_store(connections: Connections, connection: str) -> str:
@@ -77,11 +97,14 @@ def options_of(
     if unknown:
         raise SettingsError(
             f"{where}: {unknown[0]!r} in its extra is not supported for object stores, which accept "
-            f"{_SUPPORTED_EXTRAS}. To use a role or a profile, set it in the environment of Airflow's processes and "
-            "leave login and password empty."
+            f"{_SUPPORTED_EXTRAS}. A connection in Airflow also accepts role_arn, assume_role_kwargs and profile_name."
         )
-    if extra.get("verify", True) is not True:
-        raise SettingsError(f"{where}: 'verify' in its extra must be true: certificates are always checked")
+    verify = extra.get("verify", True)
+    if verify is not True and not (isinstance(verify, str) and os.path.isabs(verify)):
+        raise SettingsError(
+            f"{where}: 'verify' in its extra must be true or the absolute path of a CA file: certificates are always "
+            "checked"
+        )
     if bool(login) != bool(password):
         raise SettingsError(
             f"{where} has only one of login and password. Set them to the access key ID and the secret access key, or "
@@ -100,6 +123,7 @@ def options_of(
     options = {
         # ratchet's own option, which `ObjectStore.at` removes.
         "bucket_endpoint": "true" if bucket_endpoint else None,
+        CA_FILE: None if verify is True else verify,
         "aws_access_key_id": login,
         "aws_secret_access_key": password,
         "aws_session_token": token,
@@ -145,9 +169,13 @@ def _is_virtual(where: str, extra: Mapping[str, Any]) -> str | None:
     config = dict(object_setting(where, extra, "config_kwargs"))
     s3_config = config.pop("s3", {})
     style = s3_config.get("addressing_style") if isinstance(s3_config, dict) else None
-    if config or s3_config not in ({}, {"addressing_style": style}) or style not in (None, "path", "virtual"):
+    if config.get("signature_version") == "s3v4":
+        del config["signature_version"]
+    unknown = sorted(config.keys() - set(_CLIENT_TUNING))
+    if unknown or s3_config not in ({}, {"addressing_style": style}) or style not in (None, "path", "virtual"):
         raise SettingsError(
-            f"{where}: 'config_kwargs' in its extra supports only "
-            '{"s3": {"addressing_style": "path"}} or "virtual"'
+            f"{where}: 'config_kwargs' in its extra supports only {', '.join(_CLIENT_TUNING)} and "
+            '{"s3": {"addressing_style": "path"}} or "virtual". '
+            + (f"Remove {unknown[0]!r}." if unknown else "Correct 's3'.")
         )
     return {"path": "false", "virtual": "true"}.get(style or "")

@@ -48,12 +48,16 @@ class ObjectStore:
         from obstore.store import AzureStore, GCSStore, S3Store
 
         client = {"s3": S3Store, "abfss": AzureStore, "gs": GCSStore}[self.location.scheme]
+        config = dict(self.options)
+        options: Any = {"timeout": f"{SECONDS}s", "connect_timeout": f"{CONNECT_SECONDS}s"}
+        if ca_file := config.pop(s3.CA_FILE, None):
+            options["root_certificate"] = s3.read_ca_file(ca_file)
         return client(
             self.location.bucket,
             prefix=self.location.prefix,
             # The keys are checked when they are used.
-            config=cast("Any", dict(self.options)),
-            client_options={"timeout": f"{SECONDS}s", "connect_timeout": f"{CONNECT_SECONDS}s"},
+            config=cast("Any", config),
+            client_options=options,
             retry_config={"max_retries": RETRIES, "retry_timeout": timedelta(seconds=RETRY_SECONDS)},
         )
 
