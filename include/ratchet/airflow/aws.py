@@ -117,4 +117,4 @@ def _translate(error: Exception, fields: ConnectionFields, outage: type[RatchetE
     problem = f"{fields.label}: cannot get AWS credentials: {reason.rstrip('.')}"
     if is_transient:
         return outage(f"{problem}. Retry when the service is reachable.")
-    return SettingsError(f"{problem}. Check its keys, profile and role, and the role's trust policy.")
+    return SettingsError(f"{problem}. Check its keys, region_name, profile and role, and the role's trust policy.")

@@ -20,6 +20,7 @@ from ratchet.errors import SettingsError
 from ratchet.source.config import configured
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
+from ratchet.transforms.lookups import PREFIX
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -106,7 +107,7 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
 
 def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
-    endpoints = {name: endpoint(name) for name in spec.connections}
+    endpoints = {name: endpoint(name) for name in spec.connections} | lookups(spec)
     for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
         reader = _AirflowConnections(spec, endpoints)
         cast("Destination", destination).resolve_connection(reader)
@@ -116,6 +117,21 @@ def servers(spec: Pipeline) -> Servers:
         elif destination.connection and destination.connection not in endpoints:
             endpoints[destination.connection] = _as_endpoint(_fields(Connection.get(destination.connection)))
     return Servers(kafka_properties(spec.kafka), endpoints)
+
+
+def lookups(spec: Pipeline) -> dict[str, Endpoint]:
+    """Return the endpoints that a pipeline's transform may read."""
+    return {PREFIX + name: _lookup(name) for name in spec.lookups}
+
+
+def _lookup(connection: str) -> Endpoint:
+    stored = _get(connection, "lookup", f"airflow connections add {connection} --conn-type TYPE --conn-host HOST")
+    fields = _fields(stored)
+    if stored.conn_type in ("postgres", "postgresql"):
+        return Endpoint(_libpq_url(stored), extra=fields.extra)
+    if stored.conn_type == "http":
+        return endpoint(connection)
+    return _as_endpoint(aws.exchange(connection, fields) if stored.conn_type == "aws" else fields)
 
 
 def opener(spec: Pipeline) -> Open:

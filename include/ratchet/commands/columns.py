@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.commands.context import FAULTS, JSON, NAME, endpoints, print_json
+from ratchet.commands.context import FAULTS, JSON, NAME, format_endpoints, print_json
 from ratchet.commands.output import print_lines
 
 if TYPE_CHECKING:
@@ -41,7 +41,7 @@ def columns(
     versions: dict[Part, int | None] = {"value": since, "key": key_since}
     comparisons = compare_with_registry(
         spec,
-        endpoints(spec),
+        format_endpoints(spec),
         {part: text for part, text in subjects.items() if text is not None},
         {part: number for part, number in versions.items() if number is not None},
     )

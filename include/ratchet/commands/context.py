@@ -209,6 +209,14 @@ def spark_url() -> str:
 
 
 def endpoints(spec: Pipeline) -> dict[str, Endpoint]:
+    """Return the endpoints of a spec's formats and lookups. Raises SettingsError if one is missing."""
+    if spec.lookups and uses_airflow() and CONNECTIONS not in variables():
+        return format_endpoints(spec) | settings.connections().lookups(spec)
+    example = '{"url": "postgresql://USER@HOST/DATABASE"}'
+    return format_endpoints(spec) | {name: endpoint(name, spec.name, example) for name in spec.lookups}
+
+
+def format_endpoints(spec: Pipeline) -> dict[str, Endpoint]:
     """Return the endpoints of a spec's formats by connection ID. Raises SettingsError if one is missing."""
     return _registries(spec, spec.connections)
 

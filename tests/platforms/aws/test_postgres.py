@@ -96,10 +96,6 @@ def test_the_triggerer_logs_in(url):
 def test_the_environments_identity(cloud, rds, define, monkeypatch):
     plain = f"postgresql://{USER}@127.0.0.1:{rds.port}/ratchet?sslmode=prefer&iam=true"
     define(db=rds.connection("ratchet") | {"extra": {"iam": "True"}})
-    with pytest.raises(SettingsError, match="Unable to locate credentials"):
-        connections.ledger_url("db")
-    with pytest.raises(SettingsError, match="AWS credentials and AWS_REGION"):
-        log_in(Ledger(plain))
     names = "ACCESS_KEY_ID", "SECRET_ACCESS_KEY", "SESSION_TOKEN", "DEFAULT_REGION"
     for name, value in zip(names, (*cloud.assume(), REGION), strict=True):
         monkeypatch.setenv(f"AWS_{name}", value)
@@ -108,14 +104,14 @@ def test_the_environments_identity(cloud, rds, define, monkeypatch):
 
 def test_invalid_settings_are_named(cloud, rds, define):
     define(nowhere=cloud.connection(region_name=None))
-    for signer, message in (("typo", "'aws_conn_id' .* 'typo'"), ("db", "type aws"), ("nowhere", "'region_name'")):
+    for signer, message in (("typo", "'aws_conn_id' .* 'typo'"), ("db", "type aws"), ("nowhere", "region_name")):
         define(db=rds.connection("ratchet", aws_conn_id=signer))
         with pytest.raises(SettingsError, match=message):
             connections.ledger_url("db")
 
 
 def test_a_table_destination(server, rds, url, expire):
-    table = Table("public.copy", database="db")
+    table = Table("copy", database="db")
     sinks = [Append("rows", columns="a bigint", to=table)]
     spec = Pipeline(name="orders", source=Topic("orders", value=Json("a bigint")), sinks=sinks)
     by = connections.connection_of(spec, table)

@@ -1,0 +1,83 @@
+"""A connection's login settings are used or rejected by name."""
+
+import json
+
+import pytest
+
+from ratchet import Files, Iceberg, extras
+from ratchet.airflow import connections
+from ratchet.errors import SettingsError
+from ratchet.formats.registry.client import Registry
+from ratchet.ledger import iam
+
+READERS = {
+    "postgres": lambda: connections.ledger_url("c"),
+    "http": lambda: Registry("c", connections.endpoint("c")),
+    "aws": lambda: connections.connection_of(None, Files("s3://lake/a", store="c")),
+    "iceberg": lambda: json.loads(connections.connection_of(None, Iceberg("a.b", catalog="c"))),
+}
+
+
+@pytest.fixture
+def read(monkeypatch):
+    monkeypatch.setitem(extras.MODULES, "aws", ("not_installed",))
+
+    def read(kind: str, extra: dict, **fields):
+        login = {"host": None if kind == "aws" else "db", "login": "ann", "password": "canary"}
+        monkeypatch.setenv("AIRFLOW_CONN_C", json.dumps({"conn_type": kind, "extra": extra, **login, **fields}))
+        return READERS[kind]()
+
+    return read
+
+
+@pytest.mark.parametrize(
+    ("kind", "extra", "message"),
+    [
+        ("postgres", {"iam": True}, "'iam' in its extra needs the aws extra"),
+        ("postgres", {"iam": "maybe"}, "'iam' in its extra must be"),
+        ("postgres", {"iam": True, "redshift": True}, "'redshift'"),
+        ("postgres", {"iam": True, "azure_conn_id": "a"}, "'azure_conn_id'"),
+        ("postgres", {"password": "canary2"}, "'password' in its extra differs"),
+        ("postgres", {"ssl_mode": "require"}, "'ssl_mode'"),
+        ("postgres", {"sqlalchemy_query": {"sslmode": "require"}}, "'sqlalchemy_query.sslmode'"),
+        ("http", {"Authorization": "canary"}, "'Authorization'"),
+        ("http", {"X-Api-Key": "canary"}, "'X-Api-Key'"),
+        ("http", {"cert": "/a.pem"}, "'cert'"),
+        ("http", {"verify": False}, "'verify'"),
+        ("http", {"token": "canary"}, "both a login or password and 'token'"),
+        ("aws", {"role_arn": "canary"}, "'role_arn' in its extra needs the aws extra"),
+        ("aws", {"profile_name": "canary"}, "'profile_name' in its extra needs the aws extra"),
+        ("aws", {"config_kwargs": {"signature_version": "unsigned"}}, "'signature_version'"),
+        ("iceberg", {"type": "glue"}, "For AWS Glue, use its REST endpoint"),
+        ("iceberg", {"type": "HIVE"}, "For a Hive metastore"),
+        ("iceberg", {"role_arn": "canary"}, "'role_arn'"),
+        ("iceberg", {"s3.profile-name": "canary"}, "'s3.profile-name'"),
+        ("iceberg", {"rest.sigv4-enabled": True, "client.role-arn": "canary"}, "'client.role-arn'"),
+        ("iceberg", {"auth.type": "basic"}, "'auth.type'"),
+        ("iceberg", {"auth": {"type": "noop"}}, "'auth' in its extra overrides"),
+        ("iceberg", {"credential": "bob:canary"}, "'credential' in its extra differs"),
+        ("iceberg", {"aws_conn_id": "a", "s3.access-key-id": "canary"}, "'s3.access-key-id'"),
+    ],
+)
+def test_rejected_by_name(read, kind, extra, message):
+    with pytest.raises(SettingsError, match=f"connection 'c'.*{message}") as caught:
+        read(kind, extra)
+    assert "canary" not in str(caught.value)
+
+
+def test_other_settings_need_no_provider(read):
+    extra = {"iam": "false", "aws_conn_id": "a", "author": "x", "cursor": "dictcursor", "user": "ann", "dbname": "d"}
+    assert read("postgres", extra) == "postgresql://ann:canary@db/d"
+    assert read("aws", {"role_arn": "", "config_kwargs": {"retries": {"mode": "standard"}}}) == read("aws", {})
+    assert read("http", {"verify": True, "timeout": 5, "Content-Type": "application/json"})
+
+
+def test_a_sql_catalog_uses_the_login(read):
+    assert read("iceberg", {"type": "sql"}, host="postgresql://db/d")["uri"] == "postgresql://ann:canary@db/d"
+    with pytest.raises(SettingsError, match="differs from that in 'uri'"):
+        read("iceberg", {"type": "sql"}, host="postgresql://bob@db/d")
+
+
+def test_a_url_cannot_have_iam_and_a_password():
+    with pytest.raises(SettingsError, match="both a password and iam=true"):
+        iam.libpq_url("postgresql://ann:canary@db/d?iam=true")
