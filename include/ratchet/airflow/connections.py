@@ -14,6 +14,7 @@ from airflow.sdk import Connection
 from airflow.sdk.exceptions import AirflowNotFoundException
 
 from ratchet.airflow import aws, postgres
+from ratchet.airflow.kafka_callbacks import check_callback
 from ratchet.airflow.spark_target import SparkTarget, target_of
 from ratchet.destinations.connections import ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
@@ -85,6 +86,7 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
     properties = {name: _as_property(connection, name, value) for name, value in _extra(found).items()}
     try:
         given = configured(properties)
+        check_callback(given.properties)
     except SettingsError as error:
         raise SettingsError(f"connection {connection!r}: {error}") from None
     if given.ignored:
