@@ -39,6 +39,7 @@ class Sink:
     kind: str
     declared: bool = True
     has_note: bool = False
+    is_wide: bool = False
     was_retired: bool = False
     txids: dict[int, bool] = field(default_factory=dict)
     """The transactions that it has received, and whether it had the added column then."""
@@ -298,7 +299,10 @@ class Oracle:
 
     def recreate(self) -> None:
         """Drop the pipeline, and migrate the same spec again."""
-        sinks = {name: Sink(sink.kind, has_note=sink.has_note) for name, sink in self.declared_sinks().items()}
+        sinks = {
+            name: Sink(sink.kind, has_note=sink.has_note, is_wide=sink.is_wide)
+            for name, sink in self.declared_sinks().items()
+        }
         links = {name: Link(link.sink, 0, link.revisable) for name, link in self.db.links.items() if link.sink in sinks}
         self.restore(Database(self.db.salt + 1, sinks, links, committer=self.db.committer))
 

@@ -19,7 +19,7 @@ from ratchet.protocol.committers import DETAIL
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 
@@ -36,7 +36,7 @@ class RemainingCopy:
 
 def remaining_copies(conn: Connection, spec: Pipeline, line: Line, erased: Sink) -> Iterator[RemainingCopy]:
     """List the locations from the spec and the ledger, without searching them or quoting a value."""
-    sinks = {sink.name: sink for sink in sinks_of(spec)}
+    sinks = {sink.name: sink for sink in all_sinks_of(spec)}
     for sink in sinks.values():
         if sink.name != erased.name:
             yield RemainingCopy("sink", sink.name, _from_sink(spec, sink))
@@ -97,6 +97,8 @@ def _from_sink(spec: Pipeline, sink: Sink) -> str:
         )
     if sink.is_direct:
         return direct_removal(spec.name, sink)
+    if sink.derived_from:
+        return f"Remove the rows from sink {sink.derived_from}. A deleted group's key can remain for keep_deltas."
     if isinstance(sink, Kept):
         return f"Run `{erase} COLUMN=VALUE --reason …`."
     return (

@@ -11,7 +11,7 @@ from ratchet.destinations.sql_table import SqlTable
 from ratchet.destinations.sql_table.row_size import width_problem
 from ratchet.errors import RatchetError
 from ratchet.protocol.delivery.deliver import Open
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ def inspect(specs: Iterable[Pipeline], opener: Callable[[Pipeline], Open] | None
 
 
 def _problems(spec: Pipeline, opens: Open) -> Iterator[str]:
-    for sink in sinks_of(spec):
+    for sink in all_sinks_of(spec):
         for table in (each for each in sink.destinations if isinstance(each, SqlTable)):
             owner = Owner.of(spec, sink)
             if not width_problem(owner.fields, owner.key, owner.added):

@@ -28,7 +28,7 @@ from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Check, Sink, Stretch
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DECODER_VERSION
@@ -89,6 +89,9 @@ def verify(
             say(f"{spec.name}: {sink.name}")
             checks.append(_txids(conn, sink, line, since))
             checks += _sink(conn, sink, line, since, keys_since, say)
+        for totals in totals_of(spec):
+            say(f"{spec.name}: {totals.name}")
+            checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, line.head)]
         # Last, so that a delivery that was in progress has had time to finish.
         checks[place:place] = _destinations(ledger, conn, line, since)
     direct = (sink for sink in sinks_of(spec) if sink.is_direct)

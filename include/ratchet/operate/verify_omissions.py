@@ -13,7 +13,7 @@ from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.applied import are_applied
 from ratchet.sinks import retention
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -28,14 +28,14 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
     known = {each.destination for each in steps.destinations_of(conn, spec.name)}
     for address in sorted(known - {each.address for sink in spec.sinks for each in sink.destinations}):
         yield f"{address}: all rows, because the spec no longer declares the destination"
-    for sink in sinks_of(spec):
+    for sink in all_sinks_of(spec):
         if (expired := retention.last_expired_txid(conn, spec.name, [sink.table])) >= since:
             yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"
         for address in (each.address for each in sink.destinations if each.address not in known):
             yield f"{address}: all rows, because `ratchet migrate` has not registered it"
     applied, txid = transactions.c.applied, transactions.c.txid
     whole = select(txid).where(*are_applied(spec.name, since, line.head), transactions.c.releases.is_(None))
-    for sink in spec.sinks:
+    for sink in (each for each in spec.sinks if not each.derived_from):
         lacking = whole.group_by(txid).having(~func.bool_or(applied.has_key(sink.name)))
         if missing := conn.execute(lacking).scalars().all():
             yield (
@@ -44,7 +44,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
             )
     written = select(func.jsonb_object_keys(applied)).where(*are_applied(spec.name, since, line.head))
     names = set(conn.execute(written.where(func.jsonb_typeof(applied) == "object").distinct()).scalars())
-    for name in sorted(names - {sink.name for sink in sinks_of(spec)}):
+    for name in sorted(names - {sink.name for sink in all_sinks_of(spec)}):
         yield f"{name}: all rows, because the spec no longer declares the sink"
     for committer in spec.committers:
         yield f"committer {committer.function}: the tables that it writes"

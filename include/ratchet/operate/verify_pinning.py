@@ -20,6 +20,8 @@ from ratchet.ledger.transactions import read_line
 from ratchet.operate.verify_reading import UNREADABLE, changed_after
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
+from ratchet.sinks.totals import key_log
+from ratchet.sinks.totals.sink import Totals
 
 WAIT_SECONDS = 10.0
 """How long to wait for a delivery without which the two cannot be compared."""
@@ -96,8 +98,12 @@ def _sink_rows(
 ) -> sql.Composable | None:
     if not isinstance(sink, Keyed):
         return sql.Identifier(*sink.home)
+    if isinstance(sink, Totals) and key_log.awaits_commit(conn, sink):
+        raise NotComparable("a migration has recomputed the totals, which the next commit delivers")
     if not undelivered:
         return sql.Identifier(*sink.table)
+    if isinstance(sink, Totals):
+        return None
     # A revision has replaced deltas, and the skips in effect are known only for the newest state.
     if any(undelivered.values()) or destination.skips or min(undelivered) <= line.compacted:
         return None

@@ -15,7 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, lock_rows
 from ratchet.ledger.work import counted
 from ratchet.sinks import exchanged
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
@@ -36,7 +36,7 @@ def compact(ledger: Ledger, spec: Pipeline) -> str | None:
     2. Without that lock, merge them, one row a key, some transactions at a time. The fold of the deltas stays what it
        was, so readers and revisions of later transactions go on beside it. Broken off, the next compaction goes on.
     """
-    keyed = [sink for sink in sinks_of(spec) if sink.is_compacted]
+    keyed = [sink for sink in all_sinks_of(spec) if sink.is_compacted]
     if not keyed:
         return None
     with ledger.begin() as conn:

@@ -19,9 +19,10 @@ from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
 from ratchet.sinks import exchanged, stage
-from ratchet.sinks.lookup import sinks_of
-from ratchet.sinks.port import Applied, Delta, Release, Sink
+from ratchet.sinks.lookup import sinks_of, totals_of
+from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
 from ratchet.sinks.schema import merge_rules, renames
+from ratchet.sinks.totals.update import TotalsUpdate
 from ratchet.spec.pipeline import Pipeline
 
 _PROGRAM_LIMIT = "54"
@@ -81,6 +82,30 @@ def failing(spec: Pipeline, where: str) -> Generator[None]:
             )
         # For example, a constraint violation or a sum out of range.
         raise Failed from StageMismatch(message)
+
+
+@contextmanager
+def updating_totals(
+    conn: Connection,
+    spec: Pipeline,
+    row: Transaction,
+    sink: Sink,
+    delta: Delta,
+    applied: dict[str, Applied],
+    replaced: Touched | Taken | None = None,
+) -> Generator[None]:
+    """Apply the block's merge of a sink to its totals, and add their results to `applied`."""
+    dependents = [totals for totals in totals_of(spec) if totals.derived_from == sink.name]
+    revised = replaced if isinstance(replaced, Touched) else None
+    updates = [TotalsUpdate(conn, totals, delta, revised, number) for number, totals in enumerate(dependents)]
+    yield
+    for totals, update in zip(dependents, updates, strict=True):
+        # Read from the ledger, which can have destinations that this process's spec lacks.
+        log = totals.name in exchanged.sinks_with_destinations(conn, spec.name)
+        with failing(spec, totals.name):
+            applied[totals.name] = update.apply(row.revision, log=log)
+        if log and (renamed := renames.load(conn, spec.name, totals)):
+            applied[totals.name]["renames"] = len(renamed)
 
 
 def check_constraints(conn: Connection, spec: Pipeline) -> None:

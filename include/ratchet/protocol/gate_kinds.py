@@ -46,6 +46,13 @@ class Prepared:
         return self.before.get(sink, 0) + self.written[sink][1].count
 
 
+def _computed_later(sink: DeclaredSink) -> str:
+    return (
+        f"sink {sink.name!r}, which is computed after the gates. Check {sink.derived_from!r} instead, or query the "
+        "totals in a Committer"
+    )
+
+
 class Gate(DeclaredGate, ABC, frozen=True):
     """A check on what is prepared; it may read whatever the snapshot shows, and writes nothing."""
 
@@ -91,6 +98,9 @@ class MaxChange(Gate, frozen=True):
         return f"rows of {self.sink} change by {self.factor:.4g} at most"
 
     def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
+        for sink in sinks:
+            if sink.name == self.sink and sink.derived_from:
+                return f"MaxChange names {_computed_later(sink)}"
         if self.sink in {sink.name for sink in sinks}:
             return None
         return f"MaxChange names {self.sink!r}, which is not a sink of this pipeline"
@@ -140,9 +150,12 @@ class Condition(Gate, frozen=True):
         return self.name
 
     def misfit(self, sinks: Sequence[DeclaredSink]) -> str | None:
-        for name in (sink.name for sink in sinks if sink.is_direct):
+        for sink in (each for each in sinks if each.is_direct or each.derived_from):
+            name = sink.name
             table = re.escape(name.replace(".", "_"))
             if re.search(rf"""(\bfrom|\bjoin|\btable)[\s(]*"?{table}\b(?!"?\.)""", self.sql, re.IGNORECASE):
+                if sink.derived_from:
+                    return f"Condition {self.name!r} reads {_computed_later(sink)}"
                 return (
                     f"Condition {self.name!r} reads sink {name!r}, whose rows are not in PostgreSQL. Add an Accumulate "
                     "with the totals that it needs, and read that"

@@ -23,7 +23,7 @@ from ratchet.ledger.schema import destinations, slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_row
 from ratchet.logs import get_logger
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 Reports = Mapping[str, dict[str, Any]]
@@ -108,7 +108,7 @@ def for_replay(conn: Connection, spec: Pipeline, txid: int) -> RowLimits:
     alternatives: list[tuple[RowLimit, ...]] = []
     renames = {
         sink.name: {old: new for pair in sink.renamed for new, old in sink.stored_as(*pair).items()}
-        for sink in sinks_of(spec)
+        for sink in all_sinks_of(spec)
     }
     for stored in _combined(parts).alternatives:
         limits = tuple(limit.renamed(renames.get(limit.sink, {})) for limit in stored)
@@ -146,7 +146,7 @@ def _of_sinks(conn: Connection | None, spec: Pipeline) -> list[RowLimit]:
     # Commit tasks import this module and do not need Arrow.
     from ratchet.checks.postgres_tables import sink_rules
 
-    return [RowLimit(s.name, None, rule.to_json()) for s in sinks_of(spec)[:-1] for rule in sink_rules(s, conn)]
+    return [RowLimit(s.name, None, rule.to_json()) for s in all_sinks_of(spec)[:-1] for rule in sink_rules(s, conn)]
 
 
 def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]:
@@ -156,7 +156,7 @@ def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]
 
 
 def _attached(spec: Pipeline, known: Mapping[str, DestinationRow]) -> Iterator[tuple[Destination, Owner]]:
-    for sink in sinks_of(spec):
+    for sink in all_sinks_of(spec):
         for destination in sink.destinations:
             if sink.is_direct or destination.address not in known or known[destination.address].is_attached:
                 yield cast(Destination, destination), Owner.of(spec, sink)

@@ -188,7 +188,7 @@ class Keyed(Sink, frozen=True):
         return [c.name for c in self.written]
 
     def fold(self, conn: Connection, of: Delta) -> Applied:
-        _make_room(conn)
+        make_room(conn)
         self._check_delta(conn, of)
         if of.rows.count >= bulk_merge.MIN_ROWS and bulk_merge.is_supported(conn, self.target, self.delta):
             # Another session can insert a key meanwhile. Any other violation recurs in the statement below.
@@ -232,7 +232,7 @@ class Keyed(Sink, frozen=True):
         )
 
         def summarize(reader: Connection) -> sa.Row:
-            _make_room(reader)
+            make_room(reader)
             return reader.execute(totals).one()
 
         background = BackgroundRead(conn, summarize)
@@ -250,7 +250,7 @@ class Keyed(Sink, frozen=True):
         return self._noted(of, summary.fingerprint)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Touched:
-        _make_room(conn)
+        make_room(conn)
         touched = temporary(conn, self._named("touched"), [self.target.c[k] for k in self.key_names])
         into, columns = self.delta, [c.name for c in self.stored]
         if of.release is None:
@@ -300,7 +300,7 @@ class Keyed(Sink, frozen=True):
     ) -> sa.ScalarSelect:
         names = [c.name for c in columns]
         # Also those that the spec has no more: migrate drops none.
-        known = {c.name: c for c in (*self.stored, *columns)}
+        known = {c.name: c for c in (*columns, *self.stored)}
         deltas = sa.table(self.delta.name, *map(sql_name, known.values()), schema=self.delta.schema)
         mine = select(deltas).where(deltas.c._txid == txid).correlate_except(deltas).subquery("mine")
         return fingerprints.fingerprint(self.reduced(mine, names).subquery("merged"), columns, version)
@@ -522,7 +522,7 @@ def _delta(sink: Keyed) -> Table:
     return table
 
 
-def _make_room(conn: Connection) -> None:
+def make_room(conn: Connection) -> None:
     """Let this database transaction sort and keep rows in memory, and not compile what it runs once."""
     # PostgreSQL's 4 MB are meant for many sessions at a time; of a pipeline's folds there is one.
     room = func.greatest(func.pg_size_bytes(func.current_setting("work_mem")), WORK_BYTES)

@@ -6,14 +6,26 @@ from typing import cast
 
 from ratchet.sinks.dead_letters import DeadLetters
 from ratchet.sinks.port import Sink
+from ratchet.sinks.totals.sink import Totals, bind
 from ratchet.spec.pipeline import Pipeline
 
 
 def sinks_of(spec: Pipeline) -> tuple[Sink, ...]:
-    """Every sink, in the order in which they are written and folded; the last one is the dead letters."""
-    return (*(cast(Sink, sink).working for sink in spec.sinks), DeadLetters())
+    """Every sink but totals, in the order in which they are written and folded; the last one is the dead letters."""
+    return (*(cast(Sink, sink).working for sink in spec.sinks if not sink.derived_from), DeadLetters())
+
+
+def totals_of(spec: Pipeline) -> tuple[Totals, ...]:
+    """The sinks that a commit computes from other sinks."""
+    return tuple(bind(sink, spec.sink(sink.derived_from)) for sink in spec.sinks if sink.derived_from)
+
+
+def all_sinks_of(spec: Pipeline) -> tuple[Sink, ...]:
+    """The sinks that jobs write, then the totals, then the dead letters."""
+    *written, dead_letters = sinks_of(spec)
+    return (*written, *totals_of(spec), dead_letters)
 
 
 def sink_of(spec: Pipeline, name: str) -> Sink:
     """The sink with this name; KeyError if there is none."""
-    return {sink.name: sink for sink in sinks_of(spec)}[name]
+    return {sink.name: sink for sink in all_sinks_of(spec)}[name]

@@ -9,7 +9,7 @@ import pyarrow as pa
 from pyspark.sql import DataFrame
 from pyspark.sql import functions as F
 
-from ratchet.sinks.lookup import sink_of
+from ratchet.sinks.lookup import sink_of, sinks_of
 from ratchet.spark.result import letters_of, rows_of
 from ratchet.spark.statements import sql_errors
 from ratchet.spark.version_check import checked
@@ -52,7 +52,7 @@ def screened(
         BadRow: A record is bad, and the pipeline does not make it a dead letter.
     """
     findings: list[Finding] = []
-    for sink in spec.sinks:
+    for sink in sinks_of(spec)[:-1]:
         with sql_errors(spec, sink.name):
             reports = outputs[sink.name].mapInArrow(checked(Inspection(screen, sink.name)), _FINDINGS)
             findings += map(Finding._make, reports.collect())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Self, cast
 
@@ -95,6 +95,15 @@ class DeclaredSink(Declaration, ABC, frozen=True):
         return False
 
     @property
+    def derived_from(self) -> str | None:
+        """The sink from whose rows the commit computes this one. A derived sink receives no records."""
+        return None
+
+    def parent_problems(self, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
+        """Yield the reasons why it cannot be derived from its parent among these sinks."""
+        return iter(())
+
+    @property
     def needs_key(self) -> bool:
         """Whether a record without a Kafka key is an error."""
         return False
@@ -132,6 +141,8 @@ class DeclaredSink(Declaration, ABC, frozen=True):
 
         Columns that it does not declare as the sink needs them, and what a tombstone that deletes is to the sink.
         """
+        if self.derived_from:
+            return None
         if source.deletes and not self.takes_deletions:
             return (
                 f"{self.name!r} does not support deletions, so each deletion in topic {source.title!r} would become a "

@@ -61,9 +61,13 @@ class Sql(Declaration, frozen=True):
 
     def misfits(self, source: Topic, sinks: Sequence[DeclaredSink], beside: str) -> Iterator[str]:
         """Yield each mismatch with the source or sinks. `beside` names the statement that needs no sink."""
+        parents = {sink.name: sink.derived_from for sink in sinks if sink.derived_from}
+        sinks = [sink for sink in sinks if not sink.derived_from]
         names = [sink.name for sink in sinks]
         for name in self.statements:
-            if name not in (*names, beside):
+            if name in parents:
+                yield f"sink {name!r} is computed from {parents[name]!r}. Remove its statement"
+            elif name not in (*names, beside):
                 yield (
                     f"statement {name!r} does not match any sink. Use a sink's name ({', '.join(names)}), or {beside} "
                     "for rejected records"

@@ -24,7 +24,7 @@ ESCAPED_NUL = "\0", "\\u0000"
 
 def check_names(spec: Pipeline, result: object, kind: type[T] | Any, noun: str) -> dict[str, T]:
     """The result by sink; TransformError that names what is missing, unknown or no `noun`."""
-    wanted = [sink.name for sink in spec.sinks]
+    wanted = [sink.name for sink in spec.sinks if not sink.derived_from]
     if not isinstance(result, dict):
         raise TransformError(
             f"{spec.name}: {spec.transform} returned a {type(result).__name__}. Return a dict with a {noun} for each "

@@ -16,7 +16,7 @@ from ratchet.errors import BadRow, TransformError
 from ratchet.ledger.row_limits import RowLimit, RowLimits
 from ratchet.ledger.topics import Topics
 from ratchet.sinks.forms import normalize
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -42,6 +42,7 @@ class Screen:
         self._pipeline, self._limits, self._topics = spec.name, limits, topics
         self.private = spec.private
         self._sinks = {sink.name: sink for sink in sinks_of(spec)[:-1]}
+        self._totals = totals_of(spec)
         self._rules = [
             [(limit, restore_rule(limit.rule).using(ledger_url)) for limit in each] for each in limits.alternatives
         ]
@@ -80,6 +81,8 @@ class Screen:
         for alternative, rules in enumerate(self._rules):
             errors = {index: _error(f"sink {name!r}", reason) for index, reason in unfit.items()}
             _apply([(limit, rule) for limit, rule in rules if limit.sink == name], sink, state, errors)
+            for totals in (each for each in self._totals if each.derived_from == name):
+                _apply_to_totals([pair for pair in rules if pair[0].sink == totals.name], totals, rows, errors)
             for index, error in errors.items():
                 partition, offset = rows["_partition"][index].as_py(), rows["_offset"][index].as_py()
                 if partition is None or offset is None:
@@ -142,6 +145,17 @@ def _apply(rules: Sequence[tuple[RowLimit, Rule]], sink: Sink, rows: pa.Table, e
         checked = columns if rule.checks_aggregates else unaggregated
         for index, reason in rule.violations(table.take(remaining) if errors else table, checked):
             errors.setdefault(int(remaining[index]), _error(limit.holder, reason))
+
+
+def _apply_to_totals(
+    rules: Sequence[tuple[RowLimit, Rule]], totals: Sink, rows: pa.Table, errors: dict[int, str]
+) -> None:
+    """Add the violations of the groups to which a parent's rows belong. A deletion belongs to none."""
+    is_counted = ~rows[DELETED.name].to_numpy() if DELETED.name in rows.column_names else np.ones(len(rows), bool)
+    is_counted[list(errors)] = False
+    groups, indexes, violations = totals.uncombined(rows), np.flatnonzero(is_counted), dict[int, str]()
+    _apply(rules, totals, groups if is_counted.all() else groups.take(indexes), violations)
+    errors.update((int(indexes[index]), error) for index, error in violations.items())
 
 
 def _as_delivered(sink: Sink, rows: pa.Table) -> pa.Table:

@@ -11,7 +11,7 @@ from ratchet.errors import RatchetError
 from ratchet.operate.doctor.finding import Finding, warning
 from ratchet.operate.snapshot.status import Reached
 from ratchet.protocol.delivery.deliver import Open
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 CODE = "upkeep"
@@ -22,7 +22,9 @@ PATIENCE = timedelta(hours=3)
 def upkeep_findings(spec: Pipeline, state: Reached, opens: Open, now: datetime) -> Iterator[Finding]:
     """Warn if a started destination is a lake table whose upkeep has failed or is overdue."""
     address, command = state.destination, f"`ratchet optimize {spec.name}`"
-    sink, lake = next((sink, each) for sink in sinks_of(spec) for each in sink.destinations if each.address == address)
+    sink, lake = next(
+        (sink, each) for sink in all_sinks_of(spec) for each in sink.destinations if each.address == address
+    )
     if not isinstance(lake, Lake):
         return
     if lake.upkeep and state.cleanup_error:

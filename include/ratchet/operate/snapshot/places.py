@@ -18,7 +18,7 @@ from ratchet.ledger.topics import of_kafka
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.operate.naming import TOPIC, partition_of, resolve_partition
 from ratchet.sinks import delta, retention
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of, sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
@@ -181,7 +181,7 @@ def origins(ledger: Ledger, spec: Pipeline, sink: str, key: Mapping[str, str], s
                 for txid, p, o in positions
             ),
             len(rows) > MAX_RESULTS,
-            line.compacted if target.is_compacted else 0,
+            line.compacted if target.is_compacted and not target.derived_from else 0,
         )
 
 
@@ -266,7 +266,7 @@ def _planned(conn: Connection, line: Line, partition: int) -> tuple[int | None, 
 
 
 def _searchable_sink(spec: Pipeline, name: str, key: Mapping[str, str]) -> Sink:
-    sinks = {sink.name: sink for sink in sinks_of(spec)}
+    sinks = {sink.name: sink for sink in all_sinks_of(spec)}
     if name not in sinks:
         raise SettingsError(f"{spec.name}: there is no sink {name!r}; it has {', '.join(sinks)}")
     target = sinks[name]

@@ -47,7 +47,7 @@ def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[in
     """
     if not txids:
         return {}
-    c, names = transactions.c, [sink.name for sink in spec.sinks]
+    c, names = transactions.c, [sink.name for sink in spec.sinks if not sink.derived_from]
     absent = [case((~c.applied.has_key(name), name)) for name in names]
     query = select(
         c.txid, c.code_hash, c.decoder_version, c.records, cast(array(absent), ARRAY(Text)).label("absent")

@@ -13,7 +13,7 @@ from ratchet.errors import NotMigrated
 from ratchet.ledger import steps
 from ratchet.ledger.work import clause
 from ratchet.sinks import catalog
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import compatibility, merge_rules, renames
 from ratchet.spec.pipeline import Pipeline
@@ -27,7 +27,7 @@ def probe(conn: Connection, spec: Pipeline) -> None:
             f"{clause(problem)}; no transaction was started. Run `ratchet migrate`, which creates missing objects and "
             "reports any other required changes. If it was already run for a newer spec, deploy that spec."
         )
-    for sink in sinks_of(spec):
+    for sink in all_sinks_of(spec):
         for table in (*sink.tables, *([sink.target] if sink.is_view else [])):
             try:
                 conn.execute(_empty_query(table))
@@ -47,7 +47,7 @@ def _empty_query(table: sa.Table) -> sa.Select[Any]:
 
 def find_mismatch(conn: Connection, spec: Pipeline) -> str | None:
     """Describe the first missing or unregistered object, changed merge rule or wrong column type, or return None."""
-    rules, sinks = merge_rules.of_pipeline(conn, spec), sinks_of(spec)
+    rules, sinks = merge_rules.of_pipeline(conn, spec), all_sinks_of(spec)
     for sink in [sink for sink in sinks if sink.destinations]:
         unknown = unknown_destinations(conn, spec.name, sink)
         if unknown:

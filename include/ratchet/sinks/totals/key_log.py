@@ -1,0 +1,37 @@
+"""The groups that each commit has changed, which destinations have to receive."""
+
+from __future__ import annotations
+
+from sqlalchemy import BigInteger, Connection, FromClause, Insert, exists, insert, literal, select, update
+
+from ratchet.sinks.totals.sink import Totals
+
+COUNT = "logged_keys"
+"""The number of log entries in a commit's result."""
+Commit = tuple[int, int]
+"""A txid and a revision."""
+MIGRATION: Commit = (0, 0)
+"""Only a commit can move a destination's marker, so the next one takes over the entries of a migration."""
+
+
+def writer_of(commit: Commit) -> int:
+    """Return the value of `_writer` that distinguishes a commit's entries from those of other revisions."""
+    txid, revision = commit
+    return txid * 1_000_000 + revision
+
+
+def entries(totals: Totals, groups: FromClause, commit: Commit) -> Insert:
+    """Return the statement that logs the keys of these groups."""
+    tags = literal(commit[0], BigInteger), literal(writer_of(commit), BigInteger)
+    return insert(totals.delta).from_select(totals.delta.c.keys(), select(*tags, *groups.c[*totals.key_names]))
+
+
+def take_over(conn: Connection, totals: Totals, commit: Commit) -> int:
+    """Assign the entries of migrations to a commit, and return their number."""
+    pending = update(totals.delta).where(totals.delta.c._txid == MIGRATION[0])
+    return conn.execute(pending.values(_txid=commit[0], _writer=writer_of(commit))).rowcount
+
+
+def awaits_commit(conn: Connection, totals: Totals) -> bool:
+    """Whether a migration has changed groups since the last commit."""
+    return conn.execute(select(exists().where(totals.delta.c._txid == MIGRATION[0]))).scalar_one()

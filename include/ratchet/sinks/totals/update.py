@@ -1,0 +1,118 @@
+"""Keeps totals equal to their parent's rows. The caller holds the pipeline lock."""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from sqlalchemy import Connection, FromClause, Table, func, select, union_all
+from sqlalchemy.dialects.postgresql import insert
+
+from ratchet.sinks.keyed import make_room
+from ratchet.sinks.keys import count_rows, same_keys, temporary
+from ratchet.sinks.port import Applied, Delta, Touched
+from ratchet.sinks.totals import key_log
+from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
+from ratchet.sinks.types import TXID
+
+MIN_SCAN_ROWS = 1_000
+"""A smaller delta always searches the parent's index."""
+_BYTES_PER_SEARCH = 1_000
+"""Scanning this much of the parent costs about as much as searching it for one key."""
+# Comparing a stored total costs several times as much as aggregating a row.
+_SCAN_BYTES = sa.text("""
+    select pg_relation_size(cast(:parent as regclass)) + 8 * pg_relation_size(cast(:totals as regclass))
+""")
+
+
+class TotalsUpdate:
+    """One commit's change to totals: the touched rows of the parent after the merge, minus those before it."""
+
+    def __init__(self, conn: Connection, totals: Totals, delta: Delta, revised: Touched | None, number: int):
+        """Call this before the parent's `fold` or `refold`. `number` is unique among the parent's totals."""
+        self._conn, self._totals, self._delta, self._number = conn, totals, delta, number
+        self._temporary: list[Table] = []
+        self._groups = self._plan(revised) if revised or delta.rows.count else None
+
+    def apply(self, revision: int, *, log: bool) -> Applied:
+        """Write the changed groups after the parent's merge, and return the commit's record of them."""
+        conn, totals, commit = self._conn, self._totals, (self._delta.txid, revision)
+        changed = 0 if self._groups is None else _store(conn, totals, self._groups, commit[0], commit if log else None)
+        for table in self._temporary:
+            table.drop(conn)
+        logged = {key_log.COUNT: changed + key_log.take_over(conn, totals, commit)} if log else {}
+        return {"rows": changed, "columns": list(map(str, totals.declared)), **logged}
+
+    def _plan(self, revised: Touched | None) -> FromClause:
+        """Save what the merge will overwrite, and return the query that then gives the changed groups."""
+        totals, parent, txid = self._totals, self._totals.parent, self._delta.txid
+        make_room(self._conn)
+        overwrites = revised is not None or parent.updates_keys
+        if self._is_scan_cheaper(searches=2 if overwrites else 1):
+            return totals.corrections()
+        if revised:
+            # The refold drops its own table of keys.
+            keys = self._save("keys", select(revised.keys).distinct())
+            count_rows(self._conn, keys)
+        else:
+            written = select(*parent.delta.c[*parent.key_names]).where(parent.delta.c._txid == txid)
+            keys = written.distinct().subquery("_touched")
+        rows = _matching(parent.target, keys, parent.key_names)
+        if not overwrites:
+            return _plus_stored(totals, totals.aggregate(rows).where(rows.c._txid == txid).cte("_difference"))
+        before = self._save("before", totals.aggregate(rows, negate=True))
+        both = _summed(totals, select(before), totals.aggregate(rows))
+        is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
+        return _plus_stored(totals, select(both).where(is_changed).cte("_difference"))
+
+    def _is_scan_cheaper(self, searches: int) -> bool:
+        if self._delta.rows.count < MIN_SCAN_ROWS:
+            return False
+        quote = self._conn.dialect.identifier_preparer.format_table
+        tables = {"parent": quote(self._totals.parent.target), "totals": quote(self._totals.target)}
+        size = self._conn.execute(_SCAN_BYTES, tables).scalar_one()
+        return size <= searches * self._delta.rows.count * _BYTES_PER_SEARCH
+
+    def _save(self, name: str, query: Query) -> Table:
+        table = temporary(self._conn, f"_ratchet_totals_{self._number}_{name}", query.selected_columns)
+        self._conn.execute(sa.insert(table).from_select(table.c.keys(), query))
+        self._temporary.append(table)
+        return table
+
+
+def recompute(conn: Connection, totals: Totals, *, log: bool) -> None:
+    """Correct the totals from all rows of the parent, outside a commit."""
+    make_room(conn)
+    txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or 0
+    _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
+
+
+def _matching(table: Table, keys: FromClause, names: list[str]) -> FromClause:
+    return union_all(*(select(table).join(keys, same) for same in same_keys(table, keys, names))).subquery()
+
+
+def _summed(totals: Totals, *terms: Query) -> FromClause:
+    rows = union_all(*terms).subquery()
+    keys = rows.c[*totals.key_names]
+    return select(*keys, *(func.sum(rows.c[n]).label(n) for n in totals.value_names)).group_by(*keys).subquery()
+
+
+def _plus_stored(totals: Totals, difference: FromClause) -> FromClause:
+    stored = _matching(totals.target, difference, totals.key_names)
+    return select(_summed(totals, select(difference), select(*stored.c[*difference.c.keys()]))).cte("_groups")
+
+
+def _store(conn: Connection, totals: Totals, groups: FromClause, txid: int, log_as: key_log.Commit | None) -> int:
+    """Write the groups, delete the empty ones, and return the number of both."""
+    table, keys = totals.target, totals.key_names
+    values: dict[str, sa.ColumnElement] = {**dict(groups.c.items()), TXID.name: sa.literal(txid, sa.BigInteger)}
+    for name in (column.name for column in totals.columns_of("sum")):
+        values[f"{name}_sum"] = sa.case((groups.c[value_count(name)] > 0, groups.c[f"{name}_sum"]))
+    write = insert(table).from_select(list(values), select(*values.values()).where(groups.c[ROWS] > 0))
+    updates: dict[str, sa.ColumnElement] = {name: write.excluded[name] for name in totals.value_names}
+    updates[TXID.name] = func.greatest(table.c._txid, write.excluded._txid)
+    statements = [
+        write.on_conflict_do_update(index_elements=keys, set_=updates),
+        *(sa.delete(table).where(groups.c[ROWS] <= 0, same) for same in same_keys(table, groups, keys)),
+        *([key_log.entries(totals, groups, log_as)] if log_as else []),
+    ]
+    count = select(func.count()).select_from(groups)
+    return conn.execute(count.add_cte(*(statement.cte() for statement in statements))).scalar_one()
