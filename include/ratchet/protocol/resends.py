@@ -12,7 +12,8 @@ from ratchet.sinks.port import Sink
 
 def needs_all_keys(conn: Connection, destination: DestinationRow, sink: Sink, txid: int, revision: int) -> bool:
     """Whether the destination may lack a row that this commit touched but did not change."""
-    if not revision:
+    # Totals log only changed keys in the first place.
+    if not revision or sink.derived_from:
         return True
     t, s = transactions.c, steps.c
     query = (
