@@ -24,7 +24,12 @@ UNFIT = {**USUAL, "client.dns.lookup": "resolve_canonical_bootstrap_servers_only
 TOPICS = Topics.one("t", "id")
 RANGES = (OffsetRange("t", 0, 5, 500_000), OffsetRange("t", 1, 0, 9))
 WORK = SimpleNamespace(
-    ranges=RANGES, topics=TOPICS, token=SimpleNamespace(txid=7, slice=3), releases=None, was_committed=False
+    ranges=RANGES,
+    topics=TOPICS,
+    token=SimpleNamespace(txid=7, slice=3),
+    releases=None,
+    was_committed=False,
+    cutoff=None,
 )
 
 

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
+from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
 
@@ -241,3 +242,4 @@ class SliceWork:
     """Whether the records were committed before, as in a replay or a recomputation."""
     ledger_url: str = field(default="", repr=False, compare=False)
     """The database that evaluates the CHECK constraints among the `limits`."""
+    cutoff: Cutoff | None = None

@@ -28,6 +28,7 @@ from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.new_tables import inheriting_privileges
+from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.delivery.deliver import Open
@@ -189,6 +190,7 @@ def _migrate(
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)
                 changes, sinks = missing_history.additions(conn, spec, changes)
+                register_periods(conn, spec, changes, say)
             made += changes
             incomplete += [(spec.name, sink) for sink in sinks]
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:

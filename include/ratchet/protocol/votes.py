@@ -22,7 +22,7 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
-from ratchet.protocol import row_limits, tombstones
+from ratchet.protocol import cutoffs, row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
@@ -245,6 +245,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         source=source,
         lineages=lineages(conn, row.pipeline, source),
         releases=row.releases,
+        cutoff=cutoffs.applicable(spec, row.cutoff),
         limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,
         ledger_url=conn.engine.url.render_as_string(hide_password=False),

@@ -14,12 +14,13 @@ from typing import Any, cast
 
 from pydantic import BaseModel
 
-_PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", "committers"}
+_PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", "committers", "close"}
 """The fields of a pipeline that affect its results."""
 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits ignored_fields",
     "DeclaredSink": "indexes keep renamed to",
+    "Periods": "every lateness",
     "Lake": "upkeep",
     "Committer": "timeout revisable",
     "UserClassConfig": "timeout revisable",

@@ -19,6 +19,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished
 from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
+from ratchet.operate.periods.progress import PeriodProgress
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
@@ -188,6 +189,8 @@ class Status:
     """Set if arriving records start too many small runs. This also needs the spec."""
     drift: tuple[Drift, ...] = ()
     """The topics with undeclared or vanished fields in the newest transactions."""
+    periods: PeriodProgress | None = None
+    """Set by `ratchet status` if the spec closes periods."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:

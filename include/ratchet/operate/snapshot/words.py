@@ -39,6 +39,7 @@ def format_status(status: Status) -> list[str]:
     for drift in status.drift:
         lines += [f"  SCHEMA DRIFT: {line}" for line in (*drift.describe_undeclared(), *drift.describe_vanished())]
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
+    lines += [f"  {status.periods.describe(status.at)}"] if status.periods else []
     queued = describe_queue(status)
     lines += [f"  {queued}"] if queued else []
     lines += [f"  {line}" for line in (*_describe_code_mismatches(status), describe_next_generation(status)) if line]
