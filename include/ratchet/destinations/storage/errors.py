@@ -27,15 +27,17 @@ _ROLE_LOOKUP_SIGNS = (
     "/computeMetadata/",
 )
 """Substrings that identify a failed lookup of the machine's role."""
-_EXPIRED = re.compile(r"<Code>(ExpiredToken|TokenRefreshRequired|RequestExpired)</Code>")
-"""Temporary credentials have expired. The next attempt requests new ones."""
+_EXPIRED = re.compile(
+    r"<Code>(ExpiredToken|TokenRefreshRequired|RequestExpired)</Code>|S3 error.*performing HEAD.* 400 Bad"
+)
+"""Temporary credentials have expired, and the next attempt requests new ones. A response to HEAD has no code."""
 _SIGNATURE = re.compile(r"(\bsig=)[\w%+/=-]+")
 """The secret part of an Azure SAS token, which is in the URL of every request."""
 
 
 def is_transient(error: Exception) -> bool:
     """Whether the storage is temporarily unavailable, as opposed to rejecting the data or the credentials."""
-    if _EXPIRED.search(str(error)):
+    if _EXPIRED.search(_plain(error)):
         return True
     status = _STATUS.search(_plain(error))
     if status is not None:
