@@ -25,7 +25,7 @@ from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures
 from ratchet.sinks.append_only import Kept
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
@@ -225,7 +225,7 @@ def _pending_conditions(pipeline: str) -> tuple[ColumnElement[bool], ...]:
 
 
 def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str, str]) -> Kept:
-    sinks = {sink.name: sink for sink in sinks_of(spec)}
+    sinks = {sink.name: sink for sink in all_sinks_of(spec)}
     if name not in sinks:
         for removed in removed_sinks(conn, spec):
             if removed.append:
@@ -242,6 +242,11 @@ def _erasable_sink(conn: Connection, spec: Pipeline, name: str, key: Mapping[str
         raise SettingsError(
             f"{spec.name}: the rows of {name} are only in {target.destinations[0].address}, so nothing was erased. "
             + direct_removal(spec.name, target)
+        )
+    if target.derived_from:
+        raise SettingsError(
+            f"{spec.name}: {name} is computed from {target.derived_from}, so nothing was erased. Remove the rows "
+            "there, with a deletion or a replay."
         )
     if not isinstance(target, Kept):
         raise SettingsError(

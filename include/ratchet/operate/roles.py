@@ -12,7 +12,7 @@ from sqlalchemy import Connection, text
 from ratchet.errors import SettingsError
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, counted
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.schema import ownership
 from ratchet.sinks.schema.ownership import TablePrivileges
 from ratchet.spec.pipeline import Pipeline
@@ -89,7 +89,7 @@ def grant(
     granted: list[Granted] = []
     ledger = _relations(conn, SCHEMA)
     on_sinks, to_read = ownership.required_privileges(conn)
-    may_lack = (on_sinks.keys() | to_read.keys()) - {sink.table for spec in specs for sink in sinks_of(spec)}
+    may_lack = (on_sinks.keys() | to_read.keys()) - {sink.table for spec in specs for sink in all_sinks_of(spec)}
     if pipeline_role is not None:
         _check_role(conn, pipeline_role)
         wanted = _wanted(conn) | on_sinks

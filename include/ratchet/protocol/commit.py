@@ -44,7 +44,7 @@ from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
 from ratchet.protocol.failures import commit_failed, first_line
-from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing
+from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing, updating_totals
 from ratchet.protocol.gates import is_passed, judge
 from ratchet.protocol.halts import why_stopped
 from ratchet.protocol.turns import waits_for
@@ -364,7 +364,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
     applied: dict[str, Applied] = {}
     committers = Committers(conn, spec, row)
     for sink, of in deltas(conn, spec, line, row):
-        with failing(spec, sink.name):
+        with failing(spec, sink.name), updating_totals(conn, spec, row, sink, of, applied):
             committers.watch(sink, of)
             applied[sink.name] = sink.fold(conn, of)
     calls = committers.run()
@@ -483,7 +483,7 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
     if steps.behind(conn, line):
         raise _IsBehind
     for sink, of, left in replaced:
-        with failing(spec, sink.name):
+        with failing(spec, sink.name), updating_totals(conn, spec, now, sink, of, applied, left):
             committers.before_refold(sink, left)
             applied[sink.name] = sink.refold(conn, of, left, line.head)
     calls = {} if repaired else committers.run()
