@@ -27,6 +27,7 @@ from ratchet.sinks.upsert import Upsert
 from ratchet.spec.committer import Committer
 from ratchet.spec.limits import Limits
 from ratchet.spec.parts import Arrivals
+from ratchet.spec.periods import Periods
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.routes import Route
 from ratchet.spec.source import Topic
@@ -58,6 +59,7 @@ __all__ = [
     "MaxChange",
     "MaxDeadLetters",
     "MessagePack",
+    "Periods",
     "Pipeline",
     "Protobuf",
     "Refused",

@@ -42,7 +42,8 @@ def failing(
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
-        intake = replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed)
+        intake = Intake.of(spec, work.topics, servers, parts, letters)
+        intake = replace(intake, was_committed=work.was_committed, cutoff=work.cutoff)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
         for batch in worker_lane.SinkRowsTask(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
             errors.update(batch.column("error").to_pylist())

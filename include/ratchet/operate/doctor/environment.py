@@ -20,6 +20,7 @@ from ratchet.errors import SettingsError, SpecError
 from ratchet.operate.doctor.finding import Check, Finding, Severity, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.user_code import check_user_code
+from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
 
 TIMEOUT_SECONDS = 10.0
@@ -129,6 +130,8 @@ def airflow_checks(api: Api, specs: Iterable[Pipeline]) -> Iterator[Check]:
     for spec in specs:
         yield Check("dag", partial(_dag, api, spec.name), spec.name, needs)
         yield Check("pool", partial(_pool, api, spec), spec.name, needs)
+        if spec.close:
+            yield Check("dag", partial(_dag, api, PERIODS_DAG), spec.name, needs)
         if with_upkeep(spec):
             yield Check("dag", partial(_dag, api, OPTIMIZE_DAG), spec.name, needs)
 

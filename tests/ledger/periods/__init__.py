@@ -1,0 +1,1 @@
+"""Closing periods, late records and restatements."""

@@ -1,0 +1,54 @@
+"""A pipeline with hourly periods, and a sandbox whose topic a test can change."""
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+from ratchet import Accumulate, Append, Json, Periods, Pipeline, Topic
+from ratchet.ledger.work import Run
+from ratchet.protocol.begin import begin
+from ratchet.testing import Sandbox
+
+AUDIT = ("a test", "operator")
+COLUMNS = "id int not null, at timestamp not null"
+HOURLY = Periods("at", every=timedelta(hours=1), lateness=timedelta(minutes=15))
+
+
+def pipeline(**changes) -> Pipeline:
+    sinks = [Append("sales", columns=COLUMNS), Accumulate("totals", key="at timestamp", count="n")]
+    fields = {"name": "sales", "source": Topic("sales", value=Json(COLUMNS)), "sinks": sinks, "close": HOURLY}
+    return Pipeline(**fields | changes)
+
+
+def at(hour: float) -> datetime:
+    return datetime(2024, 3, 31, tzinfo=UTC) + timedelta(hours=hour)
+
+
+def sale(number: int, hour: float) -> dict:
+    return {"id": number, "at": at(hour).isoformat()}
+
+
+def span(start: int | None, end: int) -> dict:
+    return {"from": start and at(start).isoformat(), "until": at(end).isoformat()}
+
+
+class Shop(Sandbox):
+    log: dict = {}
+    """Fields that replace those of the topic's offsets."""
+
+    def _topic(self, *_):
+        return replace(super()._topic(), **self.log)
+
+    def produce(self, *records):
+        self._records += records
+
+    def begin(self, run: str, clear_number: int = 0, **options):
+        return begin(self._ledger, self.spec, Run("sales", run, clear_number), self._topic, lambda *_: True, **options)
+
+    def abandon(self):
+        self.query("update ratchet.transactions set claim_ended = true")
+
+    def ids(self, table: str = "sales") -> list[int]:
+        return sorted(row["id"] for row in self.query(f"table {table}"))
+
+    def letters(self) -> list[int]:
+        return sorted(row["offset"] for row in self.query("table ratchet.dead_letters"))

@@ -1,0 +1,150 @@
+"""A closed period changes only by an announced restatement."""
+
+import json
+from functools import partial
+
+import pytest
+
+from ratchet import Append, First
+from ratchet.errors import NotMigrated, NotRevisable
+from ratchet.operate import drop, erase, release, replay
+from ratchet.operate.migrate import migrate
+from ratchet.protocol import replays
+from ratchet.protocol.commit import commit
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from tests.ledger.running import here
+
+from .sales import AUDIT, COLUMNS, Shop, at, pipeline, sale, span
+
+
+def restated(shop):
+    event = shop.close_periods(at(0))
+    return event and event["restated"]
+
+
+def ask_late(shop):
+    return release.ask(shop._ledger, shop.spec, None, None, "", *AUDIT, late=True)
+
+
+def test_only_a_late_release_admits_late_records_and_a_replay_keeps_them(shop):
+    shop.commit([sale(3, 9.99), {"id": "broken"}, sale(4, 10)])
+    shop.release(2)
+    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 4], [2, 3], None)
+    shop.close_periods(at(12.25))
+    shop.replay(2)
+    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 4], [2, 3], span(10, 12))
+    for revise in (partial(shop.release, late=True), shop.replay):
+        revise(2)
+        assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3, 4], [3], span(None, 12))
+    assert shop.verify() == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "order", ["late replay", "replay late", "late release", "release late", "late clear", "late begin clear"]
+)
+def test_other_requests_do_not_lose_a_late_release(shop, order):
+    shop.commit([sale(3, 8)])
+    (row,) = shop.query("select run_id from ratchet.transactions where txid = 2")
+    steps = {
+        "late": lambda: ask_late(shop),
+        "replay": lambda: replay.ask(shop._ledger, shop.spec, 2, 2, *AUDIT),
+        "release": lambda: release.ask(shop._ledger, shop.spec, 2, 2, "", *AUDIT),
+        "begin": lambda: shop.begin("superseded"),
+        "clear": lambda: shop.begin(row["run_id"], 1),
+    }
+    for step in order.split():
+        steps[step]()
+    shop.abandon()
+    shop.commit()
+    assert (shop.ids(), shop.letters(), restated(shop)) == ([1, 2, 3], [], span(None, 10))
+
+
+@pytest.mark.slow
+def test_cancelled_or_refused_late_release_admits_nothing(shop):
+    shop.commit([sale(3, 8), {"id": "broken"}])
+    ask_late(shop)
+    with shop._ledger.begin() as conn:
+        replays.cancel_queued(conn, "sales", 2, 2, *AUDIT)
+    release.ask(shop._ledger, shop.spec, 2, 2, "broken", *AUDIT)
+    with pytest.raises(NotRevisable, match="repeat this command"):
+        ask_late(shop)
+    shop.replay(2)
+    assert shop.letters() == [2, 3]
+
+
+@pytest.mark.slow
+def test_replay_that_uncovers_a_released_duplicate_restates_its_period(postgres):
+    with Shop(pipeline(sinks=[First("sales", key="id int", columns="at timestamp")]), postgres.ledger_url) as shop:
+        shop.commit([sale(1, 9)])
+        shop.close_periods(at(10.25))
+        shop.commit([sale(2, 10.5)])
+        shop.release(shop.commit([sale(2, 8)]), late=True)
+        restated(shop)
+        shop.replay(2, [sale(3, 10.5)])
+        assert shop.query("select at from sales where id = 2") == [{"at": at(8)}]
+        assert restated(shop) == span(None, 10)
+
+
+@pytest.mark.slow
+def test_erase_and_migrate_restate_only_if_they_change_a_sink(shop):
+    shop.commit([sale(3, 8)])
+    erase.erase(shop._ledger, shop.spec, "dead_letters", {"_offset": "2"}, *AUDIT)
+    erase.erase(shop._ledger, shop.spec, "sales", {"id": "1"}, *AUDIT, dry_run=True)
+    shop.deploy(pipeline())
+    assert restated(shop) is None
+    erase.erase(shop._ledger, shop.spec, "sales", {"id": "1"}, *AUDIT)
+    assert restated(shop) == span(None, 10)
+    shop.deploy(pipeline(sinks=[*pipeline().sinks, Append("more", columns=COLUMNS)]))
+    assert restated(shop) == span(None, 10)
+    assert "closed periods are forgotten" in str(drop.drop(shop._ledger, "sales", *AUDIT).warnings)
+    assert shop.query("table ratchet.periods") == shop.query("table ratchet.period_events") == []
+
+
+@pytest.mark.slow
+def test_spec_without_close_is_refused_until_migrate_reopens_the_periods(shop):
+    shop.commit([sale(3, 8)])
+    closing, shop.spec = shop.spec, shop.spec.model_copy(update={"close": None})
+    with pytest.raises(NotMigrated, match="ratchet migrate sales"):
+        shop.commit([sale(4, 8)])
+    messages = []
+    migrate(shop.url, [shop.spec], say=messages.append)
+    assert "reopens those before 2024-03-31 10:00:00 UTC" in messages[0]
+    shop.replay(2)
+    shop.deploy(closing)
+    shop.replay(2)
+    event = shop.close_periods(at(11.25))
+    assert (shop.ids(), event["restated"], event["closed"]) == ([1, 2, 3, 4], span(None, 10), span(None, 11))
+
+
+@pytest.mark.slow
+def test_replay_from_before_close_was_added_cannot_commit(postgres):
+    with Shop(pipeline(close=None), postgres.ledger_url) as shop:
+        shop.commit([sale(1, 9)])
+        old, claim = shop.spec, shop.begin("run_1", 1).claim
+        work = take_try(shop._ledger, old, claim, 0)
+        process_slice(shop._ledger, old, work, partial(shop._job, work))
+        shop.deploy(pipeline())
+        shop.close_periods(at(10.25))
+        with pytest.raises(NotMigrated, match="closes periods by column at"):
+            commit(shop._ledger, old, claim)
+
+
+@pytest.mark.slow
+def test_commands(shop, monkeypatch):
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: shop.spec)
+    shop.commit([sale(3, 8), sale(4, 9), sale(5, 11)])
+
+    def ratchet(command):
+        return here(command.split(), {"RATCHET_LEDGER_URL": shop.url})
+
+    assert "2 would fail again: late for a closed period" in ratchet("release sales --dry-run")[1]
+    assert "2 of 2 dead letters would succeed" in ratchet("release sales --late --dry-run")[1]
+    assert ratchet("release sales --late --error x --reason y")[0] == 2
+    assert "queued a release of 2 dead letters" in ratchet("release sales --late --reason outage")[1]
+    shop.commit()
+    assert shop.ids() == [1, 2, 3, 4, 5]
+    assert json.loads(ratchet("status sales --json")[1])[0]["periods"]["closed_until"].startswith("2024-03-31T10:00")
+    shop.query("update ratchet.periods set checked_at = now() - interval '1 hour'")
+    assert "closed until 2024-03-31 10:00:00 UTC; the DAG ratchet-periods has not" in ratchet("status sales")[1]
