@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pyarrow as pa
 
 from ratchet import Pipeline
@@ -28,7 +30,10 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
         oracle.process(work.token.txid, work.token.revision, work.releases is not None, position)
         for position in positions
     ]
-    outputs = outputs_of(spec, [_message(row, site) for row in rows], work.txn_time, None, {}, None, work)
+    messages = [_message(row, site) for row in rows]
+    if spec.close:
+        messages = [replace(each, timestamp=oracle.time_of(at)) for each, at in zip(messages, positions, strict=True)]
+    outputs = outputs_of(spec, messages, work.txn_time, None, {}, None, work)
     stagings, sinks = direct.stagings(ledger, spec, opens), sinks_of(spec)
     into = Into(ledger.url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
     with Writer(into, Tag(0, 0), sinks) as writer:

@@ -50,9 +50,9 @@ def test_late_is_before_the_cutoff_in_any_zone_and_the_error_has_no_values(priva
 
 
 def test_one_late_row_rejects_its_whole_record():
-    spec = pipeline(source=Topic("t", value=Json(COLUMNS, rows="items")))
+    spec = pipeline(source=Topic("t", value=Json(COLUMNS, rows="array")))
     items = [[sale(1, 11), sale(2, 9), sale(3, 8)], [], [{"id": 4}], [sale(5, 10), sale(6, 12)], [sale(7, 1)]]
-    result = run(spec, [{"items": each} for each in items], closed_until=at(10))
+    result = run(spec, items, closed_until=at(10))
     assert [row["id"] for row in result["sales"]] == [5, 6]
     assert {number: error == LATE for number, error in result.dead_letters.items()} == {0: True, 2: False, 4: True}
     assert all(row["value"] for row in result.given["dead_letters"])

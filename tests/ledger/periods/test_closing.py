@@ -23,9 +23,8 @@ def test_idle_topic_closes_without_a_transaction(shop):
     assert shop.close_periods(at(11.25) - timedelta(microseconds=1)) is None
     assert shop.close_periods(at(13.25))["closed"] == span(10, 13)
     assert shop.close_periods(at(5)) is None
-    assert shop.query("select closed_until, last_txid from ratchet.periods natural join ratchet.pipelines") == [
-        {"closed_until": at(13), "last_txid": 1}
-    ]
+    assert shop.query("select closed_until from ratchet.periods") == [{"closed_until": at(13)}]
+    assert shop.query("select last_txid from ratchet.pipelines") == [{"last_txid": 1}]
 
 
 def test_backlog_is_loaded_first_and_new_records_do_not_postpone_the_closing(shop):

@@ -1,0 +1,1 @@
+from examples.hourly_totals import PIPELINE as PIPELINE
