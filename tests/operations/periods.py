@@ -90,9 +90,9 @@ class ClosingOperator(Operator):
         model.cutoff = state.closing_until if state.after_txid else model.closed_until
         assert model.timely.get(model.cutoff, set()).isdisjoint(self.oracle.unplanned()), "timely records became late"
 
-    def release(self, txid: int, then: str = "run") -> bool:
+    def release(self, txid: int, then: str = "run", late: bool = False) -> bool:
         has_late = self.query("select 1 from ratchet.dead_letters where txid = %s and error ^@ 'late'", txid)
-        if not has_late or self._random.random() < 0.3:
+        if not (late or (has_late and self._random.random() < 0.7)):
             return super().release(txid, then)
         self._command(release.ask, self.spec, txid, txid, "", *AUDIT, late=True, may_refuse=True)
         self.oracle.periods.requested.add(txid)

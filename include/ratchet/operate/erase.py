@@ -171,7 +171,8 @@ def record(
         detail = {"why": reason, "sink": sink.name, "columns": sorted(key), "rows": erased[txid][0]}
         history.record(conn, row, who=who, move=MOVE, detail=detail)
     erasures.record(conn, spec.name, sink.table, erased, who, reason)
-    if erased and sink.name != DEAD_LETTERS:
+    # Rows that were deleted from a direct sink are not counted if their transactions are pruned.
+    if (erased or sink.is_direct) and sink.name != DEAD_LETTERS:
         periods.restate(conn, spec.name, MOVE)
     beyond = conn.execute(select(func.count()).select_from(transactions).where(*_pending_conditions(spec.name)))
     waiting = replays.waiting(conn, spec.name)
