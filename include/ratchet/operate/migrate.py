@@ -31,11 +31,12 @@ from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
+from ratchet.operate.totals import migrate_totals
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks import catalog, tables
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
-from ratchet.sinks.schema import indexes
+from ratchet.sinks.schema import indexes, merge_rules
 from ratchet.sinks.tables import Made
 from ratchet.spec.pipeline import Pipeline
 
@@ -272,7 +273,7 @@ def has_ledger(conn: Connection) -> bool:
 def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None]) -> list[Made]:
     """Bring a pipeline's tables to its spec; its history has how those that were there have changed."""
     sinks = [sink for _, sink in _declared([spec])]
-    before = _columns(conn, sinks)
+    before, rules = _columns(conn, sinks), merge_rules.of_pipeline(conn, spec)
     made = [
         format1_sinks.convert(conn, spec.name, sink, say)
         if format1_sinks.is_pending(conn, spec.name, sink)
@@ -281,6 +282,7 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
     ]
     for each in made:
         source_scales.check(spec.source, each)
+    made = migrate_totals(conn, spec, rules, made)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}
     if changed:
@@ -299,7 +301,7 @@ def _columns(conn: Connection, sinks: list[Sink]) -> dict[str, list[str]]:
 
 
 def _declared(specs: list[Pipeline]) -> list[tuple[Pipeline, Sink]]:
-    return [(spec, sink) for spec in specs for sink in sinks_of(spec) if sink.tables or sink.is_direct]
+    return [(spec, sink) for spec in specs for sink in all_sinks_of(spec) if sink.tables or sink.is_direct]
 
 
 def _revision(conn: Connection) -> str | None:

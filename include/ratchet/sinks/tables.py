@@ -48,6 +48,8 @@ class Made:
     pending_columns: tuple[str, ...] = ()
     """The columns that a direct sink gains with its next commit."""
     widened: tuple[Widened, ...] = ()
+    computed_from: str | None = None
+    """The sink from whose rows these totals were computed."""
 
     @property
     def is_change(self) -> bool:
@@ -58,6 +60,7 @@ class Made:
             or self.nullable
             or self.renamed
             or self.widened
+            or self.computed_from
             or self.view
             or self.indexes
             or self.destinations
@@ -79,6 +82,8 @@ class Made:
         made += [f"{widen} {each.column} of {each.table} from {each.before} to {each.after}" for each in self.widened]
         made += [f"the next commit adds column {column}" for column in self.pending_columns]
         made += [f"{allow} nulls in {column} of {table}" for table, column in self.nullable]
+        compute = "would compute" if dry_run else "computed"
+        made += [f"{compute} the totals of {self.computed_from}"] if self.computed_from else []
         made += [f"{create} view {self.view}"] if self.view else []
         made += [f"{add} index {index} to {table}" for table, index in self.indexes]
         made += [f"{add} destination {address} for future commits" for address in self.destinations]

@@ -14,6 +14,8 @@ from typing import Any, cast
 
 from pydantic import BaseModel
 
+from ratchet.spec.parts import DeclaredSink
+
 _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", "committers", "close"}
 """The fields of a pipeline that affect its results."""
 
@@ -69,7 +71,12 @@ def _exclusions(value: object) -> dict[Any, Any]:
         children = enumerate(cast("Iterable[object]", value))
     else:
         return {}
-    return {key: nested for key, child in children if (nested := _exclusions(child))} | omitted
+    return {key: nested for key, child in children if (nested := _is_derived(child) or _exclusions(child))} | omitted
+
+
+def _is_derived(value: object) -> bool:
+    """Whether this is a sink that `migrate` computes from another one, so that adding it needs no replay."""
+    return isinstance(value, DeclaredSink) and value.derived_from is not None
 
 
 def _omitted(model: BaseModel) -> dict[str, bool]:

@@ -27,6 +27,7 @@ from ratchet.protocol.votes import SinkVote, Voted, read_votes, rows_of, vote_fr
 from ratchet.sinks import catalog, delta, erasures
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema.widening import with_stored_types
+from ratchet.sinks.totals import key_log
 from ratchet.spec.columns import Column
 
 
@@ -123,7 +124,7 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
             f"keys changed by transaction {lost} are no longer known because the deltas up to {line.compacted} were "
             f"compacted; nothing was sent. Run `{_rebuild_command(target)}` to send the full state."
         )
-    newest = {commit.txid: commit.revision for commit in commits if not commit.is_release}
+    newest = {commit.txid: commit.revision for commit in commits if not commit.adds_keys}
     # The keys of replaced revisions are logged separately from the deltas.
     current = [commit for commit in commits if commit.revision >= newest.get(commit.txid, 0)]
     writers = tuple(writer for commit in current for vote in commit.votes for writer in vote.writers)
@@ -162,7 +163,8 @@ class _KeyedCommit:
 
     txid: int
     revision: int
-    is_release: bool
+    adds_keys: bool
+    """Whether the keys of earlier revisions stay in the delta table, as after a release or for totals."""
     votes: Sequence[SinkVote]
 
 
@@ -176,7 +178,7 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
     votes = select(func.jsonb_agg(s.sinks[sink.name])).where(*same_epoch).scalar_subquery()
     n = schema.steps.c
     same = and_(t.pipeline == n.pipeline, t.txid == n.txid, t.revision == n.revision)
-    query = select(n.txid, n.revision, t.releases, votes.label("votes"))
+    query = select(n.txid, n.revision, t.releases, votes.label("votes"), t.applied[sink.name].label("applied"))
     query = query.outerjoin_from(schema.steps, transactions, same)
     conditions = (
         n.pipeline == pipeline,
@@ -184,10 +186,14 @@ def _keyed_commits(conn: Connection, pipeline: str, sink: Sink, after: int, last
         n.step <= last,
         t.txid.is_(None) | t.applied.has_key(sink.name),
     )
-    return [
-        _KeyedCommit(row.txid, row.revision, row.releases is not None, [*map(vote_from_json, row.votes or ())])
-        for row in conn.execute(query.where(*conditions).order_by(n.step))
-    ]
+    commits: list[_KeyedCommit] = []
+    for row in conn.execute(query.where(*conditions).order_by(n.step)):
+        written = [vote_from_json(vote) for vote in row.votes or () if vote]
+        if sink.derived_from and row.applied:
+            written = [SinkVote((key_log.writer_of((row.txid, row.revision)),), row.applied.get(key_log.COUNT, 0), 0)]
+        adds_keys = row.releases is not None or bool(sink.derived_from)
+        commits.append(_KeyedCommit(row.txid, row.revision, adds_keys, written))
+    return commits
 
 
 def _check_deltas(

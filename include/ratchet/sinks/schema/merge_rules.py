@@ -18,6 +18,7 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import renames, widening
 from ratchet.sinks.schema.renames import Rename
+from ratchet.sinks.totals.definitions import totals_difference
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -29,7 +30,7 @@ def find_difference(conn: Connection, spec: Pipeline) -> str | None:
         difference = difference or _outdated_type(rules.get(sink.table, {}), sink)
         if difference:
             return f"sink {sink.name!r}: {difference}"
-    return None
+    return totals_difference(rules, spec)
 
 
 def _outdated_type(stored: Mapping[str, Any], sink: Sink) -> str | None:
@@ -185,6 +186,8 @@ def _check_same(
     if isinstance(stored.get("key"), list):
         stored = {**stored, "key": _without_nulls(conn, sink, stored["key"], relations, old_names)}
     difference = _describe_difference({**stored, "columns": []}, sink.meaning)
+    if difference and sink.derived_from:
+        raise NotMigrated(f"{where}: {difference}. Give the sink a new name; `ratchet migrate` then fills its table.")
     if difference:
         raise NotMigrated(
             f"{where}: {difference}, and the old definition has already discarded rows that the new one would keep. "
