@@ -1,8 +1,8 @@
-"""An Airflow that is not ratchet's: CeleryExecutor with two workers, the FAB auth manager and a bare Spark cluster."""
+"""An Airflow that is not ratchet's: CeleryExecutor with two workers, the FAB auth manager and stock Spark servers."""
 
 import secrets
 import socket
-import sys
+import tempfile
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -16,23 +16,22 @@ from ratchet.dev.stack import Stack
 from ratchet.dev.stack.machine import BRIEF
 from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.server import Server
+from ratchet.dev.stack.stock import make_stock
 from tests.acceptance.runs import Runs
+from tests.constraints import PINS, PYTHON
+from tests.environments import find_python
 
-from .installation import Shell, run
+from .installation import Shell
 
 
 @contextmanager
 def deployed(home: Path):
     """Yield a deployment whose Airflow is configured but not started, and has no ratchet."""
-    shell = Shell.create(home, Path(__file__).with_name("requirements.txt"))
-    run(sys.executable, "-m", "venv", "--without-pip", home / "bare")
-
-    def without_packages(server: Server) -> None:
-        if server.name.startswith("spark-"):
-            del server.env["PYTHONPATH"], server.env["PYSPARK_PYTHON"]
-            server.env["PATH"] = f"{home / 'bare' / 'bin'}:/usr/bin:/bin"
-
-    with Stack(home / "servers", {"postgres", "kafka", "standalone"}, alter=without_packages) as stack:
+    python = find_python(PYTHON)
+    shell = Shell.create(home, Path(__file__).with_name("requirements.txt"), python)
+    shell.env["CONSTRAINTS"] = str(PINS)
+    servers = {"postgres", "kafka", "connect", "standalone"}
+    with Stack(home / "servers", servers, alter=partial(make_stock, home=home, python=python)) as stack:
         yield Deployment(shell, stack)
 
 
@@ -92,10 +91,13 @@ class Deployment:
     def _server(self, name: str, command: list[str], port: int | None = None) -> Server:
         ready = partial(_listens, port) if port else lambda: True
         log = self.stack.home / "logs" / f"{name}.log"
+        env = dict(self.shell.env)
         if name.startswith("worker"):
+            # Workers share no temporary directory, as on separate machines.
+            env["TMPDIR"] = tempfile.mkdtemp(dir=self.stack.home)
             command = [*command, "--pid", str(log.with_suffix(".pid"))]
             ready = partial(_has_logged, log, f"{name} ready")
-        return Server(name, command, log, ready, env=self.shell.env, cwd=self.stack.home, seconds_to_start=240)
+        return Server(name, command, log, ready, env=env, cwd=self.stack.home, seconds_to_start=240)
 
     def _database(self) -> dict[str, str]:
         with psycopg.connect(self.stack.ledger_url, autocommit=True) as conn:
@@ -109,8 +111,8 @@ class Deployment:
         conf |= {f"spark.{side}.extraJavaOptions": " ".join(BRIEF) for side in ("driver", "executor")}
         conf |= {"spark.cores.max": "1", "spark.local.dir": str(self.stack.home / "driver")}
         (self.stack.home / "spark-defaults.conf").write_text("".join(f"{k} {v}\n" for k, v in conf.items()))
-        port = url.rpartition(":")[2]
-        return {"SPARK_CONF_DIR": str(self.stack.home), "SPARK_LOCAL_IP": HOST, "SPARK_HOST": HOST, "SPARK_PORT": port}
+        ports = {"SPARK_PORT": url.rpartition(":")[2], "CONNECT_PORT": self.stack.spark.rpartition(":")[2]}
+        return {"SPARK_CONF_DIR": str(self.stack.home), "SPARK_LOCAL_IP": HOST, "SPARK_HOST": HOST, **ports}
 
     def _airflow(self) -> dict[str, str]:
         metadata = self.stack.database_url("airflow").replace("postgresql://", "postgresql+psycopg2://")

@@ -46,11 +46,11 @@ class Shell:
     env: dict[str, str]
 
     @classmethod
-    def create(cls, home: Path, lock: Path) -> "Shell":
+    def create(cls, home: Path, lock: Path, python: str = sys.executable) -> "Shell":
         """The environment has a lock's packages, and pip is offline, so no upstream release affects a test."""
         venv, directory = home / "venv", home / "project"
         directory.mkdir(parents=True)
-        run(sys.executable, "-m", "venv", venv)
+        run(python, "-m", "venv", venv)
         install = [UV, "pip", "install", "--python", venv, "--no-deps", "--no-build-isolation", "--require-hashes"]
         run(*install, "-r", Path(sys.prefix) / "installer.txt")
         run(*install, "-r", lock)

@@ -1,4 +1,7 @@
-"""Follows docs/adopt.md from the wheel, in a project that has its own `jobs` and `pipelines` packages."""
+"""Follows docs/adopt.md from the wheel, under Airflow's constraints, on Spark servers with nothing installed.
+
+The project has its own `jobs` and `pipelines` packages. The tests use Spark Connect, and the last ones spark-submit.
+"""
 
 import io
 import json
@@ -72,6 +75,13 @@ def transform(rows: pa.Table) -> dict[str, pa.Table]:
         time.sleep(0.2)
     return generated(rows)
 """
+NEGATE = """
+
+import pyarrow.compute
+
+def transform(rows: pa.Table) -> dict[str, pa.Table]:
+    return generated(rows.drop_columns("amount").append_column("amount", pyarrow.compute.negate(rows["amount"])))
+"""
 
 
 def step(heading):
@@ -87,15 +97,15 @@ def publish(site, topic, values, at=None):
     producer.close()
 
 
-def publish_orders(site, count):
+def publish_orders(site, count, sign=1):
     ids = range(len(site.orders), len(site.orders) + count)
     publish(site, "orders", [f'{{"id": {n}, "amount": {n}.25}}'.encode() for n in ids])
-    site.orders += [(n, Decimal(f"{n}.25")) for n in ids]
+    site.orders += [(n, sign * Decimal(f"{n}.25")) for n in ids]
 
 
 def assert_exact(site):
     assert site.query("select id, amount from orders order by id") == site.orders
-    site.shell.run(step("6. Check the result"))
+    site.shell.run(step("5. Check the result"))
 
 
 @pytest.fixture(scope="module")
@@ -118,16 +128,21 @@ def site(scratch, wheel):
             transform.write(HOLD.format(hold=str(shell.directory / "hold")))
         (shell.venv / "bin/dbt").symlink_to("/bin/echo")
         shell.run("ratchet migrate visits")
-        shell.run(step("4. Package the code for Spark"))
         site.start_airflow()
         downstream = site.runs("orders_dbt")
         downstream.find_dag()
         downstream.pause(False)
-        shell.run(step("5. Trigger a run"))
+        shell.run(step("4. Trigger a run"))
         orders = site.runs("orders")
         (site.first_run,) = orders.runs("manual")
         assert orders.ended(site.first_run, 400) == "success", orders.last_log(site.first_run, "process")
+        assert "Uploading dependencies" in orders.last_log(site.first_run, "process")
         yield site
+
+
+@pytest.fixture(scope="module")
+def submitting(site):
+    site.shell.run(step("Use spark-submit"))
 
 
 def test_the_guide_loads_the_topic_and_starts_the_downstream_dag(site):
@@ -165,13 +180,6 @@ def test_a_missing_extra_is_reported_with_its_install_command(site, wheel):
     assert "pip install" in output and "[delta]" in output and wheel.name in output
 
 
-def test_the_archive_has_the_users_code_and_no_airflow(site):
-    with tarfile.open(site.shell.directory / "ratchet-executor.tar.gz") as archive:
-        packages = {name.split("/")[1] for name in archive.getnames()}
-    assert {"ratchet", "ratchet_jobs", "jobs", "pyarrow"} <= packages
-    assert not {"airflow", "pyspark", "celery", "pipelines"} & packages
-
-
 def test_a_cleared_run_is_replayed(site):
     orders = site.runs("orders")
     orders.clear(site.first_run)
@@ -182,7 +190,19 @@ def test_a_cleared_run_is_replayed(site):
     assert_exact(site)
 
 
-def test_a_backfill_runs_on_executors_that_have_only_the_archive(site):
+def test_an_edited_transform_runs_without_a_rebuild(site):
+    orders, transform = site.runs("orders"), site.shell.directory / "dags/ratchet_jobs/orders.py"
+    original = transform.read_text()
+    for source, sign in ((original + NEGATE, -1), (original, 1)):
+        transform.write_text(source)
+        publish_orders(site, 20, sign)
+        run = orders.trigger()
+        assert orders.ended(run, 400) == "success", orders.last_log(run, "process")
+        assert "Uploading" not in orders.last_log(run, "process")
+    assert_exact(site)
+
+
+def test_a_backfill_runs_on_executors_that_have_only_the_upload(site):
     visits = site.runs("visits")
     visits.pause(False)
     assert visits.ended(until("the latest month has a run", lambda: visits.runs("scheduled"), 120)[0]) == "success"
@@ -200,10 +220,26 @@ def test_a_backfill_runs_on_executors_that_have_only_the_archive(site):
     assert [visits.ended(run, 400) for run in visits.runs("backfill")] == ["success", "success"]
     expected = [(n, 2 * n, month) for month, ids in months.items() for n in ids]
     assert site.query("select id, doubled, _txid from visits order by id") == expected
-    assert all("/ratchet-env/" in executor for (executor,) in site.query("select executor from visits"))
+    assert all("/ratchet/ratchet-" in executor for (executor,) in site.query("select executor from visits"))
 
 
-def test_a_killed_worker_loses_and_doubles_nothing(site):
+def test_the_archive_has_the_users_code_and_no_airflow(site, submitting):
+    with tarfile.open(site.shell.directory / "ratchet-executor.tar.gz") as archive:
+        packages = {name.split("/")[1] for name in archive.getnames()}
+    assert {"ratchet", "ratchet_jobs", "jobs", "pyarrow"} <= packages
+    assert not {"airflow", "pyspark", "celery", "pipelines"} & packages
+
+
+def test_a_dataframe_transform_runs_from_the_archive(site, submitting):
+    visits = site.runs("visits")
+    run = min(visits.runs("backfill"))
+    visits.clear(run)
+    assert visits.ended(run, 400) == "success", visits.last_log(run, "process")
+    rows = site.query("select id, doubled from visits where strpos(executor, '/ratchet-env/') > 0 order by id")
+    assert rows == [(n, 2 * n) for n in range(10)]
+
+
+def test_a_killed_worker_loses_and_doubles_nothing(site, submitting):
     orders, hold = site.runs("orders"), site.shell.directory / "hold"
     publish_orders(site, 700)
     hold.touch()
@@ -216,7 +252,7 @@ def test_a_killed_worker_loses_and_doubles_nothing(site):
     assert_exact(site)
 
 
-def test_an_executor_with_another_ratchet_is_refused(site):
+def test_an_executor_with_another_ratchet_is_refused(site, submitting):
     orders, loaded = site.runs("orders"), list(site.orders)
     publish_orders(site, 50)
     (package,) = site.shell.venv.glob("lib/*/site-packages/ratchet")

@@ -49,9 +49,8 @@ class ProcessOperator(PipelineOperator):
 
         with working_on(self.pipeline) as spec:
             target = connections.spark_target(spec.spark)
-            servers = connections.servers(spec)
             with Ledger(connections.ledger_url(spec.ledger)) as ledger:
-                process = partial(self._process, context, ledger, spec, target, servers)
+                process = partial(self._process, context, ledger, spec, target)
                 if self.item["slice"] is None:
                     from ratchet.airflow.requests import work
 
@@ -70,7 +69,6 @@ class ProcessOperator(PipelineOperator):
         ledger: Ledger,
         spec: Pipeline,
         target: SparkTarget,
-        servers: Servers,
         claim: Claim,
         number: int,
     ) -> None:
@@ -81,6 +79,8 @@ class ProcessOperator(PipelineOperator):
         if self._is_killed:
             raise AirflowException("the task was stopped")
         log, prepare = get_logger(), _engine(target)
+        # Temporary credentials expire, and one task may process slices for hours.
+        servers = connections.servers(spec)
         work = votes.take_try(ledger, spec, claim, number)
         if isinstance(work, NothingToDo):
             log.info(work.message)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import venv
+import subprocess
+import sys
 from pathlib import Path
 
 from ratchet.dev.stack.server import Server
 
 
-def make_stock(server: Server, home: Path, *, isolated: bool = True) -> None:
+def make_stock(server: Server, home: Path, *, python: str = sys.executable, isolated: bool = True) -> None:
     """Change a Spark server that has not started, and leave any other server alone.
 
     Without `isolated`, Connect sessions share their files, as they do when an application hosts the server.
@@ -17,7 +18,7 @@ def make_stock(server: Server, home: Path, *, isolated: bool = True) -> None:
         return
     bare = home / "bare-python"
     if not bare.exists():
-        venv.create(bare, symlinks=True)
+        subprocess.run([python, "-m", "venv", "--without-pip", bare], check=True)
     own = ("PYTHONPATH", "PYSPARK_", "RATCHET_", "AIRFLOW")
     server.env = {name: value for name, value in server.env.items() if not name.startswith(own)}
     server.env["PATH"] = f"{bare / 'bin'}:/usr/bin:/bin"

@@ -47,6 +47,8 @@ def bare_executors(
         return None
     report = registry.get(f"executors.{PYTHON}")
     if report is None:
+        if (version := registry.session.version).startswith("3."):
+            raise SettingsError(f"The Spark Connect server runs Spark {version}. Use Spark 4.0 or later.")
         with temporary_session() as session:
             report = _probe(session)
         registry.set(f"executors.{PYTHON}", report)
