@@ -34,7 +34,7 @@ class ConnectJob:
 
     def run(self) -> str:
         recorded = errors_recorded(self._ledger, self._work.token)
-        with recorded, session_for(self._spec, self._url) as session:
+        with recorded, session_for(self._spec, self._url, self._servers.kafka) as session:
             session.addTag(self.tag)
             self._session = session
             self._session.registerProgressHandler(report_spark_tasks)

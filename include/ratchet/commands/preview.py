@@ -69,7 +69,7 @@ def preview(
     url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
-        session = stack.enter_context(session_for(spec, url)) if url and work.ranges else None
+        session = stack.enter_context(session_for(spec, url, connections.kafka)) if url and work.ranges else None
         result = run(spec, work, connections, session)
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})

@@ -54,7 +54,10 @@ def _compare(
     from ratchet.spark.slice import encode
 
     connections = servers(spec)
-    with progress(f"{spec.name}: reprocessing", len(txids)) as reporter, session_for(spec, spark) as session:
+    with (
+        progress(f"{spec.name}: reprocessing", len(txids)) as reporter,
+        session_for(spec, spark, connections.kafka) as session,
+    ):
         again = partial(encode, session, spec, servers=connections)
         for txid in txids:
             for result in differences(

@@ -15,6 +15,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from importlib import metadata
 from importlib.util import cache_from_source, find_spec
+from itertools import accumulate, chain, islice
 from pathlib import Path
 
 from packaging.requirements import Requirement
@@ -22,6 +23,7 @@ from packaging.utils import canonicalize_name
 
 from ratchet.errors import SettingsError
 from ratchet.extras import DISTRIBUTION, extras_of
+from ratchet.source import cloud_tokens
 from ratchet.spark.version_check import IN_ARCHIVE
 from ratchet.spec import code, project
 from ratchet.spec.loading import modules
@@ -62,7 +64,7 @@ class Contents:
 
 @dataclass(frozen=True)
 class Imports:
-    """The top-level packages and modules that the user's code imports."""
+    """The packages and modules that the user's code imports."""
 
     local: list[str]
     installed: list[str]
@@ -70,8 +72,9 @@ class Imports:
 
 def contents_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Contents:
     """Follow the imports of the specs and their transforms, and the requirements of what they import."""
-    # The archive is built without connections, so it has whichever login libraries are installed.
-    return resolve(imports_for(specs, include), ["protobuf", "kerberos", *extras_for(specs)])
+    # The archive is built without connections, so it has whichever Kafka login libraries are installed.
+    logins = filter(code.exists, chain(["cryptography", "gssapi"], *cloud_tokens.MODULES.values()))
+    return resolve(imports_for(specs, [*include, *logins]), ["protobuf", *extras_for(specs)])
 
 
 def extras_for(specs: Sequence[Pipeline]) -> list[str]:
@@ -110,7 +113,17 @@ def imports_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Impor
             (installed if is_listed else local).add(top)
         if top in local | own:
             pending += code.imports_of(module)
-    return Imports(sorted(local), sorted(installed))
+    return Imports(sorted(local), sorted(name for top in installed for name in _parts_used(top, seen)))
+
+
+def _parts_used(top: str, modules: set[str]) -> set[str]:
+    """Narrow a namespace package such as `google`, which many distributions share, to the packages imported from it."""
+    parts: set[str] = set()
+    for module in modules:
+        if module.startswith(f"{top}."):
+            parents = accumulate(module.split("."), "{}.{}".format)
+            parts.update(islice(filter(code.source_hash, parents), 1))
+    return parts or {top}
 
 
 def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
@@ -118,15 +131,19 @@ def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
     requirements = [Requirement(f"{DISTRIBUTION}[{','.join(extras)}]"), Requirement("pyspark-client")]
     # Executors renew AWS credentials with boto3, which the aws extra installs through Airflow's provider.
     requirements.append(Requirement("boto3"))
-    requirements += (Requirement(owner) for top in imports.installed for owner in _owners(top))
+    requirements += (Requirement(owner) for module in imports.installed for owner in _owners(module))
     return Contents(imports.local, _closure(requirements))
 
 
-def _owners(top: str) -> Iterator[str]:
-    """Yield the distributions that install a top-level name. `packages_distributions` is too slow for every job."""
+def _owners(module: str) -> Iterator[str]:
+    """Yield the distributions that install a module. `packages_distributions` is too slow for every job."""
+    top = module.partition(".")[0]
     for distribution in metadata.distributions(path=[str(path.parent) for path in _paths_of(top)]):
-        listing = f"\n{distribution.read_text('RECORD') or distribution.read_text('top_level.txt') or ''}\n"
-        if re.search(rf"\n{top}[/.\n]", listing):
+        if record := distribution.read_text("RECORD"):
+            is_owner = re.search(rf"\n{module.replace('.', '/')}[/.]", f"\n{record}")
+        else:
+            is_owner = top in (distribution.read_text("top_level.txt") or "").split()
+        if is_owner:
             yield distribution.name
 
 

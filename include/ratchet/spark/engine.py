@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import secrets
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from uuid import uuid4
@@ -15,6 +15,7 @@ from pyspark.errors import PySparkException
 from pyspark.sql import SparkSession
 
 from ratchet.errors import EngineUnreachable, SettingsError
+from ratchet.source.properties import login_modules
 from ratchet.spark import failure
 from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.upload.layers import Environment
@@ -91,17 +92,17 @@ def shared_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSes
 
 
 @contextmanager
-def session_for(spec: Pipeline, url: str, include: Sequence[str] = ()) -> Iterator[SparkSession]:
+def session_for(spec: Pipeline, url: str, kafka: Mapping[str, str] | None = None) -> Iterator[SparkSession]:
     """The session in which a pipeline's slices are processed, shared where its lane leaves nothing behind.
 
-    Executors without ratchet are sent it, the project, the modules in `include` and their dependencies. Each version of
-    those files has its own sessions, and so its own Python workers.
+    Executors without ratchet are sent it, the project, the modules for the login in `kafka`, and their dependencies.
+    Each version of those files has its own sessions, and so its own Python workers.
     """
     with _registry(url, spec.name) as registry:
         uploader, version, temporary = None, "", partial(_temporary_session, url, spec.name)
         with _preparing(url, spec.name):
             if executors := bare_executors(registry, temporary):
-                environment = Environment(spec, include)
+                environment = Environment(spec, login_modules(kafka or {}))
                 uploader = Uploader(environment, executors, registry, temporary)
                 version = environment.key
         if kind_of(spec) is Kind.FRAMES:
