@@ -17,7 +17,7 @@ from ratchet.airflow.run_launcher import BEGIN, PROCESS
 from ratchet.airflow.settle import SettleOperator
 from ratchet.ledger.topics import titled
 from ratchet.ledger.work import counted
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
 
@@ -125,30 +125,35 @@ def _topics(spec: Pipeline) -> str:
     return f"Topic{'s' if spec.source.is_several else ''} {', '.join(f'`{name}`' for name in spec.source.names)}"
 
 
-def describe(spec: Pipeline) -> str:
-    """What the DAG's page says: what is read, what is written, the caps, and what a clear does."""
+def _source(spec: Pipeline) -> str:
     tombstones = {
         "delete": "A record without a value deletes its key.",
         "dead_letter": "A record without a value is a dead letter.",
     }
+    return (
+        f"{_topics(spec)} as {spec.source.value.kind}: `{spec.source.value.columns}`"
+        + (f", key `{', '.join(map(str, spec.source.key_columns))}`" if spec.source.key else "")
+        + f". {'' if spec.source.value.deletes else tombstones[spec.source.tombstones]}".rstrip()
+    )
+
+
+def describe(spec: Pipeline) -> str:
+    """What the DAG's page says: what is read, what is written, the caps, and what a clear does."""
     lines = [
         *([spec.description, ""] if spec.description else []),
         "Each run is one transaction: it takes a range of offsets, and all its rows become visible at once, in order.",
         "",
         "### Reads",
-        f"{_topics(spec)} as {spec.source.value.kind}: `{spec.source.value.columns}`"
-        + (f", key `{', '.join(map(str, spec.source.key_columns))}`" if spec.source.key else "")
-        + f". {'' if spec.source.value.deletes else tombstones[spec.source.tombstones]}".rstrip(),
+        *(f"- {_source(branch)} {_transform(branch)[0]}" if spec.routes else _source(spec) for branch in spec.branches),
         "",
         "### Writes",
-        *(f"- `{sink.shown}`: {sink.described}" for sink in sinks_of(spec)),
+        *(f"- `{sink.shown}`: {sink.described}" for sink in all_sinks_of(spec)),
         *(
             f"- committer `{each.function}`{'' if each.revisable else ', which rules out replays and releases'}"
             for each in spec.committers
         ),
         "",
-        *_transform(spec),
-        "",
+        *([] if spec.routes else [*_transform(spec), ""]),
         "### Limits",
         f"- {_sizes(spec)}",
         f"- at most {counted(spec.max_in_flight, 'transaction')} at once; "

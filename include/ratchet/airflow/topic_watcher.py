@@ -123,7 +123,7 @@ def _end_offsets(
     """Return the end offsets by (topic, partition), and the description of a missing topic, if any."""
     names = [name for name in source.names if name not in stable]
     wanted = [name for name in stable if source.wants(name)]
-    missing = f"topic {names[0]!r}" if names else None
+    missing = f"topic {names[0]!r}" if names and source.pattern is None else None
     if not wanted and source.pattern is not None:
         missing = f"a topic that matches {source.pattern!r}"
     return {(name, p): offset for name in wanted for p, offset in stable[name].items()}, missing

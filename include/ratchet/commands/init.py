@@ -3,21 +3,25 @@
 from __future__ import annotations
 
 import sys
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from ratchet.commands.context import REGISTRY, endpoint, kafka_properties, ledger_url
+from ratchet.commands.context import FAULTS, REGISTRY, endpoint, kafka_properties, ledger_url
 from ratchet.commands.output import print_lines
-from ratchet.errors import RatchetError, SettingsError
+from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.ledger.work import counted
 
 if TYPE_CHECKING:
     import pyarrow as pa
 
+    from ratchet.operate.project.layout import Layout
+    from ratchet.operate.project.scaffold import Draft
     from ratchet.spec.pipeline import Pipeline
+    from ratchet.values.endpoint import Endpoint
 
 
 def init(
@@ -56,6 +60,9 @@ def init(
         ),
     ] = None,
     yes: Annotated[bool, typer.Option("--yes", help="Accept the suggested values without prompting.")] = False,
+    pattern: Annotated[
+        str | None, typer.Option(help="Write a route for each topic whose whole name matches this regular expression.")
+    ] = None,
 ) -> None:
     """Generate and validate the spec for a new pipeline.
 
@@ -63,6 +70,9 @@ def init(
     project without one gets `dags/ratchet_pipelines`, and the DAG file `dags/ratchet_dags.py`.
 
     Decodes the topic's first records with the new spec, and reports the fields it omits and the records it rejects.
+
+    With --pattern and an existing pipeline, prints the routes that it lacks. Exits with status 3 if a matching topic
+    is left out.
     """
     from ratchet.formats.connect.records import json_record
     from ratchet.formats.port import NoRow, Use
@@ -80,6 +90,13 @@ def init(
         return given or (suggestion or "" if yes else typer.prompt(question, default=suggestion, err=True))
 
     name = ask("Name of the pipeline", "NAME", name, None)
+    if pattern is not None:
+        if any((topic, columns, sink, key, order, total, transform, subject, message)):
+            raise SettingsError(
+                "--pattern infers each route, and accepts only --registry and --yes. Edit the generated spec instead."
+            )
+        _init_routes(layout, name, pattern, registry)
+        return
     topic = ask("Topic", "--topic", topic, name)
     if registry is None and (subject or message):
         raise SettingsError(
@@ -141,10 +158,81 @@ def init(
     write(files)
     for path in files:
         typer.echo(f"wrote {path}")
-    next_steps = "; ".join(
-        f"{_program_name()} {command}" for command in ("validate", f"migrate {name}", f"preview {name}")
+    print_lines([summary, *map(printable, result), *_describe_migration(spec), _next_steps(name)])
+
+
+def _next_steps(name: str) -> str:
+    return "next: " + "; ".join(
+        f"{_program_name()} {step}" for step in ("validate", f"migrate {name}", f"preview {name}")
     )
-    print_lines([summary, *map(printable, result), *_describe_migration(spec), f"next: {next_steps}"])
+
+
+def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) -> None:
+    from ratchet import Bytes, Topic
+    from ratchet.operate.project.routes import import_line, route_lines, spec_module, table_for
+    from ratchet.operate.project.scaffold import printable, write
+    from ratchet.source.kafka import Kafka
+    from ratchet.spec.loading import read_specs
+
+    subscription = Topic(pattern=pattern, value=Bytes("payload binary"))
+    with Kafka(kafka_properties()) as brokers:
+        topics = brokers.topics(subscription).names
+    specs = read_specs()[0] if layout.specs.is_dir() else {}
+    existing = specs.get(name)
+    if existing and not existing.routes:
+        raise SettingsError(f"Pipeline {name} already exists and has no routes. Choose another name.")
+    taken = {sink.name for spec in specs.values() for sink in spec.sinks}
+    endpoints = {} if registry is None else {registry: endpoint(registry, "a new spec", REGISTRY)}
+    drafts: list[Draft] = []
+    skipped: list[str] = []
+    for topic in topics:
+        if existing and existing.source.wants(topic):
+            continue
+        table = table_for(name, topic, topics, taken)
+        taken.add(table)
+        try:
+            drafts.append(_draft_route(name, topic, table, registry, endpoints))
+        except (SettingsError, SpecError) as error:
+            skipped.append(f"Topic {topic} is left out. {error}")
+    print_lines(map(printable, skipped), err=True)
+    if existing and drafts:
+        typer.echo(f"Add these routes to the spec, and run `{_program_name()} migrate {name}`:", err=True)
+        typer.echo("\n".join([import_line(drafts), *route_lines(drafts)]))
+    elif drafts:
+        files = layout.missing_files(with_transforms=False) | {
+            layout.specs / f"{name}.py": spec_module(drafts, skipped)
+        }
+        write(files)
+        typer.echo("\n".join([*(f"wrote {path}" for path in files), _next_steps(name)]))
+    else:
+        typer.echo("nothing was written" if skipped else "every matching topic already has a route", err=True)
+    if skipped:
+        raise typer.Exit(FAULTS)
+
+
+def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoints: Mapping[str, Endpoint]) -> Draft:
+    """Infer a topic's route, and report how it decodes the sample."""
+    from ratchet.formats.port import Use
+    from ratchet.operate.drafts.registered import suggest_from_registry
+    from ratchet.operate.drafts.review import omissions, trial
+    from ratchet.operate.project.routes import draft_route
+    from ratchet.operate.project.sampling import suggest
+    from ratchet.operate.project.scaffold import printable
+
+    summary, sample = _sample(topic)
+    keys, values = (sample.column(part).drop_null().to_pylist() for part in ("_key", "_value"))
+    if registry is not None:
+        inferred = suggest_from_registry(registry, Use("value", endpoints, topic), f"{topic}-value", None, None, sample)
+    elif values:
+        inferred = suggest(keys, values, None, None)
+    else:
+        raise SettingsError(f"No values were sampled ({summary}). Write its route by hand, or run this again later.")
+    draft = draft_route(name, topic, table, inferred)
+    spec = draft.check()
+    notes = (*draft.notes, *omissions(spec, inferred, sample))
+    report = [*trial(spec, sample, endpoints), *notes]
+    print_lines([f"{topic} → {draft.sink} {table}", *(f"  {printable(line)}" for line in report)], err=True)
+    return replace(draft, notes=notes)
 
 
 def _sample(topic: str) -> tuple[str, pa.RecordBatch]:

@@ -33,11 +33,12 @@ def validate_specs() -> None:
         if failures := list(_code_errors(spec)):
             errors += failures
             continue
-        kind = kind_of(spec)
-        transform = f"{spec.transform} over {kind}" if isinstance(spec.transform, str) else str(kind)
-        typer.echo(f"{spec.name}: {spec.source.title} → {transform} → {', '.join(s.name for s in spec.sinks)}")
-        for warning in (*warnings_of(spec), *changelog_warnings(spec, specs.values())):
-            typer.echo(f"warning: {warning}", err=True)
+        for branch in spec.branches:
+            kind, sinks = kind_of(branch), ", ".join(sink.name for sink in branch.sinks)
+            transform = f"{branch.transform} over {kind}" if isinstance(branch.transform, str) else str(kind)
+            typer.echo(f"{spec.name}: {branch.source.title} → {transform} → {sinks}")
+            for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
+                typer.echo(f"warning: {warning}", err=True)
     if errors:
         print_lines((Text.assemble((f"error {each.code}:", "red"), f" {each}") for each in errors[:-1]), err=True)
         raise errors[-1]
@@ -62,8 +63,9 @@ def _code_errors(spec: Pipeline) -> Iterator[RatchetError]:
 
 
 def _check_transform(spec: Pipeline) -> None:
-    if isinstance(spec.transform, str) and not callable(load(spec.transform, "transform")):
-        raise SpecError(f"Pipeline.transform: {spec.transform!r} cannot be called. Name a function.")
+    for branch in spec.branches:
+        if isinstance(branch.transform, str) and not callable(load(branch.transform, "transform")):
+            raise SpecError(f"Pipeline.transform: {branch.transform!r} cannot be called. Name a function.")
     kind_of(spec)
 
 

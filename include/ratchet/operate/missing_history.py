@@ -9,6 +9,7 @@ from sqlalchemy import Connection, select
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.protocol.applied import voted_of
+from ratchet.protocol.offsets.topics import first_txids
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.tables import Made
 from ratchet.spec.pipeline import Pipeline
@@ -25,12 +26,16 @@ def additions(conn: Connection, spec: Pipeline, changes: list[Made]) -> tuple[li
     if txid is None:
         return changes, []
     completed, incomplete = list[Made](), list[str]()
+    first = first_txids(conn, spec)
     for change in changes:
         sink = sink_of(spec, change.sink)
+        if sink.derived_from:
+            completed.append(change)
+            continue
         result = voted_of(conn, spec.name, sink, txid)
         known = {column.name for column in result.columns} if result and result.columns else None
         added = [column.name for column in sink.declared if known and column.name not in known]
-        if added or change.columns or not (result and result.applied):
+        if txid >= first.get(sink.name, 1) and (added or change.columns or not (result and result.applied)):
             incomplete.append(sink.name)
         if added and sink.is_direct:
             change = replace(change, pending_columns=tuple(added))

@@ -34,6 +34,7 @@ from ratchet import (
     MessagePack,
     Pipeline,
     Protobuf,
+    Route,
     Sql,
     Text,
     Topic,
@@ -46,15 +47,16 @@ from ratchet.spec.dag import DagArguments, TaskArguments
 from ratchet.spec.declaration import Declaration
 from ratchet.spec.destination import DeclaredDestination
 from ratchet.spec.parts import DeclaredGate, DeclaredSink
+from ratchet.spec.periods import Periods
 from ratchet.spec.source import DeclaredFormat
 
 _EXPORTS = [getattr(ratchet, name) for name in ratchet.__all__ if inspect.isclass(getattr(ratchet, name))]
 SECTIONS: Mapping[str, tuple[type[Declaration], ...]] = {
     "The pipeline": (Pipeline,),
     "Transforms in SQL": (Sql,),
-    "Source": (Topic, Limits),
+    "Source": (Topic, Route, Limits),
     "Formats": (Json, Avro, Protobuf, MessagePack, Csv, Text, Bytes, CloudEvents, Debezium, KafkaConnect),
-    "Scheduling": (Arrivals,),
+    "Scheduling": (Arrivals, Periods),
     "Sinks": (Append, Upsert, Accumulate, First),
     "Destinations": tuple(export for export in _EXPORTS if issubclass(export, DeclaredDestination)),
     "Gates": (MaxDeadLetters, MaxChange, Condition),
@@ -68,7 +70,7 @@ _HEAD = (
     "and the [limits on names and sizes](limits.md).",
     "",
     "A spec is a module in the [spec package](../install.md#where-ratchet-looks-for-specs) "
-    "that is named after its pipeline and defines `PIPELINE = Pipeline(…)`.",
+    "that is named after its pipeline and defines `PIPELINE = Pipeline(…)`, or several as `PIPELINES = […]`.",
     "Import all of these classes from `ratchet`.",
     "Fields without a default are required, and fields are keyword-only unless listed as positional.",
 )
@@ -87,10 +89,12 @@ _LINKS = {
     DeclaredGate: "[gate](#gates)",
     DeclaredFormat: "[format](#formats)",
     Topic: "[`Topic`](#topic)",
+    Route: "[`Route`](#route)",
     Committer: "[`Committer`](#committer)",
     Limits: "[`Limits`](#limits)",
     Arrivals: "[`Arrivals`](#arrivals)",
     Sql: "[`Sql`](#sql)",
+    Periods: "[`Periods`](#periods)",
     DagArguments: "[dict](#arguments-for-airflow)",
     TaskArguments: "dict",
     str: "text",

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import cache
 
 import pyarrow as pa
 
 from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
+from ratchet.formats.routing import reject_unrouted, split_by_topic
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
@@ -44,6 +46,8 @@ class Intake:
     repeat_value: bool = True
     whole_key: bool = False
     cutoff: Cutoff | None = None
+    routes: Mapping[str, Intake] | None = None
+    """The decoding settings of each route, by topic."""
 
     @classmethod
     def of(
@@ -56,6 +60,7 @@ class Intake:
     ) -> Intake:
         """Return the intake that a pipeline's sinks need."""
         needs_key = any(sink.needs_key for sink in spec.sinks)
+        branches = spec.branches if spec.routes else []
         return cls(
             spec.source,
             topics,
@@ -67,7 +72,14 @@ class Intake:
             spec.deletion_columns,
             repeat_value=needs_value_in_every_row(spec),
             whole_key=needs_whole_key(spec),
+            routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
         )
+
+    def restricted_to(self, source: Topic) -> Intake:
+        """Return an intake that skips the ranges of other routes, if tasks read the ranges themselves."""
+        if not self.routes or self.parts is None or source.is_several:
+            return self
+        return replace(self, parts=tuple(tuple(r for r in part if source.wants(r.topic)) for part in self.parts))
 
     def __repr__(self) -> str:
         # The servers' settings hold passwords, and Spark may print a plan.
@@ -84,7 +96,8 @@ class Intake:
             return
         for numbers in inputs:
             for number in numbers.column(0).to_pylist():
-                yield from self._part(self.parts[number], tally)
+                if self.parts[number]:
+                    yield from self._part(self.parts[number], tally)
                 tally.parts.add(number)
 
     def _part(self, ranges: Sequence[OffsetRange], tally: Tally) -> Iterator[pa.RecordBatch]:
@@ -116,7 +129,28 @@ class Intake:
 
     def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[Opened]:
         """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
-        envelope = Envelope(
+        for piece in self.decode(self.batches(inputs, tally)):
+            opened = reject_late(piece, self.cutoff)
+            tally.opened(opened)
+            yield opened
+
+    def decode(self, batches: Iterator[pa.RecordBatch]) -> Iterator[Opened]:
+        """Decode batches of records. With routes, each result has the records of one topic."""
+        if not (routes := self.routes):
+            envelope = self._envelope()
+            for batch in batches:
+                yield from envelope.open_in_pieces(batch)
+            return
+        envelope_of = cache(lambda topic: replace(routes[topic], was_committed=self.was_committed)._envelope())
+        for batch in batches:
+            for topic, records in split_by_topic(batch, self.topics):
+                if topic in routes:
+                    yield from envelope_of(topic).open_in_pieces(records)
+                else:
+                    yield reject_unrouted(topic, records)
+
+    def _envelope(self) -> Envelope:
+        return Envelope(
             self.topic,
             key_required=self.key_required,
             whole_key=self.whole_key,
@@ -128,11 +162,6 @@ class Intake:
             was_committed=self.was_committed,
             repeat_value=self.repeat_value,
         )
-        for batch in self.batches(inputs, tally):
-            for piece in envelope.open_in_pieces(batch):
-                opened = reject_late(piece, self.cutoff)
-                tally.opened(opened)
-                yield opened
 
 
 def spark_source_reason(topic: Topic, kafka: Mapping[str, str]) -> str | None:

@@ -228,7 +228,7 @@ def _given(
         }
     decoded = decode(given, intake, spec)
     result = frame_lane.transform_decoded(spec, work.txn_time, decoded)
-    rows = {sink.name: rows_of(spec, sink_of(spec, sink.name), result[sink.name]) for sink in spec.sinks}
+    rows = {sink.name: rows_of(spec, sink, result[sink.name]) for sink in sinks_of(spec)[:-1]}
     dead = frame_lane.dead_letter_rows(spec, decoded, result, errors=1)
     outputs = rows if dead is None else {**rows, DEAD_LETTERS: dead}
     return screened(spec, Screen(spec, work.limits, work.topics, work.ledger_url), decoded, outputs)
@@ -245,11 +245,14 @@ def _intake(
                 f"{_where(spec, work)}: read by Spark's Kafka source, which is slower than the columnar one: {instead}"
             )
         intake = Intake.of(spec, work.topics, servers, None)
-        return replace(intake, was_committed=work.was_committed), read(spark, work.ranges, servers.kafka)
+        return replace(intake, was_committed=work.was_committed, cutoff=work.cutoff), read(
+            spark, work.ranges, servers.kafka
+        )
     parts = parts_of(work.ranges)
     numbers = part_numbers(spark, len(parts))
     letters = letters_of(work, ledger_url)
-    return replace(Intake.of(spec, work.topics, servers, parts, letters), was_committed=work.was_committed), numbers
+    intake = Intake.of(spec, work.topics, servers, parts, letters)
+    return replace(intake, was_committed=work.was_committed, cutoff=work.cutoff), numbers
 
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:
@@ -276,7 +279,8 @@ def _where(spec: Pipeline, work: SliceWork) -> str:
 
 def _transform(spec: Pipeline) -> str:
     """The transform as errors name it."""
-    return str(spec.transform or Kind.NONE)
+    transforms = dict.fromkeys(str(each.transform) for each in spec.routes or [spec] if each.transform)
+    return " or ".join(transforms) or str(Kind.NONE)
 
 
 def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | None:

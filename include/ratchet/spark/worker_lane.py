@@ -23,8 +23,9 @@ from ratchet.spark.tally import Tally
 from ratchet.spark.version_check import checked
 from ratchet.spark.withholding import withholding
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
-from ratchet.transforms.tables import TableTransform, letters, records
+from ratchet.transforms.tables import letters, records
 
 _REPORT = StructType([StructField("written", StringType()), StructField("tally", StringType())])
 """Spark Connect would send a DDL string to the server for parsing."""
@@ -60,7 +61,7 @@ class WriteTask:
                 f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
                 f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
-        transform, sinks = TableTransform(self.spec, self.intake.servers.endpoints), sinks_of(self.spec)
+        transform, sinks = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints), sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         with Writer(self.into, tag, sinks) as writer:
             for opened in self.intake.opened(batches, tally):
@@ -94,9 +95,9 @@ class SinkRowsTask:
     @withholding
     def __call__(self, batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
         """The rows that the sink needs, batch by batch."""
-        transform = TableTransform(self.spec, self.intake.servers.endpoints)
+        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints)
         screen = Screen(self.spec, self.work.limits, self.work.topics, self.work.ledger_url)
-        for opened in self.intake.opened(batches, Tally()):
+        for opened in self.intake.restricted_to(self.spec.source_of(self.sink)).opened(batches, Tally()):
             tables: list[pa.Table] = []
             if opened.rows.num_rows:
                 good = records(opened.rows, self.work.txn_time)

@@ -1,13 +1,14 @@
-"""The specs there are: the modules of the spec package that define PIPELINE; a broken one hides no other."""
+"""The specs there are: the modules of the spec package that define PIPELINE(S); a broken one hides no other."""
 
 from __future__ import annotations
 
 import importlib
 import pkgutil
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, ValuesView
 from contextlib import suppress
 from pathlib import Path
+from typing import cast
 
 from ratchet.errors import SpecError
 from ratchet.spec import project
@@ -31,14 +32,14 @@ def _read_all(names: Iterable[str]) -> tuple[dict[str, Pipeline], list[str]]:
     owners: dict[tuple[str, str], str] = {}
     for where in names:
         try:
-            spec = _read(where)
+            found += [(where, spec) for spec in _read(where)]
         except SpecError as error:
             faults.append(f"{where}: {error}")
-            continue
-        if spec is not None:
-            found.append((where, spec))
     # A name belongs to the module of that name, which `load_pipeline` reads alone.
     for where, spec in sorted(found, key=lambda of: not _is_named(*of)):
+        if specs.get(spec.name) is spec:
+            # A list may include the pipeline of another module.
+            continue
         fault = _clash(spec, specs, owners)
         if fault:
             faults.append(f"{where}: {fault}")
@@ -72,9 +73,9 @@ def load_pipeline(name: str) -> Pipeline:
     package = project.spec_package()
     if "." not in name:
         with suppress(SpecError):
-            spec = _read(f"{package}.{name}")
-            if spec is not None and spec.name == name:
-                return spec
+            for spec in _read(f"{package}.{name}"):
+                if spec.name == name:
+                    return spec
     folders = project.folders_of(package)
     specs, faults = _read_all(where for where in modules() if not _names_another(folders, where, name))
     if name in specs and not faults:
@@ -102,17 +103,33 @@ def modules() -> list[str]:
     return [f"{name}.{found.name}" for found in pkgutil.iter_modules(importlib.import_module(name).__path__)]
 
 
-def _read(where: str) -> Pipeline | None:
-    """The pipeline of a module, if it defines one; SpecError where that is not one, or it cannot be imported."""
+def _read(where: str) -> list[Pipeline]:
+    """A module's PIPELINE and PIPELINES; SpecError if they have other types, or it cannot be imported."""
     try:
-        spec = getattr(importlib.import_module(where), "PIPELINE", None)
+        module = importlib.import_module(where)
+        spec, listed = getattr(module, "PIPELINE", None), getattr(module, "PIPELINES", ())
     except SpecError:
         raise
     except Exception as error:
         raise SpecError(f"cannot be imported: {type(error).__name__}: {error}") from error
     if spec is not None and not isinstance(spec, Pipeline):
         raise SpecError(f"PIPELINE is a {type(spec).__name__}, not a Pipeline")
-    return spec
+    specs = [] if spec is None else [spec]
+    items = _items(listed)
+    pipelines = [item for item in items if isinstance(item, Pipeline)]
+    # A module may use the name for something else, such as a list of names.
+    if isinstance(listed, Iterator) or 0 < len(pipelines) < len(items):
+        raise SpecError("PIPELINES is not a list of pipelines. Write PIPELINES = [Pipeline(…), …], or rename it")
+    return specs + pipelines
+
+
+def _items(value: object) -> list[object]:
+    """Flatten lists, tuples and the values of dicts."""
+    if isinstance(value, dict):
+        value = cast("dict[object, object]", value).values()
+    if isinstance(value, list | tuple | ValuesView):
+        return [item for each in cast("Iterable[object]", value) for item in _items(each)]
+    return [value]
 
 
 def _names_another(folders: list[Path], module: str, name: str) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import importlib
-import re
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta
 from typing import Annotated, Any, Literal, cast
@@ -20,6 +19,7 @@ from ratchet.spec.declaration import Declaration
 from ratchet.spec.parts import Arrivals, DeclaredGate, DeclaredSink
 from ratchet.spec.periods import Periods
 from ratchet.spec.reference import References
+from ratchet.spec.routes import FUNCTION, Route, check_routes, combined_source
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
 
@@ -29,8 +29,6 @@ DEAD_LETTERS = "dead_letters"
 MAX_FUTURE = timedelta(days=1)
 """How far from now a record's time may be, if the spec does not say."""
 
-_FUNCTION = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_]\w*")
-
 
 class Pipeline(Declaration, frozen=True):
     """One topic, or several of one format → one transform → its sinks, in one ordered line of transactions."""
@@ -39,13 +37,15 @@ class Pipeline(Declaration, frozen=True):
     """The name of the line and of its DAG: up to 32 of a to z, 0 to 9 and `_`, a letter first."""
     description: str = ""
     """Text in Markdown, which the DAG's page shows first."""
-    source: Topic
-    """The Kafka topic that the pipeline reads, or several."""
+    routes: Annotated[list[Route], Field(max_length=2_000)] = []
+    """In place of `source`, `transform` and `sinks`: [topics with their own formats and sinks](../guides/mirror.md)."""
+    source: Topic = Field(default=None, validate_default=True)  # pyright: ignore[reportAssignmentType]: derived from routes
+    """The Kafka topic that the pipeline reads, or several. Required without `routes`."""
     transform: str | InstanceOf[Sql] | None = None
     """What is between topic and sinks: a function, as `module:function`, or statements, as `Sql(…)`. Without one each
     sink takes the columns of its own names."""
-    sinks: Annotated[list[SerializeAsAny[InstanceOf[DeclaredSink]]], Field(min_length=1)]
-    """The tables that the pipeline fills."""
+    sinks: Annotated[list[SerializeAsAny[InstanceOf[DeclaredSink]]], Field(min_length=1, validate_default=True)] = []
+    """The tables that the pipeline fills. Required without `routes`."""
     schedule: str | None = None
     """The cron expression or preset by which Airflow starts runs. Such a run, and those that follow it, take what has
     arrived when it begins, and no more; so does a run that a person starts."""
@@ -124,6 +124,25 @@ class Pipeline(Declaration, frozen=True):
                 raise ValueError(f"item {place + 1} has type {type(part).__name__}. Use an object such as {example}")
         return given  # pyright: ignore[reportUnknownVariableType]: narrowed to a list of anything
 
+    _check_routes = field_validator("routes")(check_routes)
+
+    @field_validator("source", "transform", "sinks", mode="wrap")
+    @classmethod
+    def _derive_from_routes(cls, given: object, validate: Callable[[object], object], info: ValidationInfo) -> object:
+        routes: list[Route] | None = info.data.get("routes")
+        if routes is None:
+            # The routes are invalid, which is already reported.
+            return given
+        if not routes:
+            if given is None and info.field_name == "source":
+                raise ValueError("Field required. Set source=Topic(…), or routes=[Route(…), …]")
+            return validate(given)
+        if given:
+            raise ValueError("cannot be combined with routes. Move it into a Route(…)")
+        if info.field_name == "source":
+            return combined_source(routes)
+        return [sink for route in routes for sink in route.sinks] if info.field_name == "sinks" else None
+
     @field_validator("timezone")
     @classmethod
     def _is_time_zone(cls, name: str) -> str:
@@ -136,7 +155,7 @@ class Pipeline(Declaration, frozen=True):
     @field_validator("transform", mode="before")
     @classmethod
     def _is_named_or_sql(cls, given: object) -> object:
-        if given is None or isinstance(given, Sql) or (isinstance(given, str) and _FUNCTION.fullmatch(given)):
+        if given is None or isinstance(given, Sql) or (isinstance(given, str) and FUNCTION.fullmatch(given)):
             return given
         if isinstance(given, str):
             raise ValueError(f'{given!r} is not "module:function"')
@@ -152,22 +171,17 @@ class Pipeline(Declaration, frozen=True):
     def _problems(self) -> Iterator[str]:
         if self.name == "maintenance":
             yield ("name: maintenance is reserved for ratchet's maintenance DAG")
-        if self.source.compacted:
-            yield from self._check_compacted()
+        for branch in self.branches:
+            prefix = f"route {branch.source.title!r}: " if self.routes else ""
+            yield from (prefix + problem for problem in branch._source_problems())
         tables = [sink.table for sink in self.sinks]
         for sink in self.sinks:
             if tables.count(sink.table) > 1:
-                yield f"sinks: {sink.name!r} is declared twice"
+                yield f"sinks: {sink.name!r} is declared twice" + (
+                    ". To merge topics into one sink, use a pipeline with source=Topic([…])" if self.routes else ""
+                )
             if sink.name == DEAD_LETTERS or sink.table[0].startswith("ratchet") or sink.table[0].startswith("pg_"):
                 yield (f"sinks: the name {sink.name!r} is reserved by ratchet or PostgreSQL")
-            if self.source.is_several and sink.needs_key:
-                yield (
-                    f"sinks: {sink.name!r} finds the latest record of a key by offset, but offsets of different topics "
-                    "are not comparable. Set an order column"
-                )
-            misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
-            if misfit:
-                yield f"sinks: {misfit}"
         addresses = [address for sink in self.sinks for each in sink.destinations for address in each.addresses]
         for address in addresses:
             if addresses.count(address) > 1:
@@ -175,9 +189,11 @@ class Pipeline(Declaration, frozen=True):
         if isinstance(self.transform, Sql):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
                 yield f"transform: {misfit}"
-        if self.close is not None:
+        if self.close is not None and self.routes:
+            yield "close: cannot be combined with routes. Read the topics whose periods close in a pipeline with source="
+        elif self.close is not None:
             yield from (f"close: {problem}" for problem in self.close.problems(self.source, self.sinks, self.plan))
-        if self.lookups and not isinstance(self.transform, str):
+        if self.lookups and not self.transform_modules:
             yield (
                 'lookups: only a Python transform can use a connection. Set transform to "module:function", or remove '
                 "lookups"
@@ -208,6 +224,27 @@ class Pipeline(Declaration, frozen=True):
         if self.max_records > self.slice_records * 1000:
             yield ("slice_records: a transaction would have more than 1,000 slices. Increase slice_records")
 
+    def _source_problems(self) -> Iterator[str]:
+        """Check that the source can feed the sinks."""
+        if self.source.compacted:
+            yield from self._check_compacted()
+        for sink in self.sinks:
+            if self.source.is_several and sink.needs_key:
+                yield (
+                    f"sinks: {sink.name!r} finds the latest record of a key by offset, but offsets of different topics "
+                    "are not comparable. Set an order column"
+                )
+            yield from (f"sinks: {problem}" for problem in sink.parent_problems(self.sinks))
+            misfit = sink.misfit(self.source) or (sink.lacks(self.source) if self.transform is None else None)
+            if misfit:
+                yield f"sinks: {misfit}"
+        for name in self.source.value.documents if self.transform is None else ():
+            if not any(column.name.lower() == name.lower() for sink in self.sinks for column in sink.needed):
+                yield (
+                    f"document: no sink stores column {name!r}, so undeclared fields would be lost. Add `{name} json` "
+                    "to the columns of an Append, Upsert or First"
+                )
+
     def _check_compacted(self) -> Iterator[str]:
         """Only what does not depend on when Kafka compacts the topic: the last value of each Kafka key."""
         if self.transform is not None:
@@ -216,7 +253,7 @@ class Pipeline(Declaration, frozen=True):
                 "transform, and transform the sink's rows instead"
             )
         for sink in self.sinks:
-            if not (sink.needs_key and sink.takes_deletions):
+            if not (sink.derived_from or (sink.needs_key and sink.takes_deletions)):
                 yield (
                     f"sinks: {sink.name!r} would depend on when Kafka compacts the topic. Use an Upsert without order "
                     "whose key is the Kafka key"
@@ -230,6 +267,17 @@ class Pipeline(Declaration, frozen=True):
     def sink(self, name: str) -> DeclaredSink:
         """The sink with this name; KeyError if there is none."""
         return {sink.name: sink for sink in self.sinks}[name]
+
+    @property
+    def branches(self) -> list[Pipeline]:
+        """A single-topic spec for each route, to decode and transform with. Without routes, this spec itself."""
+        without = {"routes": list[Route](), "gates": list[DeclaredGate](), "committers": list[Committer]()}
+        return [self.model_copy(update={**without, **dict(route)}) for route in self.routes] or [self]
+
+    def source_of(self, sink: str) -> Topic:
+        """The source that feeds a sink."""
+        sources = (route.source for route in self.routes if any(each.name == sink for each in route.sinks))
+        return next(sources, self.source)
 
     @property
     def adapts_sizes(self) -> bool:
@@ -268,7 +316,11 @@ class Pipeline(Declaration, frozen=True):
         reasons: not of schedules, tags, limits, indexes, ages, what columns were called, which topics it is of, where
         they begin, or where rows go besides.
         """
-        return hashing.plan_hash(self)
+        if not self.routes:
+            return hashing.plan_hash(self)
+        # A route's topic name counts, because it decides which sinks get a record.
+        routes = (f"{branch.source.title}={branch.plan_hash}" for branch in self.branches)
+        return hashlib.sha256(" ".join([hashing.plan_hash(self), *routes]).encode()).hexdigest()[:16]
 
     def load_transform(self) -> Callable[..., Any] | None:
         """The transform function, None where there is none, or statements; SpecError if it cannot be imported."""
@@ -293,13 +345,18 @@ class Pipeline(Declaration, frozen=True):
         """A hash of the transform's module and of what that imports of its own package, as they are on disk; "" where
         there is none. Statements are in `plan_hash`.
         """
-        return code.hash_of(self.transform.partition(":")[0]) if isinstance(self.transform, str) else ""
+        return " ".join(map(code.hash_of, self.transform_modules))
+
+    @property
+    def transform_modules(self) -> list[str]:
+        """The modules of the Python transforms."""
+        transforms = (each.transform for each in self.routes or [self])
+        return list(dict.fromkeys(each.partition(":")[0] for each in transforms if isinstance(each, str)))
 
     @property
     def worker_modules(self) -> list[str]:
         """The user's modules that Spark's workers import: those of the transform and of two-phase sinks."""
-        transform = [self.transform.partition(":")[0]] if isinstance(self.transform, str) else []
-        return [*transform, *self.two_phase_modules]
+        return [*self.transform_modules, *self.two_phase_modules]
 
     @property
     def two_phase_modules(self) -> list[str]:

@@ -73,7 +73,7 @@ def spec_package() -> str:
     elif not os.environ.get(VARIABLE):
         if mentions([dags / CHECKOUT_SPECS], rb"(from|import) ratchet\b"):
             add_to_path(dags)
-        if mentions(folders_of(CHECKOUT_SPECS), rb"\bPIPELINE\b"):
+        if mentions(folders_of(CHECKOUT_SPECS), rb"(?s)\bPIPELINE\b|\bratchet\b.*\bPIPELINES\b"):
             return CHECKOUT_SPECS
     return name
 

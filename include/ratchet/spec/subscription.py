@@ -11,7 +11,7 @@ MARKS = "ratchet_marks"
 
 @dataclass(frozen=True)
 class Subscription:
-    """Names of topics, or a regular expression that matches whole names."""
+    """Names of topics, or a regular expression that matches whole names. With both, topics may be missing."""
 
     names: tuple[str, ...] = ()
     pattern: str | None = None
@@ -20,7 +20,7 @@ class Subscription:
 
     def wants(self, name: str) -> bool:
         """Whether the topic is subscribed. Patterns exclude Kafka's internal topics and the commit marker topic."""
-        if self.pattern is None:
+        if self.names or self.pattern is None:
             return name in self.names
         return not name.startswith("__") and name != MARKS and re.fullmatch(self.pattern, name) is not None
 

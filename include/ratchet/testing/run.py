@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -13,14 +14,18 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Envelope, needs_value_in_every_row, needs_whole_key
-from ratchet.ledger.topics import Topics
+from ratchet.ledger.cutoff import Cutoff
+from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import OffsetRange, SliceWork
 from ratchet.protocol import row_limits
 from ratchet.sinks.forms import canonicalize
-from ratchet.sinks.lookup import sink_of, sinks_of
+from ratchet.sinks.lookup import all_sinks_of, sink_of, sinks_of, totals_of
 from ratchet.sinks.port import Sink
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.sinks.writer import check_own
+from ratchet.spark.intake import Intake
+from ratchet.spark.late import reject_late
+from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -28,6 +33,7 @@ from ratchet.spec.types import is_document
 from ratchet.testing.records import TIME, batch_of
 from ratchet.transforms.kinds import kind_of
 from ratchet.transforms.lookups import provided
+from ratchet.transforms.routing import transform_of
 from ratchet.transforms.screen import Screen
 from ratchet.transforms.tables import TableTransform, letters, records
 from ratchet.values.drift import Drift
@@ -66,20 +72,28 @@ def run(
     txn_time: datetime = TIME,
     spark: SparkSession | None = None,
     endpoints: Mapping[str, Endpoint] | None = None,
+    closed_until: datetime | None = None,
 ) -> Result:
     """What the pipeline makes of these records, each a value or a Record.
 
     Without a server, but for those of formats and lookups, which `endpoints` locates, and without Spark unless
     the transform is over DataFrames; that one runs in the session `spark`, or in a local one, which takes some seconds
     to start and is kept for later calls. Raises what a job would raise: TransformError, which says what to correct, and
-    Refused with the transform's own reason.
+    Refused with the transform's own reason. Records before `closed_until` are late.
     """
     tally = Tally()
-    made = outputs_of(spec, given, txn_time, spark, endpoints or {}, tally=tally)
+    if closed_until and not (spec.close and closed_until.tzinfo):
+        raise ValueError("closed_until needs a time zone, and a spec with close=Periods(…).")
+    cutoff = Cutoff(spec.close.column, closed_until) if spec.close and closed_until else None
+    made = outputs_of(spec, given, txn_time, spark, endpoints or {}, tally=tally, cutoff=cutoff)
+    ranges = [OffsetRange(name, of_line(n, 0), 0, len(given)) for n, name in enumerate(_topics(spec).names)]
     for name, table in made.items():
-        check_own(sink_of(spec, name), table, [OffsetRange(spec.source.title, 0, 0, len(given))])
+        check_own(sink_of(spec, name), table, ranges)
     rows = {sink.name: _rows(made[sink.name]) if sink.name in made else [] for sink in sinks_of(spec)}
-    *declared, _ = sinks_of(spec)
+    *declared, _ = all_sinks_of(spec)
+    for totals in totals_of(spec):
+        if totals.parent.name in made and (kept := _merged(totals.parent, made[totals.parent.name])).num_rows:
+            made[totals.name] = kept
     return Result(
         {sink.name: _seen(sink, made[sink.name]) if sink.name in made else [] for sink in declared},
         {row["_offset"]: row["error"] for row in rows[DEAD_LETTERS]},
@@ -97,11 +111,14 @@ def outputs_of(
     offsets: Sequence[int] | None = None,
     work: SliceWork | None = None,
     tally: Tally | None = None,
+    cutoff: Cutoff | None = None,
 ) -> dict[str, pa.Table]:
     """What each sink is given, dead letters too, by position; nothing of a sink that is given no row.
 
     With `work`, rows are checked against the limits of its epoch.
     """
+    if spec.routes:
+        return _routed_outputs(spec, given, txn_time, endpoints, offsets, work, tally or Tally())
     key_required = any(sink.needs_key for sink in spec.sinks)
     envelope = Envelope(
         spec.source,
@@ -115,6 +132,7 @@ def outputs_of(
     opened = envelope.open(batch_of(given, offsets))
     if tally is not None:
         tally.opened(opened)
+    opened = reject_late(opened, work.cutoff if work else cutoff)
     if kind_of(spec).only_spark:
         from ratchet.testing.frames import transformed
 
@@ -131,8 +149,43 @@ def outputs_of(
             **made,
             DEAD_LETTERS: pa.concat_tables([letters(opened.dead), *of_transform], promote_options="default"),
         }
-    by_position = [(column.name, "ascending") for column in POSITION]
-    return {name: table.sort_by(by_position) for name, table in made.items() if table.num_rows}
+    return _by_position(made)
+
+
+def _topics(spec: Pipeline) -> Topics:
+    return Topics(tuple(LineTopic(branch.source.title, "") for branch in spec.branches))
+
+
+def _routed_outputs(
+    spec: Pipeline,
+    given: Sequence[object],
+    txn_time: datetime,
+    endpoints: Mapping[str, Endpoint],
+    offsets: Sequence[int] | None,
+    work: SliceWork | None,
+    tally: Tally,
+) -> dict[str, pa.Table]:
+    """Compute `outputs_of` for a pipeline with routes."""
+    kind_of(spec)  # Rejects DataFrame transforms.
+    topics, limits = (work.topics, work.limits) if work else (_topics(spec), row_limits.current(None, spec))
+    transform = transform_of(spec, topics, endpoints)
+    screen = Screen(spec, limits, topics, work.ledger_url if work else "")
+    intake = Intake.of(spec, topics, Servers({}, endpoints), None)
+    tables: defaultdict[str, list[pa.Table]] = defaultdict(list)
+    for opened in intake.decode(iter([batch_of(given, offsets, topics)])):
+        tally.opened(opened)
+        if opened.rows.num_rows:
+            good = records(opened.rows, txn_time)
+            for name, rows in screen(good, transform(good)).items():
+                tables[name].append(rows)
+        if opened.dead.num_rows:
+            tables[DEAD_LETTERS].append(letters(opened.dead))
+    return _by_position({name: pa.concat_tables(parts, promote_options="default") for name, parts in tables.items()})
+
+
+def _by_position(tables: Mapping[str, pa.Table]) -> dict[str, pa.Table]:
+    order = [(column.name, "ascending") for column in POSITION]
+    return {name: table.sort_by(order) for name, table in tables.items() if table.num_rows}
 
 
 def _rows(table: pa.Table) -> list[Row]:
@@ -148,11 +201,14 @@ def _values(column: pa.ChunkedArray) -> list[Any]:
     return [row if valid else None for row, valid in zip(rows, column.is_valid().to_pylist(), strict=True)]
 
 
+def _merged(sink: Sink, table: pa.Table) -> pa.Table:
+    kept = sink.combine(canonicalize(sink.name, table, sink.needed))
+    return kept.filter(pc.invert(kept.column(DELETED.name))) if DELETED.name in kept.column_names else kept
+
+
 def _seen(sink: Sink, table: pa.Table) -> list[Row]:
     """The rows of the sink's table after these; TransformError where it takes one of them not."""
-    kept = sink.combine(canonicalize(sink.name, table, sink.needed))
-    if DELETED.name in kept.column_names:
-        kept = kept.filter(pc.invert(kept.column(DELETED.name)))
+    kept = _merged(sink, table)
     if sink.key_names:
         kept = kept.sort_by([(name, "ascending") for name in sink.key_names])
     return [{c.name: _read(c, row[c.name]) for c in sink.declared if c != DELETED} for row in kept.to_pylist()]

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from datetime import datetime
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -21,11 +22,12 @@ from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
-from ratchet.ledger.topics import Topics
+from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
 from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
 from ratchet.operate.optimize import optimize
+from ratchet.operate.periods import announcements, closing
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
@@ -43,7 +45,8 @@ from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.testing.records import Record, batch_of
+from ratchet.spec.routes import Route
+from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.drift import Drift
 from ratchet.values.endpoint import Endpoint
@@ -56,7 +59,7 @@ class Sandbox:
     """A pipeline in a temporary database, as a context manager. Methods raise the errors that Airflow's tasks would.
 
     Args:
-        spec: The pipeline. Its records all come from partition 0 of one topic.
+        spec: The pipeline. Its records all come from partition 0 of one topic, or of each route's topic.
         server: The URL of a PostgreSQL server on which to create the database. By default an embedded one is started,
             which needs the `demo` extra.
         setup: SQL that creates your own tables.
@@ -77,7 +80,9 @@ class Sandbox:
         self._declared, self._server, self._setup, self._deliver = spec, server, setup, deliver
         self._endpoints = endpoints or {}
         self._records: list[object] = []
+        self._partitions: list[int] = []
         self._offsets: dict[int, list[int]] = {}
+        self._topics: list[str] = []
         self._runs = count(1)
         self._stack = ExitStack()
 
@@ -97,29 +102,27 @@ class Sandbox:
 
     def deploy(self, spec: Pipeline) -> None:
         """Migrate to another version of the spec, and use it from now on."""
-        source = {"name": spec.name, "pattern": None, "begin": "earliest", "compacted": False}
-        sinks = [
-            sink.model_copy(
-                update={name: None if name == "into" else () for name in ("to", "into") if hasattr(sink, name)}
-            )
-            for sink in spec.sinks
-        ]
+        source: dict[str, object] = {"begin": "earliest", "join": "earliest", "compacted": False}
+        if not spec.routes:
+            source |= {"name": spec.name, "pattern": None}
+        if not self._deliver:
+            routes = [route.model_copy(update=_without_destinations(route)) for route in spec.routes]
+            spec = spec.model_copy(update={"routes": routes, **_without_destinations(spec)})
         changes = {"source": spec.source.model_copy(update=source), "plan": "stable", "schedule": None, "runs": None}
-        changes |= {
-            "sinks": spec.sinks if self._deliver else sinks,
-            "max_records": _NO_LIMIT,
-            "slice_records": _NO_LIMIT,
-        }
+        changes |= {"max_records": _NO_LIMIT, "slice_records": _NO_LIMIT}
         self.spec = spec.model_copy(update=changes)
         """The spec as the sandbox runs it."""
         migrate(self.url, [self.spec], opener=lambda _: self._open)
+        self._topics = list(dict.fromkeys([*self._topics, *self.spec.source.names]))
 
     def commit(self, records: Sequence[object] = ()) -> int:
         """Commit the records, each a value or a Record, as one transaction, and return its txid.
 
         A transaction that has failed is retried first, so call this without records after correcting the cause.
         """
-        self._records += _listed(records)
+        records = _listed(records)
+        self._partitions += [self._partition_of(record) for record in records]
+        self._records += records
         self._run_all()
         return max(self._offsets, default=0)
 
@@ -128,15 +131,28 @@ class Sandbox:
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
             raise ValueError(f"Transaction {txid} has {len(offsets)} records, so its replay needs as many.")
+        if any(
+            self._partition_of(new) != self._partitions[at] for at, new in zip(offsets, records or (), strict=False)
+        ):
+            raise ValueError("A replay cannot move a record to another topic. Keep the order of the original records.")
         replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO)
         for offset, record in zip(offsets, records or (), strict=False):
             self._records[offset] = record
         self._run_all()
 
-    def release(self, txid: int) -> None:
-        """Process a transaction's dead letters again."""
-        release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO)
+    def release(self, txid: int, *, late: bool = False) -> None:
+        """Process a transaction's dead letters again, or with `late` load its late records."""
+        release.ask(self._ledger, self.spec, txid, txid, "", "a test", _WHO, late=late)
         self._run_all()
+
+    def close_periods(self, now: datetime) -> dict[str, Any] | None:
+        """Close the periods that are due at `now`, and return the `extra` of the asset event, if there is one."""
+        if not (self.spec.close and now.tzinfo):
+            raise ValueError("close_periods needs a time with a time zone, and a spec with close=Periods(…).")
+        closing.advance(self._ledger, self.spec, self._topic, now)
+        if extra := announcements.pending(self._ledger, self.spec.name):
+            announcements.confirm(self._ledger, self.spec.name, extra["event_id"])
+        return extra
 
     def maintain(self) -> None:
         """Deliver what destinations lack, and abort the prepared work that can never commit."""
@@ -181,7 +197,12 @@ class Sandbox:
             settle(self._ledger, self.spec, run, succeeded=True)
 
     def _job(self, work: SliceWork) -> Vote:
-        offsets = [offset for each in work.ranges for offset in range(each.from_offset, each.until_offset)]
+        offsets = sorted(
+            at
+            for r in work.ranges
+            for at in range(r.from_offset, r.until_offset)
+            if self._partitions[at] == r.partition
+        )
         self._offsets.setdefault(work.token.txid, offsets)
         if letters := letters_of(work, self.url):
             offsets = [offset for batch in letters.read(work.ranges) for offset in batch["_offset"].to_pylist()]
@@ -200,7 +221,14 @@ class Sandbox:
         return replace(vote, earliest=tally.earliest, latest=tally.latest, drift=tally.stored_drift)
 
     def _topic(self, *_: object) -> TopicOffsets:
-        return TopicOffsets(Topics.one(self.spec.name, _WHO), {0: 0}, {0: len(self._records)})
+        """A record's offset is its number among the records of all topics, so each topic's offsets have gaps."""
+        topics = Topics(tuple(LineTopic(name, _WHO) for name in self._topics))
+        starts = {of_line(number, 0): 0 for number in range(len(topics))}
+        ends = starts | {partition: end for end, partition in enumerate(self._partitions, 1)}
+        return TopicOffsets(topics, starts, ends)
+
+    def _partition_of(self, record: object) -> int:
+        return of_line(self._topics.index(topic_of(record, self.spec.source.names)), 0) if self.spec.routes else 0
 
     def _open(self, destination: Destination, owner: Owner) -> Reach:
         return destination.open(owner, self._resolve(destination), self._endpoints)
@@ -212,6 +240,13 @@ class Sandbox:
             raise SettingsError(f"{destination.address} needs connection {connection!r}. Add it to endpoints.")
         kafka = {"bootstrap.servers": endpoint.url, **endpoint.extra} if endpoint else {}
         return Servers(kafka, self._endpoints).resolve(destination)
+
+
+def _without_destinations(owner: Pipeline | Route) -> dict[str, object]:
+    unset = {"to": (), "into": None}
+    return {
+        "sinks": [sink.model_copy(update={k: v for k, v in unset.items() if hasattr(sink, k)}) for sink in owner.sinks]
+    }
 
 
 def _listed(records: Sequence[object]) -> list[object]:

@@ -45,6 +45,14 @@ def kind_of(spec: Pipeline) -> Kind:
 
     A parameter without an annotation is a DataFrame.
     """
+    if spec.routes:
+        for branch in spec.branches:
+            if reason := kind_of(branch).only_spark:
+                raise SpecError(
+                    f"Route.transform: topic {branch.source.title!r} cannot have a route because {reason}. Use a "
+                    f"function whose parameter is annotated as {Kind.TABLES}, or a pipeline with source=."
+                )
+        return Kind.TABLES if spec.transform_modules else Kind.NONE
     if isinstance(spec.transform, Sql):
         kind = Kind.SQL
     else:

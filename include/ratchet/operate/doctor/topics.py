@@ -78,6 +78,8 @@ def _topic(kafka: Mapping[str, str], spec: Pipeline) -> Iterator[Finding]:
         offsets = client.offsets(spec.source)
     has, may = ("has", "can") if len(offsets.topics) == 1 else ("have", "can each")
     yield ok("topic", f"{offsets.title} {has} {counted(len(offsets.stable), 'partition')} and {may} be read")
+    if absent := topics.describe_absent(spec, offsets.topics):
+        yield warning("topic", absent, topics.ABSENT_REMEDY)
     hangs = offsets.held_back(only_hanging=True)
     if hangs:
         yield warning("topic", hangs, "End that transaction if its producer is gone.")

@@ -16,6 +16,10 @@ from ratchet.spec.pipeline import Pipeline
 SAMPLE_SIZE = 100
 """The number of offsets to sample per partition."""
 SINKS = ("append", "upsert", "accumulate")
+ARRIVALS_HINT = (
+    "    # To run as records arrive, import ratchet.Arrivals and datetime.timedelta, and add:",
+    "    # runs=Arrivals(min_interval=timedelta(minutes=1)),",
+)
 
 
 @dataclass(frozen=True)
@@ -42,11 +46,18 @@ class Draft:
     """The package of the transform."""
     has_kafka_key: bool = False
     """Whether `key` was inferred from the Kafka key."""
+    table: str | None = None
+    """The name of the sink, if it is not the pipeline's."""
 
-    def spec(self) -> str:
-        """Return the source code of the spec module."""
-        kind = self.sink.capitalize()
-        imports, columns = {self.format, "Pipeline", "Topic", kind}, self.columns
+    def imports(self) -> set[str]:
+        key = {"KafkaConnect"} if "key" in self.topic_call().keywords else set[str]()
+        return {self.format, "Pipeline", "Topic", self.sink.capitalize(), *key}
+
+    def sink_call(self) -> Call:
+        return Call(self.sink.capitalize(), [self.table or self.name], self._sink_arguments())
+
+    def topic_call(self) -> Call:
+        columns = self.columns
         formats: dict[str, object] = {}
         if self.format == "Debezium" and self.key:
             fields, keys = parse_columns(columns), parse_columns(self.key)
@@ -55,20 +66,22 @@ class Draft:
                 names = {column.name for column in keys}
                 columns = ", ".join(str(column) for column in fields if column.name not in names)
                 formats["key"] = Call("KafkaConnect", [Columns(self.key)], {})
-                imports.add("KafkaConnect")
         formats["value"] = Call(self.format, [Columns(columns)] if columns else [], self.format_arguments)
-        arguments: dict[str, object] = {"name": self.name, "source": Call("Topic", [self.topic], formats)}
+        return Call("Topic", [self.topic], formats)
+
+    def spec(self) -> str:
+        """Return the source code of the spec module."""
+        arguments: dict[str, object] = {"name": self.name, "source": self.topic_call()}
         if self.has_transform:
             arguments["transform"] = f"{self.jobs}.{self.name}:transform"
-        arguments |= {"sinks": [Call(kind, [self.name], self._sink_arguments())], "on_bad_row": "dead_letter"}
+        arguments |= {"sinks": [self.sink_call()], "on_bad_row": "dead_letter"}
         lines = [
-            f"from ratchet import {', '.join(sorted(imports))}",
+            f"from ratchet import {', '.join(sorted(self.imports()))}",
             "",
             *(f"# {printable(note)}" for note in self.notes),
             "PIPELINE = Pipeline(",
             *(line for name, value in arguments.items() for line in render(value, "    ", f"{name}=")),
-            "    # To run as records arrive, import ratchet.Arrivals and datetime.timedelta, and add:",
-            "    # runs=Arrivals(min_interval=timedelta(minutes=1)),",
+            *ARRIVALS_HINT,
             ")",
         ]
         return "\n".join(lines) + "\n"

@@ -22,6 +22,8 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import heads, leader_epochs, pipelines, ranges, sources, topics, transactions
 from ratchet.ledger.topics import Topics, number_of
 from ratchet.ledger.work import counted
+from ratchet.logs import get_logger
+from ratchet.protocol.offsets import partition_counts
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.offsets.start import FIRST
@@ -102,6 +104,8 @@ def register(conn: Connection, spec: Pipeline, offsets: TopicOffsets) -> bool:
         _pause_if_detached(conn, spec)
     stored = conn.execute(select(pipelines.c.topics).where(pipelines.c.pipeline == pipeline)).scalar_one()
     offsets_topics.check(spec, Topics.read(stored), offsets.topics)
+    if absent := offsets_topics.describe_absent(spec, offsets.topics):
+        get_logger().warning(f"{pipeline}: {absent}. {offsets_topics.ABSENT_REMEDY}")
     return is_new
 
 
@@ -207,7 +211,9 @@ def check_partitions(conn: Connection, spec: Pipeline, line: Line, offsets: Topi
     """
     number, partitions = newest(conn, line)
     sinks = needs_partitions(spec)
-    if len(offsets.stable) <= partitions:
+    if spec.routes:
+        partition_counts.check(conn, spec, number, offsets, _repartitioning_remedy(spec))
+    if spec.routes or len(offsets.stable) <= partitions:
         skipped = _skipped_generation(conn, line) if sinks else None
         if skipped is None:
             return
@@ -221,18 +227,19 @@ def check_partitions(conn: Connection, spec: Pipeline, line: Line, offsets: Topi
         conditions = (sources.c.pipeline == line.pipeline, sources.c.source == number)
         conn.execute(update(sources).where(*conditions).values(partitions=len(offsets.stable)))
         return
-    remedy = (
-        f"Run `ratchet repartitioned {spec.name} --reason …` to continue; the old partitions are first read to their "
-        "current end offsets."
-    )
-    if spec.source.compacted:
-        remedy = (
-            "The topic is compacted per partition, so write the keys to a new topic and read it with a new pipeline."
-        )
     raise Repartitioned(
         f"{spec.name}: {offsets.title} has {counted(len(offsets.stable), 'partition')} instead of {partitions}, so "
         f"keys now map to different partitions, and {', '.join(sinks)} has no order column to identify the latest "
-        f"record of a moved key; nothing was planned. {remedy}"
+        f"record of a moved key; nothing was planned. {_repartitioning_remedy(spec)}"
+    )
+
+
+def _repartitioning_remedy(spec: Pipeline) -> str:
+    if spec.source.compacted:
+        return "The topic is compacted per partition, so write the keys to a new topic and read it with a new pipeline."
+    return (
+        f"Run `ratchet repartitioned {spec.name} --reason …` to continue; the old partitions are first read to their "
+        "current end offsets."
     )
 
 
@@ -296,6 +303,9 @@ def create_pending(conn: Connection, line: Line, offsets: TopicOffsets, starts: 
         partitions = conn.execute(select(c.partitions).where(*conditions)).scalar_one()
     number = newest(conn, line)[0] + 1
     conn.execute(insert(sources).values(pipeline=line.pipeline, source=number, cause=cause, partitions=partitions))
+    recreated = offsets_topics.recreated_topics(line.topics, offsets)
+    renewed = range(len(line.topics)) if cause == Cause.REPARTITIONED else recreated
+    partition_counts.inherit(conn, line.pipeline, line.source, number, offsets, renewed)
     topic_rows.keep(conn, line.pipeline, number, offsets_topics.renewed(line.topics, offsets))
     row = {"pipeline": line.pipeline, "source": number, "txid": 0, "from_offset": None}
     conn.execute(

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
+from math import inf
 from typing import Any
 
-from sqlalchemy import Connection, insert, select, update
+from sqlalchemy import Connection, func, insert, select, update
 
 from ratchet.errors import TopicChanged
 from ratchet.ledger import topic_rows
@@ -21,6 +22,8 @@ from ratchet.ledger.topics import Topics, number_of, titled
 from ratchet.protocol.offsets.start import StartingOffsets
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
+
+ABSENT_REMEDY = "Unless the source table is empty, correct the name or grant DESCRIBE on it."
 
 
 def check(spec: Pipeline, in_ledger: Topics, in_kafka: Topics) -> None:
@@ -114,6 +117,22 @@ def describe_join(start: StartingOffsets) -> str:
     names = titled([*start.topics.by_topic(start.starts)])
     positions = ", ".join(f"{start.topics.said(p)} at {offset}" for p, offset in start.starts.items())
     return f"added {names} to the pipeline with join={start.rule}: {positions}"
+
+
+def describe_absent(spec: Pipeline, in_kafka: Topics) -> str | None:
+    """Name the routes' topics that Kafka does not report, or return None if it has them all."""
+    names = [route.source.title for route in spec.routes if route.source.title not in in_kafka.ids]
+    return f"waiting for {titled(names)}, not found in Kafka" if names else None
+
+
+def first_txids(conn: Connection, spec: Pipeline) -> dict[str, float]:
+    """Return the first txid that can have rows for each routed sink, which is infinite until its topic has joined."""
+    if not spec.routes:
+        return {}
+    c = topics.c
+    query = select(c.topic, func.max(c.joined_txid)).where(c.pipeline == spec.name).group_by(c.topic)
+    txids: dict[str, int] = {topic: txid or 1 for topic, txid in conn.execute(query)}
+    return {sink.name: txids.get(route.source.title, inf) for route in spec.routes for sink in route.sinks}
 
 
 def gone(spec: Pipeline, in_ledger: Topics, offsets: TopicOffsets) -> set[int]:

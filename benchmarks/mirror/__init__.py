@@ -1,0 +1,1 @@
+"""Compares one pipeline that has 50 routes with 50 pipelines."""

@@ -1,0 +1,1 @@
+"""The spec package of the mirror benchmark."""

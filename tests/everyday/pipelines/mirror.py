@@ -1,0 +1,1 @@
+from examples.mirror import PIPELINE as PIPELINE

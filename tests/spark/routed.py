@@ -1,0 +1,49 @@
+"""Runs pipelines with routes through Spark."""
+
+from functools import partial
+from uuid import uuid4
+
+import psycopg
+
+from ratchet.ledger.work import Run
+from ratchet.operate.verify import recompute, verify
+from ratchet.protocol.begin import begin
+from ratchet.protocol.begin_result import Skip, Skipped
+from ratchet.protocol.claims import settle
+from ratchet.protocol.commit import Committed, commit
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from ratchet.spark import slice as slices
+
+
+def run_once(rig, spec):
+    """Commit one transaction or replay. Returns False if there is none."""
+    run = Run("dag", uuid4().hex)
+    begun = begin(rig.ledger, spec, run, partial(rig.client.offsets, spec.source), lambda *_: True)
+    if isinstance(begun, Skipped):
+        assert begun.reason == Skip.NO_RECORDS, begun
+        return False
+    for part in begun.slices:
+        work = take_try(rig.ledger, spec, begun.claim, part.number)
+        process_slice(rig.ledger, spec, work, partial(rig.run, spec, work))
+    assert isinstance(commit(rig.ledger, spec, begun.claim), Committed)
+    settle(rig.ledger, spec, run, succeeded=True)
+    return True
+
+
+def drain(rig, spec):
+    assert not all(run_once(rig, spec) for _ in range(50)), "the backlog does not end"
+
+
+def query(url, statement):
+    with psycopg.connect(url, autocommit=True) as conn:
+        cursor = conn.execute(statement)
+        return cursor.fetchall() if cursor.description else []
+
+
+def faults(rig, spec, *, recomputed=False):
+    checks = [*verify(rig.ledger, spec)]
+    if recomputed:
+        checks.append(recompute(rig.ledger, spec, lambda works: slices.recompute(rig.spark, spec, works, rig.servers)))
+        assert checks[-1].checked
+    return [fault for check in checks for fault in check.faults]
