@@ -19,7 +19,12 @@ from .servers import Servers
 from .steps import AUDIT, Operator
 
 HOUR, START, NEVER = timedelta(hours=1), datetime(2024, 1, 1, tzinfo=UTC), datetime.min.replace(tzinfo=UTC)
-SUBSTITUTES = {"Upsert": "First", "Upsert by order": "First", specs.EXPIRING: "Append"}
+SUBSTITUTES = {
+    "Upsert": "First",
+    "Upsert by order": "First",
+    "Totals of Upsert": "Totals of First",
+    specs.EXPIRING: "Append",
+}
 """For the kinds of sink that `close` refuses."""
 
 

@@ -4,7 +4,7 @@ from datetime import timedelta
 
 import pytest
 
-from ratchet import Append, Json, Periods, Topic, Upsert
+from ratchet import Append, Json, Periods, Pipeline, Route, Topic, Upsert
 from ratchet.errors import SpecError
 from ratchet.testing import run
 from tests.ledger.periods.sales import COLUMNS, at, pipeline, sale
@@ -34,6 +34,12 @@ def test_refusal_names_the_alternative(changes, remedy):
 def test_period_must_divide_a_day(hours):
     with pytest.raises(SpecError, match="divide a day"):
         Periods("at", every=hours * HOUR, lateness=HOUR)
+
+
+def test_routes_are_refused():
+    spec = pipeline()
+    with pytest.raises(SpecError, match="close: .*routes.*source="):
+        Pipeline(name="sales", routes=[Route(spec.source, sinks=spec.sinks)], close=spec.close)
 
 
 def test_only_the_column_is_hashed():

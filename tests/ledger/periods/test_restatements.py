@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from ratchet import Append, First
+from ratchet import Accumulate, Append, First
 from ratchet.errors import NotMigrated, NotRevisable
 from ratchet.operate import drop, erase, release, replay
 from ratchet.operate.migrate import migrate
@@ -85,6 +85,22 @@ def test_replay_that_uncovers_a_released_duplicate_restates_its_period(postgres)
         shop.replay(2, [sale(3, 10.5)])
         assert shop.query("select at from sales where id = 2") == [{"at": at(8)}]
         assert restated(shop) == span(None, 10)
+
+
+@pytest.mark.slow
+def test_deduplicated_totals_of_a_private_pipeline(postgres):
+    unique = First("sales", key="id int", columns="at timestamp")
+    totals = Accumulate("totals", of="sales", key="at timestamp", count="n")
+    with Shop(pipeline(sinks=[unique, totals], private=True), postgres.ledger_url) as shop:
+        shop.commit([sale(1, 9), sale(1, 9)])
+        shop.close_periods(at(10.25))
+        shop.commit([sale(1, 9), sale(2, 9)])
+        assert (shop.query("select n from totals"), restated(shop)) == ([{"n": 1}], None)
+        shop.release(2, late=True)
+        assert (shop.query("select n from totals"), restated(shop)) == ([{"n": 2}], span(None, 10))
+        for sinks in ([unique], [unique, totals]):
+            shop.deploy(pipeline(sinks=sinks, private=True))
+        assert restated(shop) == span(None, 10) and shop.verify() == []
 
 
 @pytest.mark.slow
