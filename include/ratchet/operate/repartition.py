@@ -13,13 +13,14 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, SliceRow, Transaction
 from ratchet.ledger.schema import slices, sources, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.topics import Topics
+from ratchet.ledger.topics import Topics, number_of, of_kafka
 from ratchet.ledger.transactions import is_row, move, read_transaction
 from ratchet.ledger.work import OffsetRange, counted, utc
 from ratchet.operate.decisions import Decided, finish, lock, remove_ranges
 from ratchet.operate.outcome import Change, Move, Opened, Outcome, Start, deferral_lines, opened_lines
 from ratchet.protocol import due, halts, plan
 from ratchet.protocol.begin import KafkaOffsets
+from ratchet.protocol.offsets import partition_counts
 from ratchet.protocol.offsets import topics as offsets_topics
 from ratchet.protocol.offsets.generations import (
     Cause,
@@ -81,7 +82,8 @@ def repartitioned(
         if since is not None:
             # Committed records stay in their generation, so the search skips them.
             since = replace(since, starts=_finished_offsets(conn, line, _first_comparable_source(conn, line)))
-    offsets = kafka_offsets(since, seen.logs)
+    # A new topic joins once the new generation has begun.
+    offsets = kafka_offsets(since, seen.logs).of(range(len(seen.topics)))
 
     def decide(conn: Connection) -> Decided:
         line = lock(conn, spec)
@@ -97,8 +99,10 @@ def repartitioned(
         first = _first_comparable_source(conn, line)
         taken = _finished_offsets(conn, line, first)
         starts = {p: max(start, taken.get(p, 0)) for p, start in _starts(conn, line, course, offsets, at).items()}
-        number = create_pending(conn, line, offsets, starts, Cause.REPARTITIONED)
-        changes = _defer_planned(conn, spec, line, first, starts, reason, who)
+        # A removed topic keeps its position, in case it returns.
+        removed = {p: end for p, end in plan.previous_until(conn, spec.name, line.source).items() if p not in starts}
+        number = create_pending(conn, line, offsets, removed | starts, Cause.REPARTITIONED)
+        changes = _defer_planned(conn, spec, line, first, removed | starts, reason, who)
         # The run that failed on the new partitions could not mark their records as due.
         due.mark_due(conn, line, offsets)
         boundaries = [
@@ -126,13 +130,14 @@ def _starts(conn: Connection, line: Line, course: Course, offsets: TopicOffsets,
                     "yet, so nothing was changed. Try again when that Kafka transaction has ended."
                 )
         return dict(offsets.wanted)
-    before = newest(conn, line)[1]
-    if len(offsets.stable) <= before:
+    current = partition_counts.in_kafka(offsets)
+    before = current | partition_counts.recorded(conn, line.pipeline, newest(conn, line)[0])
+    if all(count <= before[number] for number, count in current.items()):
         raise IllegalMove(
             f"{line.pipeline}: {offsets.title} still has {counted(len(offsets.stable), 'partition')}. If keys have "
             "moved anyway, specify the time with --at."
         )
-    old = {p: end if p < before else 0 for p, end in ends_now.items()}
+    old = {p: end if of_kafka(p) < before[number_of(p)] else 0 for p, end in ends_now.items()}
     return {p: max(end, course.taken.get(p, 0)) for p, end in old.items()}
 
 
