@@ -190,7 +190,7 @@ class Pipeline(Declaration, frozen=True):
             for misfit in self.transform.misfits(self.source, self.sinks, DEAD_LETTERS):
                 yield f"transform: {misfit}"
         if self.close is not None and self.routes:
-            yield "close: cannot be combined with routes. Read the topics whose periods close in a pipeline with source="
+            yield "close: cannot be combined with routes. Read that topic in a separate pipeline with source="
         elif self.close is not None:
             yield from (f"close: {problem}" for problem in self.close.problems(self.source, self.sinks, self.plan))
         if self.lookups and not self.transform_modules:
