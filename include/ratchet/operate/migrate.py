@@ -281,7 +281,7 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
         for sink in sinks
     ]
     for each in made:
-        source_scales.check(spec.source, each)
+        source_scales.check(spec.source_of(each.sink), each)
     made = migrate_totals(conn, spec, rules, made)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}

@@ -127,11 +127,11 @@ def compare_with_registry(
     `subjects` overrides the defaults `TOPIC-value` and `TOPIC-key`. Fields that existed in version `since` are not
     reported as new. Raises SettingsError if neither format uses a registry, or a subject does not exist.
     """
-    source = spec.source
-    formats: dict[Part, DeclaredFormat | str | None] = {"value": source.value, "key": source.key}
-    parts: dict[Part, Registered] = {
-        p: each for p, each in formats.items() if isinstance(each, Avro | Protobuf | Json) and each.registry is not None
-    }
+    if registered := [branch for branch in spec.branches if spec.routes and _registered_parts(branch)]:
+        if len(registered) > 1 and (subjects or since):
+            raise SettingsError(f"{spec.name}: each route has its own subjects and versions. Omit these options.")
+        return [each for branch in registered for each in compare_with_registry(branch, endpoints, subjects, since)]
+    source, parts = spec.source, _registered_parts(spec)
     if not parts:
         raise SettingsError(
             f"{spec.name}: the spec uses no schema registry, so there is no schema to compare its columns with. "
@@ -152,6 +152,13 @@ def compare_with_registry(
         known = infer_schema(registry.version(subject, since[part]), _message(declared)) if part in since else None
         results.append(_compare_part(spec, part, declared, newest, known))
     return results
+
+
+def _registered_parts(spec: Pipeline) -> dict[Part, Registered]:
+    formats: dict[Part, DeclaredFormat | str | None] = {"value": spec.source.value, "key": spec.source.key}
+    return {
+        p: each for p, each in formats.items() if isinstance(each, Avro | Protobuf | Json) and each.registry is not None
+    }
 
 
 def _check_kind(spec: Pipeline, part: Part, declared: Registered, newest: Version) -> None:
