@@ -26,12 +26,10 @@ from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.values.drift import MAX_FIELDS, Drift, UndeclaredField, VanishedField
 
-_FIRST_BYTES = 2**16
-"""A task's initial budget for sampling, so that a small transaction is examined completely."""
-_SHARE = 1 / 2000
-"""The budget grows by this share of the decoded bytes."""
-_MAX_VALUES = 100
-"""The most values that are sampled from one batch."""
+_FIRST_VALUES, _LATER_VALUES = 100, 8
+"""The sample sizes of a task's first batch, which covers a small transaction completely, and of each later one."""
+_FIRST_BYTES, _SHARE = 2**16, 1 / 1000
+"""Large values are sampled less often: a task's budget starts at this size and grows by this share of its input."""
 _MAX_NAME_LENGTH = 200
 _GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
 """Its multiples spread evenly over a batch and, unlike a fixed stride, do not miss a field of every n-th record."""
@@ -55,7 +53,7 @@ class DriftDetector:
         declared = [*map(str, topic.columns), topic.ignored_fields, private]
         self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]
         self._budget: float = _FIRST_BYTES
-        self._sampled = 0
+        self._sample_size, self._sampled = _FIRST_VALUES, 0
         self._fields: dict[Path, _Occurrences] = {}
 
     def watch(self, decoder: Decoder, declared: DeclaredFormat) -> Decoder:
@@ -73,7 +71,8 @@ class DriftDetector:
             return []
         average = max(size / len(values), 1)
         # Half of the budget is left for later batches.
-        count = min(math.ceil(self._budget / 2 / average), _MAX_VALUES)
+        count = min(math.ceil(self._budget / 2 / average), self._sample_size)
+        self._sample_size = max(self._sample_size - count, _LATER_VALUES)
         if count < len(parents):
             parents = parents[[-1 - int(step * _GOLDEN_RATIO % 1 * len(parents)) for step in range(count)]]
         indexes = sorted(set(parents.tolist()))
@@ -83,9 +82,8 @@ class DriftDetector:
     def examine(self, rows: Iterable[Record], coverage: Coverage) -> None:
         for row in rows:
             self._sampled += 1
-            for path, value in {
-                path: value for path, value in coverage.unread(row.payload) if value is not None
-            }.items():
+            fields = {path: value for path, value in coverage.unread(row.payload) if value is not None}
+            for path, value in fields.items():
                 if path not in self._fields:
                     self._fields[path] = _Occurrences(row.schema.at(path))
                 self._fields[path].values.append(value)

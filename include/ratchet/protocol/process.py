@@ -51,7 +51,8 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     for absent in vote.absent or ():
         get_logger().warning(f"{work.token}: {absent}")
     for drift in map(Drift.from_json, vote.drift):
-        for message in drift.describe_undeclared():
+        # `absent` has covered the vanished fields, unless the pipeline has routes.
+        for message in (*drift.describe_undeclared(), *(() if vote.absent else drift.describe_vanished())):
             get_logger().warning(f"{work.token}: {message}")
     for name, written in vote.sinks.items():
         if written.empty_ids:
