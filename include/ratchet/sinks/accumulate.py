@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, ClassVar, Literal
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Annotated, ClassVar, Literal
 
 import sqlalchemy as sa
-from pydantic import field_validator, model_validator
+from pydantic import Field, field_validator, model_validator
 from sqlalchemy import FromClause, cast, func, select
 
 from ratchet.sinks.bulk_merge import Update
@@ -15,6 +15,7 @@ from ratchet.sinks.port import Delta
 from ratchet.sinks.types import ALL, POSITION, TXID
 from ratchet.spec.columns import IDENTIFIER, Column, parse_columns
 from ratchet.spec.declaration import LONGEST_NAME, sink_columns
+from ratchet.spec.parts import DeclaredSink
 from ratchet.spec.types import BIGINT, Boolean, Decimal, Type, Uuid, is_scalar
 
 if TYPE_CHECKING:
@@ -38,10 +39,17 @@ class Accumulate(Keyed, frozen=True):
     """Columns whose greatest value is kept; `x` gives `x_max`."""
     count: str | None = None
     """The name of the column with the number of rows."""
+    of: Annotated[str, Field(min_length=1)] | None = None
+    """The name of a `First` or `Upsert` whose [current rows are totalled](../guides/pipelines.md#total-unique-rows), in
+    place of the records. It excludes `min` and `max`."""
     _check = field_validator("key", "sum", "min", "max")(lambda ddl: ddl if ddl is None else sink_columns(ddl))
 
     @model_validator(mode="after")
     def _is_exact(self) -> Accumulate:
+        if self.of and (self.min or self.max):
+            raise ValueError(
+                f"of: a min or max cannot be updated when its row changes. Query it in a view over {self.of!r} instead"
+            )
         for name in ("key", *PARTS):
             for column in self.columns_of(name):
                 if column.floating:
@@ -83,6 +91,33 @@ class Accumulate(Keyed, frozen=True):
                     f"{column.name!r} is declared {kinds[column.name]} and {column.type}; use the same type"
                 )
         return self
+
+    @property
+    def derived_from(self) -> str | None:
+        return self.of
+
+    def parent_problems(self, sinks: Sequence[DeclaredSink]) -> Iterator[str]:
+        if self.of is None:
+            return
+        subject = f"{self.name!r} totals {self.of!r}"
+        candidates = [sink.name for sink in sinks if isinstance(sink, Keyed) and sink.has_positions]
+        parent = next((sink for sink in sinks if sink.name == self.of), None)
+        if parent is None or parent.name not in candidates:
+            remedy = f"Set of to {' or '.join(map(repr, candidates))}" if candidates else "Add one"
+            yield (
+                f"{subject}, which is not a First or Upsert in the same list of sinks. {remedy}, or remove of to total "
+                "the records"
+            )
+            return
+        available = {column.name: column for column in parent.needed}
+        for column in self.needed:
+            source = available.get(column.name)
+            if source is None:
+                yield f"{subject}, which has no column {column.name!r}. Add it there, or use {', '.join(available)}"
+            elif source.type != column.type:
+                yield f"{subject}, where {column.name!r} is {source.type} and not {column.type}. Use the same type"
+            elif source.nullable and not column.nullable:
+                yield f"{subject}, where {column.name!r} can be null. Declare it not null in both sinks or in neither"
 
     def columns_of(self, part: str) -> tuple[Column, ...]:
         """The declared columns of `key`, `sum`, `min` or `max`."""

@@ -21,7 +21,6 @@ def changelog_warnings(spec: Pipeline, project: Iterable[Pipeline]) -> Iterator[
 
     Topics are matched by name, because different connections can lead to the same cluster.
     """
-    totals = [sink for sink in spec.sinks if isinstance(sink, Accumulate) and (sink.sum or sink.count)]
     changelogs = [
         (other, sink, destination.name)
         for other in project
@@ -30,18 +29,37 @@ def changelog_warnings(spec: Pipeline, project: Iterable[Pipeline]) -> Iterator[
         for destination in sink.destinations
         if isinstance(destination, KafkaTopicConfig) and spec.source.wants(destination.name)
     ]
-    for total in totals:
+    for total in _record_totals(spec):
         for other, sink, topic in changelogs:
             cause = "is updated" if sink.updates_keys else "a replay or release corrects"
             yield (
                 f"{spec.name}: sink {total.name!r} adds up topic {topic!r}, the changelog of sink {sink.name!r} in "
-                f"pipeline {other.name}, so every row that {cause} is counted again. Aggregate {sink.name!r} in a SQL "
-                "view instead, or load the topic into an Upsert and aggregate that."
+                f"pipeline {other.name}, so every row that {cause} is counted again. Load the topic into an Upsert, "
+                "and total that with Accumulate(of=…)."
             )
 
 
+def _record_totals(spec: Pipeline) -> list[Accumulate]:
+    return [sink for sink in spec.sinks if isinstance(sink, Accumulate) and (sink.sum or sink.count) and not sink.of]
+
+
+def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
+    """Warn of totals beside a First, or beside an Upsert that has all of their columns and a finer key."""
+    for total in _record_totals(spec):
+        for sink in spec.sinks:
+            is_covered = {column.name for column in total.needed} <= {column.name for column in sink.needed}
+            is_finer = isinstance(sink, Upsert) and not set(sink.key_names) <= set(total.key_names)
+            if sink.deduplicates_by or (total.sum and is_covered and is_finer):
+                rows = "duplicates that {!r} drops" if sink.deduplicates_by else "versions that {!r} replaces"
+                yield (
+                    f"{spec.name}: sink {total.name!r} adds up every record, including the {rows.format(sink.name)}. "
+                    f'To count each row once, set of="{sink.name}", under a new name if the sink already has rows.'
+                )
+
+
 def warnings_of(spec: Pipeline) -> Iterator[str]:
-    """Yield a message for each Upsert ordered by a change event's metadata, and each sink that gets tiny files."""
+    """Warn of totals that count duplicates, Upserts ordered by change metadata, and sinks that get tiny files."""
+    yield from _duplicate_warnings(spec)
     value = spec.source.value
     envelope = value.enveloping if isinstance(value, Debezium) else ()
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}

@@ -1,0 +1,3 @@
+from examples.payment_totals import PIPELINE
+
+__all__ = ["PIPELINE"]

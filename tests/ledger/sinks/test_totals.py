@@ -1,0 +1,236 @@
+"""Accumulate(of=…) through commits, revisions, migrations and operator commands."""
+
+from collections import Counter
+from contextlib import ExitStack
+from datetime import timedelta
+from decimal import Decimal
+from random import Random
+
+import pytest
+
+from ratchet import Accumulate, Committer, First, Json, Pipeline, Table, Topic, Upsert
+from ratchet.errors import NotMigrated, OtherCode, RatchetError, SettingsError
+from ratchet.operate.drop import drop
+from ratchet.operate.erase import erase
+from ratchet.operate.migrate import lines_of, migrate
+from ratchet.operate.snapshot.places import origins
+from ratchet.operate.snapshot.versions import summaries
+from ratchet.operate.verify import verify
+from ratchet.operate.verify_destinations import tally
+from ratchet.protocol.compact import compact
+from ratchet.sinks import bulk_merge
+from ratchet.sinks.totals import update
+from ratchet.testing import Endpoint, Record, Sandbox
+from tests.participants.readers import tuples
+
+SHOP, AMOUNT = "shop string not null", "amount bigint"
+COLUMNS = f"{SHOP}, city string, {AMOUNT}, fee decimal(9,2)"
+PARENTS = {
+    "upsert": Upsert("sales", key="id string", columns=COLUMNS),
+    "first": First("sales", key="id string", columns=COLUMNS),
+    "null keys": Upsert(
+        "sales", key="id string, city string", columns=COLUMNS.replace("city string, ", ""), order="fee"
+    ),
+}
+COPY = Table("copied", database="other")
+slow = pytest.mark.slow
+
+
+def totals(name="totals", **fields):
+    return Accumulate(name, **{"of": "sales", "key": SHOP, "sum": AMOUNT, "count": "n", **fields})
+
+
+def spec(*sinks, parent=PARENTS["upsert"], columns=COLUMNS, **options):
+    tombstones = "delete" if parent.needs_key else "dead_letter"
+    source = Topic("sales", key="id string", value=Json(columns), tombstones=tombstones)
+    return Pipeline(name="sales", source=source, sinks=[*sinks, parent], **options)
+
+
+def sale(key, shop, amount, **others):
+    return Record({"shop": shop, "amount": amount, **others}, key=key)
+
+
+def rows(box, table="totals", columns="shop, amount_sum, n"):
+    return tuples(box, f"select {columns} from {table} order by 1")  # noqa: S608
+
+
+@pytest.fixture
+def sandbox(postgres):
+    with ExitStack() as stack:
+
+        def start(pipeline, **options):
+            endpoints = {"other": Endpoint("")}
+            box = stack.enter_context(
+                Sandbox(pipeline, postgres.ledger_url, deliver=True, endpoints=endpoints, **options)
+            )
+            endpoints["other"] = Endpoint(box.url)
+            return box
+
+        yield start
+
+
+@slow(except_first=True)
+@pytest.mark.parametrize(("parent", "bulk"), [(parent, bulk) for parent in PARENTS for bulk in (False, True)])
+def test_totals_equal_a_group_by(sandbox, monkeypatch, parent, bulk):
+    if bulk:
+        monkeypatch.setattr(bulk_merge, "MIN_ROWS", 1)
+        monkeypatch.setattr(update, "MIN_SCAN_ROWS", 1)
+        monkeypatch.setattr(update, "_BYTES_PER_SEARCH", 10**9)
+    random = Random(f"{parent} {bulk}")
+    pick = random.choice
+
+    def record():
+        others = {"city": pick(["Zoë", None]), "fee": pick([None, 0.1, -0.1, 7])}
+        row = sale(pick("abcdefg"), pick(["東京", ""]), pick([None, 0, 5, -5]), **others)
+        return pick([row, row, row, Record(None, key=row.key)])
+
+    grouped = totals("report.groups", key=f"city string, {SHOP}", sum=f"{AMOUNT}, fee decimal(9,2)", count=None)
+    box = sandbox(spec(grouped, totals(key=None, sum=None), parent=PARENTS[parent]))
+    for txid in (0, 0, 1, 0, 2, 1, 0, 3):
+        records = [record() for _ in range(5)]
+        box.replay(txid, records) if txid else box.commit(records)
+        expected = tuples(box, "select city, shop, sum(amount), sum(fee) as fees from sales group by 1, 2")
+        assert Counter(rows(box, "report.groups", "city, shop, amount_sum, fee_sum")) == Counter(expected)
+        assert rows(box, columns="n") == tuples(box, "select count(*) from sales having count(*) > 0")
+    assert box.verify() == []
+
+
+@slow
+def test_null_sums_and_empty_groups(sandbox):
+    box = sandbox(spec(totals(to=COPY), totals("whole", key=None, to=Table("whole_copy", database="other"))))
+    box.commit([sale("a", "x", 4), sale("b", "x", None), sale("c", "y", 1)])
+    box.commit([Record(None, key="a"), Record(None, key="c")])
+    assert rows(box) == rows(box, "copied") == [("x", None, 1)]
+    assert rows(box, "whole_copy", "amount_sum, n") == [(None, 1)]
+    assert list(box.query("select * from copied")[0]) == ["shop", "amount_sum", "n", "_txid"]
+    box.commit([Record(None, key="b")])
+    assert rows(box, "copied") == rows(box, "whole_copy", "n") == []
+
+
+@slow
+def test_release_replaces_a_later_duplicate(sandbox):
+    strict = COLUMNS.replace("bigint", "smallint")
+    box = sandbox(spec(totals(to=COPY), parent=PARENTS["first"], columns=strict))
+    box.commit([sale("a", "x", 70_000)])
+    box.commit([sale("a", "y", 1)])
+    box.deploy(spec(totals(to=COPY), parent=PARENTS["first"]))
+    box.release(1)
+    assert rows(box) == rows(box, "copied") == [("x", 70_000, 1)]
+    versions = rows(box, "copied", "xmin::text")
+    box.replay(1)
+    box.commit([sale("a", "x", 5)])
+    assert rows(box, "copied", "xmin::text") == versions and box.verify() == []
+
+
+@slow
+def test_migrate_fills_totals_without_a_replay(sandbox):
+    box = sandbox(spec(keep_deltas=timedelta(0)))
+    box.commit([sale("a", "x", 1, fee=0.5), sale("b", "y", 2)])
+    compact(box._ledger, box.spec)
+    planned = migrate(box.url, [spec(totals())], dry_run=True)
+    assert "would compute the totals of sales" in str(lines_of(planned)) and not planned.incomplete
+    box.deploy(spec(totals(to=COPY), keep_deltas=timedelta(0)))
+    assert rows(box) == [("x", 1, 1), ("y", 2, 1)]
+    assert not any(change.is_change for change in migrate(box.url, [box.spec]).sinks)
+    with box._ledger.begin() as conn:
+        summary = summaries(conn, box.spec, [1])[1]
+    assert not summary.stale and not summary.missing_sinks
+    box.commit([sale("c", "z", 3)])
+    assert rows(box, "copied") == [("x", 1, 1), ("y", 2, 1), ("z", 3, 1)]
+    compact(box._ledger, box.spec)
+    assert not box.query('select from ratchet_delta."public.totals"')
+    box.deploy(spec(totals(to=COPY, sum=f"{AMOUNT}, fee decimal(9,2)")))
+    box.commit(["bad"])
+    assert rows(box, "copied", "shop, fee_sum") == [("x", Decimal("0.5")), ("y", None), ("z", None)]
+    checks = verify(box._ledger, box.spec)
+    assert not [note for check in checks for note in (*check.faults, *check.unchecked) if "totals" in note]
+
+
+@slow
+def test_damage_is_reported_and_recomputed(sandbox):
+    box = sandbox(spec(totals(to=COPY)))
+    box.commit([sale(key, key, 2) for key in "abcd"])
+    box.query("update totals set amount_sum = -2 where shop = 'a'")
+    box.query("update totals set shop = 'e' where shop = 'b'")
+    box.query("update totals set _amount_n = 2 where shop = 'c'")
+    (fault,) = box.verify()
+    assert fault.startswith("4 groups differ")
+    box.commit([sale("f", "a", 1)])
+    box.deploy(spec())
+    box.deploy(spec(totals(to=COPY)))
+    assert box.verify() == []
+    assert "the next commit delivers" in str(list(tally(box._ledger, box.spec, box._open, contents=True)))
+    box.commit(["bad"])
+    assert rows(box, "copied") == [("a", 3, 2), ("b", 2, 1), ("c", 2, 1), ("d", 2, 1)]
+    assert not any(check.faults or check.unchecked for check in tally(box._ledger, box.spec, box._open, contents=True))
+
+
+@slow
+@pytest.mark.parametrize("adds", [True, False])
+@pytest.mark.parametrize("replays", [True, False])
+def test_outdated_spec_cannot_commit(sandbox, monkeypatch, adds, replays):
+    old, new = (spec(), spec(totals())) if adds else (spec(totals()), spec())
+    box = sandbox(old)
+    box.commit([sale("a", "x", 1)])
+    job = box._job
+    with monkeypatch.context() as patch, pytest.raises(OtherCode, match="the totals in public.totals differ"):
+        patch.setattr(box, "_job", lambda work: migrate(box.url, [new]) and job(work))
+        box.replay(1, [sale("a", "y", 2)]) if replays else box.commit([sale("a", "y", 2)])
+    with pytest.raises(NotMigrated, match="the totals in public.totals differ"):
+        box.commit()
+    box.deploy(new)
+    box.commit()
+    box.deploy(spec(totals()))
+    assert rows(box) == [("y", 2, 1)]
+
+
+@slow
+def test_renames_and_incompatible_changes(sandbox):
+    box = sandbox(spec(totals(), totals("plain", of=None), parent=PARENTS["first"]))
+    box.commit([sale("a", "x", 1)])
+    for changed in (totals(key="city string"), totals("plain")):
+        with pytest.raises(NotMigrated, match="Give the sink a new name"):
+            box.deploy(spec(changed, parent=PARENTS["first"]))
+    columns, renamed = COLUMNS.replace("shop", "store").replace("amount", "net"), {"store": "shop", "net": "amount"}
+    parent = First("sales", key="id string", columns=columns, renamed=renamed)
+    changed = totals(key="store string not null", sum="net bigint", renamed=renamed)
+    box.deploy(spec(changed, parent=parent, columns=columns))
+    box.commit([Record({"store": "x", "net": 2}, key="b")])
+    assert rows(box, columns="store, net_sum, n") == [("x", 3, 2)] and box.verify() == []
+
+
+@slow
+def test_only_the_final_sum_must_fit(sandbox):
+    box, most = sandbox(spec(totals(), private=True)), 2**63 - 1
+    box.commit([sale("a", "secret", -most - 1)])
+    box.commit([sale("a", "secret", most)])
+    with pytest.raises(RatchetError, match="totals: .*22003") as error:
+        box.commit([sale("b", "secret", 1)])
+    assert "secret" not in str([error.value, box.query("select * from ratchet.events")])
+    assert rows(box) == [("secret", most, 1)] and rows(box, "sales", "id") == [("a",)]
+
+
+@slow
+def test_oversized_group_is_a_dead_letter(sandbox):
+    box = sandbox(spec(totals(), on_bad_row="dead_letter"))
+    box.commit([Record(None, key="c"), sale("a", Random(1).randbytes(5000).hex(), 1), sale("b", "x", 2)])
+    ((offset, error),) = rows(box, "ratchet.dead_letters", '"offset", error')
+    assert offset == 1 and "'totals' cannot hold" in error
+    assert rows(box) == [("x", 2, 1)]
+
+
+def copy_totals(batch):
+    batch.execute("insert into seen select amount_sum from totals")
+
+
+@slow
+def test_committers_and_commands(sandbox):
+    committer = Committer(f"{__name__}:copy_totals", revisable=True)
+    box = sandbox(spec(totals(), committers=[committer]), setup="create table seen (total bigint)")
+    box.commit([sale("a", "x", 1), sale("b", "x", 2)])
+    box.replay(1, [sale("a", "x", 1), sale("a", "x", 7)])
+    assert rows(box, "seen", "total") == [(3,), (7,)]
+    assert [each.offset for each in origins(box._ledger, box.spec, "totals", {"shop": "x"}).made] == [1]
+    with pytest.raises(SettingsError, match="totals is computed from sales"):
+        erase(box._ledger, box.spec, "totals", {"shop": "x"}, "a test", "me")
+    assert {"public.totals", "ratchet_delta.public.totals"} < set(drop(box._ledger, "sales", "a test", "me").relations)

@@ -1,0 +1,84 @@
+"""Accumulate(of=…) in specs, warnings and `ratchet.testing`."""
+
+from decimal import Decimal
+
+import pyarrow as pa
+import pytest
+
+from examples.payment_totals import PIPELINE
+from ratchet import Accumulate, Append, Condition, First, Json, MaxChange, Pipeline, Sql, Topic, Upsert, testing
+from ratchet.errors import SpecError
+from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.testing import Record
+
+COLUMNS = "shop string, amount bigint"
+FIRST, UPSERT = (kind("rows", key="id string", columns=COLUMNS) for kind in (First, Upsert))
+TOTALS = Accumulate("totals", of="rows", key="shop string", sum="amount bigint", count="n")
+SELECT = "select id, shop, amount from records"
+
+
+def spec(*sinks, topic=None, **options):
+    source = Topic("sales", key="id string", value=Json(COLUMNS), **topic or {})
+    return Pipeline(name="sales", source=source, sinks=list(sinks), **options)
+
+
+def only_rows(records: pa.Table) -> dict[str, pa.Table]:
+    return {"rows": records}
+
+
+@pytest.mark.parametrize(
+    ("fields", "message"),
+    [
+        ({"of": "rows", "max": "amount bigint"}, "in a view over 'rows'"),
+        ({"of": "rows", "min": "amount bigint"}, "in a view over 'rows'"),
+        ({"of": ""}, "at least 1 character"),
+        *(({"of": name}, "Set of to 'rows', or remove of") for name in ("typo", "log", "totals", "other")),
+        ({"of": "rows", "key": "city string"}, "no column 'city'. Add it there"),
+        ({"of": "rows", "sum": "amount int"}, "Use the same type"),
+        ({"of": "rows", "key": "shop string not null"}, "not null in both"),
+    ],
+)
+def test_invalid_totals(fields, message):
+    with pytest.raises(SpecError, match=message):
+        spec(FIRST, TOTALS, Append("log", columns=COLUMNS), Accumulate("other", count="n", **fields))
+
+
+@pytest.mark.parametrize("gate", [MaxChange("totals", 2), Condition("some", "exists (select from totals)")])
+def test_gates_cannot_read_totals(gate):
+    with pytest.raises(SpecError, match="Check 'rows' instead"):
+        spec(FIRST, TOTALS, gates=[gate])
+
+
+def test_totals_take_no_statement():
+    with pytest.raises(SpecError, match="Remove its statement"):
+        spec(FIRST, TOTALS, transform=Sql(rows=SELECT, totals=SELECT))
+
+
+@pytest.mark.parametrize("transform", [None, Sql(rows=SELECT)])
+def test_totals_leave_the_hash_unchanged(transform):
+    variants = [FIRST], [FIRST, TOTALS], [TOTALS, FIRST]
+    assert len({spec(*sinks, transform=transform).code_hash for sinks in variants}) == 1
+
+
+@pytest.mark.parametrize("parent", [FIRST, UPSERT])
+def test_warning_about_counted_duplicates(parent):
+    (warning,) = warnings_of(spec(parent, TOTALS.model_copy(update={"of": None})))
+    assert 'set of="rows"' in warning
+    assert not list(warnings_of(spec(parent, TOTALS, Accumulate("peak", max="amount bigint"))))
+
+
+def test_example_counts_each_payment_once():
+    records = [{"payment_id": str(n % 4000), "merchant": "Zoë", "amount": 0.1} for n in range(4600)]
+    totals = testing.run(PIPELINE, records)["merchant_totals"]
+    assert totals == [{"merchant": "Zoë", "amount_sum": Decimal(400), "payments": 4000}]
+
+
+@pytest.mark.parametrize("transform", [None, f"{__name__}:only_rows"])
+def test_updates_and_deletions(transform):
+    topic = {"tombstones": "delete", "compacted": not transform}
+    pipeline = spec(TOTALS, UPSERT, topic=topic, transform=transform)
+    records = [Record({"shop": shop, "amount": 3}, key=key) for key, shop in ("ax", "bx", "ay")]
+    records.append(Record(None, key="b"))
+    assert testing.run(pipeline, records)["totals"] == [{"shop": "y", "amount_sum": 3, "n": 1}]
+    assert testing.run(pipeline, records[-1:])["totals"] == testing.run(pipeline, [])["totals"] == []
+    testing.check(pipeline, records)
