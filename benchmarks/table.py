@@ -13,7 +13,7 @@ from ratchet import Append, Pipeline, Topic
 from ratchet.errors import StageMismatch
 from ratchet.ledger.work import OffsetRange, Relation
 from ratchet.operate.migrate import migrate
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.parts import DeclaredSink
 
 SLICE = 250_000
@@ -44,7 +44,7 @@ def renew(ledger_url: str, spec: Pipeline) -> None:
     """Empty tables of a pipeline that nobody has run, and a checkpoint, so that no contestant pays for another."""
     with psycopg.connect(ledger_url, autocommit=True) as conn:
         # The last one is the dead letters, whose table all pipelines share.
-        for sink in sinks_of(spec)[:-1]:
+        for sink in all_sinks_of(spec)[:-1]:
             if sink.is_view:
                 conn.execute(sql.SQL("drop view if exists {}").format(sql.Identifier(*sink.table)))
             for table in sink.tables:

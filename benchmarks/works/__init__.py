@@ -15,6 +15,7 @@ from benchmarks.works import (
     sent,
     serial,
     sinks,
+    totals,
     upsert,
     view,
 )
@@ -25,6 +26,7 @@ WORKS: dict[str, Work] = {
     "view": view.WORK,
     "upsert": upsert.WORK,
     "accumulate": accumulate.WORK,
+    "totals": totals.WORK,
     "sinks": sinks.WORK,
     "revision": revision.WORK,
     "memory": memory.WORK,

@@ -22,6 +22,8 @@ def _total(rows: list[Row]) -> Row:
     return Row(max(row.txid for row in rows), city=rows[0].city, amount=sum(row.amount for row in rows), n=len(rows))
 
 
+TOTALS = {"Totals of First": "First", "Totals of Upsert": "Upsert"}
+"""The kind of parent for each kind of totals, whose `inputs` are their current rows."""
 KEYED: dict[str, tuple[Callable[[Row], object], Callable[[list[Row]], Row | None]]] = {
     "Upsert": (lambda row: row.customer, lambda rows: _unless_deleted(max(rows))),
     "Upsert by order": (
@@ -30,6 +32,7 @@ KEYED: dict[str, tuple[Callable[[Row], object], Callable[[list[Row]], Row | None
     ),
     "First": (lambda row: (row.customer, row.city), min),
     "Accumulate": (lambda row: row.city, _total),
+    **dict.fromkeys(TOTALS, (lambda row: row.city, max)),
 }
 """For each keyed kind of sink: a row's key, and the state that the rows of one key produce."""
 
@@ -46,6 +49,9 @@ class Sink:
     inputs: list[Row] = field(default_factory=list)
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
+    parent: str | None = None
+    recomputed: set[object] = field(default_factory=set)
+    """The keys of totals that a migration has changed, which the next commit delivers."""
 
     def key(self, row: Row) -> object:
         return KEYED[self.kind][0](row)
@@ -126,6 +132,9 @@ class Database:
     committer: str | None = None
     balances: Counter[str] = field(default_factory=Counter)
 
+    def totals_of(self, parent: str) -> list[str]:
+        return [name for name, sink in self.sinks.items() if sink.parent == parent]
+
 
 DIRECT = "Append into"
 COMMITTERS = {"Committer": True, "Committer, not revisable": False}
@@ -141,6 +150,37 @@ class Oracle:
 
     def declared_sinks(self) -> dict[str, Sink]:
         return {name: sink for name, sink in self.db.sinks.items() if sink.declared}
+
+    def written_sinks(self) -> dict[str, Sink]:
+        return {name: sink for name, sink in self.declared_sinks().items() if not sink.parent}
+
+    def parent_for(self, kind: str) -> str | None:
+        """Find a parent for new totals. The city of an Upsert with rows is `not null` only if it has had totals."""
+        for name, sink in self.declared_sinks().items():
+            has_city = sink.kind == "First" or not sink.txids or self.db.totals_of(name)
+            if sink.kind == TOTALS.get(kind) and has_city and not sink.is_wide:
+                return name
+        return None
+
+    def _update_totals(self, sink: Sink, txid: int) -> set[object]:
+        """Group the parent's rows again, and return the keys that changed."""
+        old = {row.city: row for row in sink.inputs}
+        groups = Sink("Accumulate", inputs=self.db.sinks[sink.parent].rows()).rows()
+        new = {row._replace(txid=old[row.city].txid if row.city in old else 0) for row in groups}
+        changed = {row.city for row in new ^ set(old.values())}
+        sink.inputs = sorted(row._replace(txid=max(row.txid, txid)) if row.city in changed else row for row in new)
+        return changed
+
+    def recompute_totals(self) -> None:
+        """Apply a migration."""
+        for name in self.declared_sinks().keys() - self.written_sinks():
+            sink = self.db.sinks[name]
+            keys = self._update_totals(sink, max((row.txid for row in self.db.sinks[sink.parent].rows()), default=0))
+            if any(link.sink == name for link in self.db.links.values()):
+                sink.recomputed |= keys
+            for change in (changes[name] for changes in self.db.log if keys and name in changes):
+                # A destination that is behind receives the current rows.
+                change.rows = [row for row in sink.inputs if row.city in change.keys]
 
     def sink_of(self, store: str) -> Sink:
         return self.db.sinks[self.db.links[store].sink]
@@ -183,7 +223,7 @@ class Oracle:
     def would_restore(self, txid: int) -> bool:
         """Whether a revision could bring erased rows back, or expired rows into their own sink or a new one."""
         expired = [sink for sink in self.db.sinks.values() if any(row.txid == txid for row in sink.removed)]
-        has_new_sink = any(txid not in sink.txids for sink in self.declared_sinks().values())
+        has_new_sink = any(txid not in sink.txids for sink in self.written_sinks().values())
         return txid in self.db.erased or any(sink.declared or has_new_sink for sink in expired)
 
     def repairs(self, txid: int) -> list[str]:
@@ -234,6 +274,9 @@ class Oracle:
 
     def _apply(self, name: str, txid: int, replaces: bool, rows: list[Row], is_release: bool = False) -> Change:
         sink = self.db.sinks[name]
+        if sink.parent:
+            keys, sink.recomputed = self._update_totals(sink, txid) | sink.recomputed, set()
+            return Change(txid, False, [row for row in sink.inputs if row.city in keys], keys)
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
         before, same_columns = set(sink.rows()), sink.txids.get(txid, sink.has_note) == sink.has_note
@@ -300,7 +343,7 @@ class Oracle:
     def recreate(self) -> None:
         """Drop the pipeline, and migrate the same spec again."""
         sinks = {
-            name: Sink(sink.kind, has_note=sink.has_note, is_wide=sink.is_wide)
+            name: Sink(sink.kind, has_note=sink.has_note, is_wide=sink.is_wide, parent=sink.parent)
             for name, sink in self.declared_sinks().items()
         }
         links = {name: Link(link.sink, 0, link.revisable) for name, link in self.db.links.items() if link.sink in sinks}

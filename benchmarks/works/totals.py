@@ -1,0 +1,65 @@
+"""The cost that Accumulate(of=…) adds to a pipeline with a First or Upsert. Each key arrives twice."""
+
+from __future__ import annotations
+
+import time
+from functools import partial
+from itertools import product
+
+import psycopg
+
+from benchmarks.backlog import COLUMNS, Backlog
+from benchmarks.bench import Aim, Bench, Figures, Work
+from benchmarks.drain import drained, spec_of
+from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
+from benchmarks.table import check_same, check_sums, renew
+from benchmarks.works.upsert import latest
+from ratchet import Accumulate, First
+
+PARENTS = {
+    "First": First("bench_parent", key="id bigint", columns=COLUMNS.removeprefix("id bigint, ")),
+    "Upsert": latest("bench_parent"),
+}
+TOTALS = Accumulate("bench_of", of="bench_parent", key="account string", sum="score int", count="n")
+TRANSACTIONS = (2, 40)
+"""Large transactions scan the parent, and small ones search its index."""
+
+
+def measure(bench: Bench) -> Figures:
+    """Run each pipeline with and without totals, by turns."""
+    contestants = [partial(_run, bench, *case) for case in product(PARENTS, TRANSACTIONS, (False, True))]
+    return bench.alternate(bench.backlog(bench.records // 4, times=2), contestants)
+
+
+def _title(parent: str, transactions: int, with_totals: bool) -> str:
+    return f"{parent}{' and totals' if with_totals else ''}, {transactions} transactions"
+
+
+def _run(bench: Bench, parent: str, transactions: int, with_totals: bool, backlog: Backlog) -> dict[str, float]:
+    spec = spec_of(f"bench_{time.time_ns() // 10**6}", backlog, PARENTS[parent], *[TOTALS] * with_totals)
+    spec = spec.model_copy(update={"max_records": max(2 * backlog.part // transactions, 10_000)})
+    renew(bench.url, spec)
+    with CpuMeter(bench.stack.pids()) as servers:
+        started = time.process_time()
+        seconds, _ = drained(bench.stack, backlog, spec=spec)
+        cpu = time.process_time() - started
+    cpu += sum(used for group, used in servers.seconds.items() if group not in (MACHINE, OTHER))
+    first = backlog.part if parent == "Upsert" else 0
+    check_sums(bench.url, "bench_parent", backlog, slice(first, first + backlog.part))
+    if with_totals:
+        with psycopg.connect(bench.url) as conn:
+            expected = conn.execute("select account, sum(score), count(*) from bench_parent group by 1").fetchall()
+        check_same(bench.url, TOTALS.name, ("account", "score_sum", "n"), expected)
+    title = _title(parent, transactions, with_totals)
+    return {title: seconds, f"{title}, CPU": cpu}
+
+
+WORK = Work(
+    "Totals of a keyed sink",
+    frozenset({"postgres", "kafka", "connect"}),
+    measure,
+    tuple(
+        Aim(_title(parent, number, True) + unit, "times the time of", 1.3, _title(parent, number, False) + unit)
+        for parent, number, unit in product(PARENTS, TRANSACTIONS, ("", ", CPU"))
+    ),
+)
