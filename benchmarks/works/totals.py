@@ -10,9 +10,9 @@ import psycopg
 
 from benchmarks.backlog import COLUMNS, Backlog
 from benchmarks.bench import Aim, Bench, Figures, Work
-from benchmarks.drain import drained, spec_of
+from benchmarks.drain import drained
 from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
-from benchmarks.table import check_same, check_sums, renew
+from benchmarks.table import check_same, check_sums, renew, spec_of
 from benchmarks.works.upsert import latest
 from ratchet import Accumulate, First
 

@@ -17,6 +17,8 @@ from structlog.testing import capture_logs
 from ratchet.errors import RatchetError
 
 from .choices import STEPS, destinations_for
+from .periods import ClosingOperator
+from .routed import RoutedOperator
 from .servers import Servers
 from .specs import COMMITTERS, DIRECT, SINKS
 from .steps import Operator
@@ -104,8 +106,9 @@ def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str]
     and could not repeat one of them without those before it.
     """
     dry_runs = seed % 4 == 0
-    with capture_logs(), Operator(servers, seed, dry_runs) as operator:
-        operator.trace.append(f"operator = Operator(servers, {seed}, {dry_runs})")
+    kind = {0: ClosingOperator, 4: RoutedOperator}.get(seed % 5, Operator)
+    with capture_logs(), kind(servers, seed, dry_runs) as operator:
+        operator.trace.append(f"operator = {kind.__name__}(servers, {seed}, {dry_runs})")
         result = Result(seed, operator.trace, compared=operator.compared)
         options = settings(
             stateful_step_count=steps + 1, deadline=None, database=None, suppress_health_check=list(HealthCheck)

@@ -44,6 +44,7 @@ def test_every_curve_is_measured_and_drawn():
         "append",
         "upsert,accumulate,sinks",
         "commit,view,revision",
+        "totals",
         "avro,kafka,parquet,delta,iceberg",
         "direct,executors,serial",
     ],

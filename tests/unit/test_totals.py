@@ -6,7 +6,7 @@ import pyarrow as pa
 import pytest
 
 from examples.payment_totals import PIPELINE
-from ratchet import Accumulate, Append, Condition, First, Json, MaxChange, Pipeline, Sql, Topic, Upsert, testing
+from ratchet import Accumulate, Append, Condition, First, Json, MaxChange, Pipeline, Route, Sql, Topic, Upsert, testing
 from ratchet.errors import SpecError
 from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.testing import Record
@@ -65,6 +65,16 @@ def test_warning_about_counted_duplicates(parent):
     (warning,) = warnings_of(spec(parent, TOTALS.model_copy(update={"of": None})))
     assert 'set of="rows"' in warning
     assert not list(warnings_of(spec(parent, TOTALS, Accumulate("peak", max="amount bigint"))))
+
+
+def test_totals_belong_to_the_route_of_their_parent():
+    def routed(own, other):
+        refunds = Route(Topic("refunds", value=Json(COLUMNS)), sinks=[Append("refunds", columns=COLUMNS), *other])
+        return Pipeline(name="shop", routes=[Route(spec(FIRST).source, sinks=[FIRST, *own]), refunds])
+
+    assert routed([TOTALS], []).code_hash == routed([], []).code_hash
+    with pytest.raises(SpecError, match="in the same list of sinks"):
+        routed([], [TOTALS])
 
 
 def test_example_counts_each_payment_once():

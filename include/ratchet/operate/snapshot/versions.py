@@ -14,6 +14,7 @@ from ratchet.ledger.requests import among
 from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
+from ratchet.protocol.offsets.topics import first_txids
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -60,10 +61,11 @@ def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[in
     )
     times, code, decoder = time_ranges_of(conn, spec.name, txids), spec.code_hash, spec.source.corrected_in
     result: dict[int, Summary] = {}
+    first = first_txids(conn, spec)
     for row in conn.execute(query.order_by(c.txid, c.revision)):
         # A revision from a spec without a sink leaves that sink's earlier rows.
         earlier = result[row.txid].missing_sinks if row.txid in result else names
-        missing = tuple(name for name in earlier if name in row.absent)
+        missing = tuple(name for name in earlier if name in row.absent and row.txid >= first.get(name, 1))
         stale = row.code_hash != code or row.decoder_version < decoder
         result[row.txid] = Summary(row.txid, times.get(row.txid), row.code_hash, stale, missing, row.records or 0)
     return result
