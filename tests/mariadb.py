@@ -18,6 +18,8 @@ PASSWORD = "changes"
 class MariaDB:
     """A server below `home`, with a user `debezium` who may follow its log; a context manager."""
 
+    is_mysql = False
+
     def __init__(self, home: Path, *, for_debezium: bool = True, version: str | None = None):
         self._home = home
         self._socket = f"/tmp/{home.name}.sock"

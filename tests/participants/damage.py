@@ -46,7 +46,7 @@ class InPostgres(Store):
             self.run(self.DROP_KEY.format(name))
         for row, column in changed:
             other = f"select {column} from {name} where id = {row + 1}"  # noqa: S608
-            self.run(f"update {name} set {column} = ({other}) where id = {row}")  # noqa: S608
+            self.run(f"update {name} set {column} = (select * from ({other} limit 1) other) where id = {row}")  # noqa: S608
         for row in removed:
             self.run(f"delete from {name} where id = {row}")  # noqa: S608
         for row in doubled:

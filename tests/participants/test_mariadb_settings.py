@@ -55,7 +55,7 @@ def test_an_ed25519_account_can_log_in(sandbox, shop, mariadb_server):
     assert in_mariadb(shop, "select note from sent") == [("a",)]
 
 
-def test_a_new_column_does_not_block_readers(box, shop):
+def test_a_new_column_does_not_block_readers(box, shop, mariadb_server):
     box.commit([{"note": "a"}])
     box.deploy(spec_of("note string, n int"))
     login = {"host": shop.url, "port": shop.port, "user": shop.login, "password": shop.password}
@@ -64,7 +64,7 @@ def test_a_new_column_does_not_block_readers(box, shop):
         delivery = pool.submit(box.commit, [{"note": "b", "n": 1}])
         altering = "select 1 from information_schema.processlist where info like 'alter table%'"
         until("the column is being added", lambda: delivery.done() or in_mariadb(shop, altering), 60)
-        assert in_mariadb(shop, "set statement lock_wait_timeout = 20 for select note from sent") == [("a",)]
+        assert mariadb_server.run(f"use {shop.schema}; set lock_wait_timeout = 20; select note from sent") == [["a"]]  # noqa: S608
         with pytest.raises(DestinationUnreachable, match="1205"):
             delivery.result(60)
     box.maintain()

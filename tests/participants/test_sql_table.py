@@ -89,7 +89,8 @@ def test_every_type_arrives_unchanged_whatever_the_servers_mode(delivering, shop
     names = ["offset", "vector", *(f"c{n}" for n in range(len(VALUES) - 2))]
     columns = ", ".join(f"{name} {kind}" for name, kind in zip(names, VALUES, strict=True))
     box = delivering(Append("rows", columns=columns, to=TO), columns)
-    mariadb_server.run("set global sql_mode = 'NO_BACKSLASH_ESCAPES,EMPTY_STRING_IS_NULL', time_zone = '+05:00'")
+    mode = "PAD_CHAR_TO_FULL_LENGTH" if mariadb_server.is_mysql else "EMPTY_STRING_IS_NULL"
+    mariadb_server.run(f"set global sql_mode = 'NO_BACKSLASH_ESCAPES,{mode}', time_zone = '+05:00'")
     box.commit([dict(zip(names, (sent for sent, _ in VALUES.values()), strict=True)), {}, {names[11]: ""}])
     mariadb_server.run("set global sql_mode = default, time_zone = default")
     full, empty, blank = (row[: len(VALUES)] for row in in_mariadb(shop, "select * from sent order by _offset"))
@@ -131,7 +132,7 @@ def test_a_table_that_could_lose_rows_is_refused_and_a_new_column_is_added(deliv
             ("modify v decimal(9,1)", "modify v decimal(9,2)", r"column v is decimal\(9,1\)"),
             ("modify k varchar(768) collate utf8mb4_bin", "modify k varchar(768)", "collate utf8mb4_bin, but"),
             ("add unique other (v)", "drop index other", "exactly one unique index"),
-            ("add constraint small check (v < 6)", "drop constraint small", "MariaDB error 4025"),
+            ("add constraint small check (v < 6)", "drop constraint small", "MariaDB error 4025|MySQL error 3819"),
         ],
         2,
     ):
@@ -159,9 +160,9 @@ def test_foreign_rows_a_wrong_password_and_a_stopped_server(delivering, shop, sc
     with pytest.raises(DestinationRefused, match="Access denied") as refusal:
         delivering(sink, "a int", replace(shop, password="wrong secret")).commit([{}])
     assert "secret" not in str(refusal.value)
-    with MariaDB(scratch / "like-mysql", for_debezium=False, version="8.4.0") as other:
+    with MariaDB(scratch / "like-mysql", for_debezium=False, version="5.7.19") as other:
         endpoint = replace(shop, port=other.port, schema="mysql")
-        with pytest.raises(DestinationRefused, match=r"not with MySQL .*8\.4\.0"):
+        with pytest.raises(DestinationRefused, match=r"8\.0\.17 or later, but the server is 5\.7\.19"):
             delivering(sink, "a int", endpoint).commit([{}])
     with pytest.raises(DestinationUnreachable, match="MariaDB error 2003"):
         delivering(sink, "a int", endpoint).commit([{}])
@@ -175,7 +176,10 @@ def test_foreign_rows_a_wrong_password_and_a_stopped_server(delivering, shop, sc
         ({"host": "db", "kind": "postgres"}, "Use Table"),
         ({"host": "mysql://db:port/x"}, "invalid URL"),
         ({"host": "mysql://db/x?ssl_ca=a"}, "has parameters"),
-        ({"host": "db", "extra": {"ssl_mode": "VERIFY_CA"}}, "cannot apply"),
+        ({"host": "db", "extra": {"ssl_mode": "VERIFY_CA"}}, "cannot apply the TLS setting 'ssl_mode'"),
+        ({"host": "db", "extra": {"ssl": {"ssl_ca": "ca.pem"}}}, "cannot apply the TLS setting 'ssl_ca'"),
+        ({"host": "db", "extra": {"iam": True, "aws_conn_id": "aws"}}, "'iam' in its extra"),
+        ({"host": "db", "extra": {"auth_plugin": "mysql_clear_password"}}, "'auth_plugin' in its extra"),
         ({"host": "", "kind": "mysql"}, "has no host"),
     ],
 )

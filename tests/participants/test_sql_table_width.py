@@ -2,6 +2,7 @@
 
 from bisect import bisect_left
 from contextlib import suppress
+from functools import partial
 
 import pymysql
 import pytest
@@ -10,6 +11,7 @@ import sqlalchemy as sa
 from ratchet import Append, First, Json, Pipeline, Topic, Upsert
 from ratchet.destinations.port import Owner
 from ratchet.destinations.sql_table.catalog import rows_table
+from ratchet.destinations.sql_table.flavors import MARIADB, MYSQL
 from ratchet.destinations.sql_table.row_size import width_problem
 from ratchet.errors import NotMigrated, SpecError
 
@@ -21,29 +23,31 @@ def repeated(kind, count, prefix="c"):
     return ", ".join(f"{prefix}{n} {kind}" for n in range(count))
 
 
-def wide_spec():
-    columns = repeated("string", 400)
+def wide_spec(count=400):
+    columns = repeated("string", count)
     return Pipeline(name="shop", source=Topic("t", value=Json(columns)), sinks=[Append("rows", columns=columns, to=TO)])
 
 
 @pytest.mark.all
-def test_migrate_refuses_a_table_that_mariadb_cannot_create(sandbox, shop):
-    with pytest.raises(NotMigrated, match="need 8,494 bytes in each row, but InnoDB allows 8,125. Combine"):
-        sandbox(wide_spec(), deliver=True, endpoints={"shop": shop})
+def test_migrate_refuses_a_table_that_mariadb_cannot_create(sandbox, shop, mariadb_server):
+    count, size = (200, "8,269") if mariadb_server.is_mysql else (400, "8,494")
+    with pytest.raises(NotMigrated, match=f"need {size} bytes in each row, but InnoDB allows 8,125. Combine"):
+        sandbox(wide_spec(count), deliver=True, endpoints={"shop": shop})
 
 
 @pytest.mark.all
-def test_a_wide_table_that_exists_keeps_working(sandbox, shop):
+def test_a_wide_table_that_exists_keeps_working(sandbox, shop, mariadb_server):
     spec = wide_spec()
     create = definition(Owner.of(spec, spec.sinks[0]), shop, "sent")
-    in_mariadb(shop, f"set statement innodb_strict_mode = off for {create}")
+    mariadb_server.run(f"set innodb_strict_mode = off; {create}")
     sandbox(spec, deliver=True, endpoints={"shop": shop}).commit([{"c399": "Zoë"}])
     assert in_mariadb(shop, "select c399 from sent") == [("Zoë",)]
 
 
 def definition(owner, shop, name):
-    table = rows_table((shop.schema, name), owner, owner.columns)
-    return str(sa.schema.CreateTable(table).compile(sa.create_engine("mariadb+pymysql://")))
+    flavor = MARIADB if "MariaDB" in in_mariadb(shop, "select version()")[0][0] else MYSQL
+    table = rows_table((shop.schema, name), owner, owner.columns, flavor)
+    return str(sa.schema.CreateTable(table).compile(sa.create_engine("mysql+pymysql://")))
 
 
 SINKS = {
@@ -51,7 +55,9 @@ SINKS = {
     for kind in ("string", "binary", "uuid", "boolean", "timestamp", "decimal(38,9)", "decimal(20,1)")
 } | {
     "names": lambda n, **to: Append("t", columns=repeated("int", n, "c" * 55), **to),
-    "bytes": lambda n, **to: Append("t", columns=f"{repeated('json', 380)}, {repeated('boolean', n, 'b')}", **to),
+    "bytes": lambda n, texts=380, **to: Append(
+        "t", columns=f"{repeated('json', texts)}, {repeated('boolean', n, 'b')}", **to
+    ),
     "text key": lambda n, **to: First("t", key="k string not null", columns=repeated("string", n), **to),
     "long key": lambda n, **to: First("t", key=repeated("int not null", n), columns="v int", **to),
 }
@@ -59,15 +65,21 @@ SINKS = {
 
 @pytest.mark.all
 @pytest.mark.parametrize("name", SINKS)
-def test_the_widest_spec_is_the_widest_table(shop, name):
+def test_the_widest_spec_is_the_widest_table(shop, mariadb_server, name):
+    flavor, declare = MYSQL if mariadb_server.is_mysql else MARIADB, SINKS[name]
+    if flavor is MYSQL and name == "names":
+        pytest.skip("only MariaDB limits the total length of the names")
+    if flavor is MYSQL and name == "bytes":
+        declare = partial(declare, texts=190)
+
     def is_refused(count):
         with suppress(SpecError):
-            sink = SINKS[name](count, to=TO)
-            return width_problem(sink.declared, sink.key_columns, sink.sent) is not None
+            sink = declare(count, to=TO)
+            return width_problem(sink.declared, sink.key_columns, sink.sent, flavor=flavor) is not None
         return True
 
     def create(count):
-        sink = SINKS[name](count)
+        sink = declare(count)
         owner = Owner("p", "t", sink.declared, added=sink.sent, key=sink.key_columns)
         in_mariadb(shop, definition(owner, shop, f"t{count}"))
 
@@ -79,7 +91,7 @@ def test_the_widest_spec_is_the_widest_table(shop, name):
 
 @pytest.mark.all
 @pytest.mark.parametrize("key", [None, "é" * 300], ids=["append", "upsert"])
-def test_rows_beyond_the_inline_size_are_dead_letters(sandbox, shop, key):
+def test_rows_beyond_the_inline_size_are_dead_letters(sandbox, shop, mariadb_server, key):
     typed = ", ".join(f"t{n} {kind}" for n, kind in enumerate(VALUES))
     columns = f"size int, {typed}, moved string, pad string, {repeated('string', 200)}"
     if key:
@@ -88,6 +100,9 @@ def test_rows_beyond_the_inline_size_are_dead_letters(sandbox, shop, key):
         sink = Append("rows", columns=columns, to=TO)
     topic = Topic("t", value=Json(f"k string not null, {columns}"))
     spec = Pipeline(name="shop", source=topic, sinks=[sink], on_bad_row="dead_letter")
+    if mariadb_server.is_mysql:
+        # MySQL's strict mode refuses a table this wide.
+        mariadb_server.run(f"set innodb_strict_mode = off; {definition(Owner.of(spec, sink), shop, 'sent')}")
     box = sandbox(spec, deliver=True, endpoints={"shop": shop})
     common = {f"t{n}": sent for n, (sent, _) in enumerate(VALUES.values())} | {"moved": "x" * 41, "pad": ""}
 

@@ -28,7 +28,7 @@ class OutputValues(Rule, frozen=True):
     """Every value can be written in the format and read back unchanged."""
 
     name: ClassVar[str] = "output_values"
-    format: Literal["json", "csv", "avro", "parquet", "delta", "iceberg", "arrow", "mariadb"]
+    format: Literal["json", "csv", "avro", "parquet", "delta", "iceberg", "arrow", "mariadb", "mysql"]
 
     def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
         for column in columns:
@@ -38,11 +38,12 @@ class OutputValues(Rule, frozen=True):
 
     def _check(self, kind: Type, values: pa.ChunkedArray) -> tuple[list[int], str]:
         is_text = self.format in ("json", "csv")
+        database = {"mariadb": "MariaDB", "mysql": "MySQL"}.get(self.format)
         match kind:
             case Floating() if is_text:
                 return true_indexes(_not_finite(values)), f"is NaN or infinite, which {self.format.upper()} cannot hold"
-            case Floating() if self.format == "mariadb":
-                return true_indexes(_not_finite(values)), "is NaN or infinite, which MariaDB cannot hold"
+            case Floating() if database:
+                return true_indexes(_not_finite(values)), f"is NaN or infinite, which {database} cannot hold"
             case Json() if is_text:
                 return true_indexes(pc.equal(values, "null")), "is JSON null, which would be read as a missing value"
             case Date():
@@ -54,7 +55,7 @@ class OutputValues(Rule, frozen=True):
             case Array(Date()):
                 outside = _outside_years(pc.list_flatten(values))
                 return _lists_with(values, outside), "has a date outside the years 1 to 9999"
-            case Array() | Map() | Struct() if not is_text and self.format != "mariadb" and _contains_json(kind):
+            case Array() | Map() | Struct() if not is_text and not database and _contains_json(kind):
                 suspects = np.flatnonzero(byte_lengths(values) > 2 * _DEEPEST).tolist()
                 too_deep = [index for index in suspects if _is_too_deep(values[index].as_py())]
                 return too_deep, f"is nested more than {_DEEPEST} levels deep"

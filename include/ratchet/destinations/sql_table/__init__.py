@@ -13,7 +13,7 @@ from ratchet.extras import require
 
 
 class SqlTable(SqlTableConfig, frozen=True):
-    """A table in MariaDB that receives every row of its sink, through SQLAlchemy. Other databases are refused.
+    """A table in MySQL or MariaDB that receives every row of its sink. Other databases are refused.
 
     Its name is `table`, in the connection's database, or `database.table`.
     """
@@ -33,7 +33,7 @@ class SqlTable(SqlTableConfig, frozen=True):
         from ratchet.destinations.sql_table.limits import rules_of
 
         with closing(SqlTableClient(self, owner, Server.from_json(by))) as client:
-            return rules_of(owner, client.packet_bytes(), client.page_bytes())
+            return rules_of(owner, client.packet_bytes(), client.page_bytes(), client.flavor())
 
     @contextmanager
     def open(self, owner: Owner, by: str, registries: Registries = NONE) -> Generator[Outside]:

@@ -1,4 +1,4 @@
-"""Creates and checks the tables in MariaDB. DDL commits implicitly there, so it never runs inside a delivery."""
+"""Creates and checks the tables in MySQL or MariaDB. DDL commits implicitly, so it never runs inside a delivery."""
 
 from __future__ import annotations
 
@@ -8,16 +8,18 @@ from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy.dialects import mysql
+from sqlalchemy.exc import DBAPIError
 from sqlalchemy.schema import CreateColumn, CreateTable
 
 from ratchet.destinations.port import Owner, Presence, foreign_rows, missing_table
 from ratchet.destinations.sql_table.config import MARKS
-from ratchet.destinations.sql_table.types import COLLATION, column_type, key_lengths
+from ratchet.destinations.sql_table.flavors import Flavor
+from ratchet.destinations.sql_table.types import column_type, key_lengths
 from ratchet.errors import DestinationRefused
 from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column
 
-_OPTIONS: dict[str, Any] = {"mariadb_engine": "InnoDB", "mariadb_row_format": "DYNAMIC", "mariadb_collate": COLLATION}
+_DUPLICATE_COLUMN = 1060
 _IN_TABLE = "where table_schema = :database and table_name = :table"
 _ENGINE = sa.text(f"select coalesce(engine, table_type) from information_schema.tables {_IN_TABLE}")  # noqa: S608
 _COLUMNS = sa.text(
@@ -30,7 +32,7 @@ _UNIQUE = sa.text(
 )
 
 
-def marks_table(database: str) -> sa.Table:
+def marks_table(database: str, flavor: Flavor) -> sa.Table:
     """Define the table that has a commit marker for each destination in a database."""
     return sa.Table(
         MARKS,
@@ -39,17 +41,17 @@ def marks_table(database: str) -> sa.Table:
         *(sa.Column(name, mysql.TEXT, nullable=False) for name in ("pipeline", "sink", "destination")),
         *(sa.Column(name, mysql.BIGINT, nullable=False) for name in ("step", "token")),
         schema=sa.quoted_name(database, True),
-        **_OPTIONS,
+        **_options(flavor),
     )
 
 
-def rows_table(place: tuple[str, str], owner: Owner, columns: Sequence[Column]) -> sa.Table:
-    """Define a destination table. Names are quoted, because each version of MariaDB reserves more words."""
+def rows_table(place: tuple[str, str], owner: Owner, columns: Sequence[Column], flavor: Flavor) -> sa.Table:
+    """Define a destination table. Names are quoted, because each server version reserves more words."""
     lengths, required = key_lengths(owner.key), {column.name for column in (*owner.key, *owner.added)}
     definitions = (
         sa.Column(
             c.name,
-            column_type(c, lengths.get(c.name)),
+            column_type(c, lengths.get(c.name), flavor.collation),
             nullable=c.name not in required,
             autoincrement=False,
             quote=True,
@@ -58,7 +60,7 @@ def rows_table(place: tuple[str, str], owner: Owner, columns: Sequence[Column]) 
     )
     key = sa.PrimaryKeyConstraint(*(column.name for column in owner.key or (TXID, *POSITION)))
     return sa.Table(
-        place[1], sa.MetaData(), *definitions, key, schema=place[0], quote=True, quote_schema=True, **_OPTIONS
+        place[1], sa.MetaData(), *definitions, key, schema=place[0], quote=True, quote_schema=True, **_options(flavor)
     )
 
 
@@ -103,8 +105,7 @@ def extend(conn: sa.Connection, table: sa.Table, owner: Owner, where: str) -> No
                 f"{where} has no column {column.name} (renamed from {renamed[column.name]}). Rename it there too."
             )
         if actual is None:
-            name, definition = conn.dialect.identifier_preparer.format_table(table), CreateColumn(column).compile(conn)
-            conn.exec_driver_sql(f"alter table {name} add column if not exists {definition}")
+            _add_column(conn, column)
         elif _normalized(actual) != _normalized(wanted):
             raise DestinationRefused(
                 f"{where}: column {column.name} is {actual}, but the sink writes {wanted.lower()}; nothing was sent. "
@@ -117,6 +118,20 @@ def extend(conn: sa.Connection, table: sa.Table, owner: Owner, where: str) -> No
             f"{where} must have exactly one unique index, on ({', '.join(sorted(key))}); nothing was sent. Correct its "
             "indexes."
         )
+
+
+def _add_column(conn: sa.Connection, column: sa.Column[Any]) -> None:
+    name, definition = conn.dialect.identifier_preparer.format_table(column.table), CreateColumn(column).compile(conn)
+    try:
+        conn.exec_driver_sql(f"alter table {name} add column {definition}")
+    except DBAPIError as error:
+        # A concurrent sender may have added it, and MySQL has no ADD COLUMN IF NOT EXISTS.
+        if getattr(error.orig, "args", ())[:1] != (_DUPLICATE_COLUMN,):
+            raise
+
+
+def _options(flavor: Flavor) -> dict[str, Any]:
+    return {"mysql_engine": "InnoDB", "mysql_row_format": "DYNAMIC", "mysql_collate": flavor.collation}
 
 
 def _place(table: sa.Table) -> dict[str, str]:

@@ -1,41 +1,41 @@
-"""Writes rows and the commit marker to MariaDB in one transaction."""
+"""Writes rows and the commit marker to MySQL or MariaDB in one transaction."""
 
 from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import closing, contextmanager, suppress
+from functools import cached_property
 from typing import Any
 
 import sqlalchemy as sa
 from sqlalchemy import event
 from sqlalchemy.dialects.mysql import insert
-from sqlalchemy.exc import DBAPIError, InterfaceError, InvalidRequestError
+from sqlalchemy.exc import DBAPIError, InterfaceError
 
 from ratchet.destinations.content import Change, Content, Puts, TrialEnded
 from ratchet.destinations.port import Mark, Outside, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
 from ratchet.destinations.sql_table import catalog
 from ratchet.destinations.sql_table.config import MARKS, Server, SqlTableConfig
+from ratchet.destinations.sql_table.flavors import MARIADB, Flavor, flavor_of
 from ratchet.destinations.sql_table.types import expression
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.sinks.types import TXID
 
 _CONNECT_SECONDS = 10
 _SILENT_SECONDS = 300
-"""How long either side may be silent. MariaDB then releases the marker that a suspended process has locked."""
+"""How long either side may be silent. The server then releases the marker that a suspended process has locked."""
 _LOCK_SECONDS = 2
 """How long ALTER TABLE waits for open transactions. New queries on the table queue behind it meanwhile."""
 _SQL_MODE = "STRICT_ALL_TABLES,NO_ZERO_DATE,NO_ZERO_IN_DATE,NO_ENGINE_SUBSTITUTION"
 """Set while connecting, because SQLAlchemy chooses its quote character from the first mode that it sees."""
-_SESSION = (
-    f"set session max_statement_time = 0, idle_transaction_timeout = {_SILENT_SECONDS}, "
-    f"lock_wait_timeout = {_LOCK_SECONDS}"
-)
 _PACKET = "select @@max_allowed_packet"
 _CIPHER = "show session status like 'Ssl_cipher'"
 _CHUNK_ROWS = 5_000
 _TRANSIENT = frozenset({1040, 1053, 1158, 1159, 1160, 1161, 1203, 1205, 1213, 1290, 1927, 2002, 2003, 2006, 2013})
 """The codes for lost or exhausted connections, lock conflicts, and a server that is read-only during a failover."""
+_TRANSIENT_IN_MYSQL = frozenset({1836, 3032, 3101, 4031})
+"""Read-only and offline mode, a conflict in group replication, and the idle timeout. MariaDB reuses such codes."""
 
 
 class SqlTableClient(Outside):
@@ -48,15 +48,21 @@ class SqlTableClient(Outside):
         """The connection is made on first use."""
         self._address, self._owner, self._place, self._server = config.address, owner, config.place(server), server
         self._where = f"{owner}: {config.address}"
-        self._marks = catalog.marks_table(self._place[0])
-        self._table = catalog.rows_table(self._place, owner, owner.columns)
-        self._is_own_marker = self._marks.c.name == self._place[1]
+        self._is_own_marker = sa.column("name") == self._place[1]
+        self._flavor: Flavor | None = None
         self._engines: dict[int | None, sa.Engine] = {}
 
     def close(self) -> None:
         """Close the connections."""
         for engine in self._engines.values():
             engine.dispose()
+
+    def flavor(self) -> Flavor:
+        """Return the kind of server, which the first connection finds out."""
+        if self._flavor is None:
+            with self._begin(_CONNECT_SECONDS) as conn:
+                return self._identify(conn)
+        return self._flavor
 
     def packet_bytes(self) -> int:
         """Return the server's limit for a statement."""
@@ -101,7 +107,7 @@ class SqlTableClient(Outside):
         from ratchet.destinations.sql_table.reader import SqlTableReader, begin_snapshot
 
         with self._begin(None) as conn:
-            begin_snapshot(conn)
+            begin_snapshot(conn, self.flavor())
             yield self._read_mark(conn), SqlTableReader(conn, self._place)
 
     def restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
@@ -124,8 +130,16 @@ class SqlTableClient(Outside):
             counts = conn.execute(sa.select(column, sa.func.count()).where(column > 0).group_by(column))
             return [(txid, rows) for txid, rows in counts]
 
+    @cached_property
+    def _marks(self) -> sa.Table:
+        return catalog.marks_table(self._place[0], self.flavor())
+
+    @cached_property
+    def _table(self) -> sa.Table:
+        return catalog.rows_table(self._place, self._owner, self._owner.columns, self.flavor())
+
     def _extended(self, content: Content) -> sa.Table:
-        table = catalog.rows_table(self._place, self._owner, content.columns)
+        table = catalog.rows_table(self._place, self._owner, content.columns, self.flavor())
         with self._begin() as conn:
             catalog.extend(conn, table, self._owner, self._where)
         return table
@@ -156,11 +170,12 @@ class SqlTableClient(Outside):
     def _write(self, conn: sa.Connection, table: sa.Table, content: Content) -> None:
         """Insert the rows. For a keyed sink, replace or delete the row of each key."""
         names, key = table.columns.keys(), [column.name for column in content.key]
-        statement = insert(table)
-        if key:
-            statement = statement.on_duplicate_key_update({n: statement.inserted[n] for n in names if n not in key})
         # The driver gets tuples, which it joins into multi-row statements. Dicts would double the time in Python.
-        upsert = str(statement.compile(conn))
+        upsert = str(insert(table).compile(conn))
+        if key:
+            # For MySQL, SQLAlchemy would use a row alias, with which PyMySQL 1.1 sends one statement per row.
+            updated = (conn.dialect.identifier_preparer.quote_identifier(name) for name in names if name not in key)
+            upsert += " on duplicate key update " + ", ".join(f"{name} = values({name})" for name in updated)
         delete = str(sa.delete(table).where(*(table.c[name] == sa.bindparam(name) for name in key)).compile(conn))
         txid, key_indexes = names.index(TXID.name), [names.index(name) for name in key]
         _limit_statements(conn)
@@ -176,7 +191,7 @@ class SqlTableClient(Outside):
     def _engine(self, timeout: int | None) -> sa.Engine:
         if timeout not in self._engines:
             server = self._server
-            url = sa.URL.create("mariadb+pymysql", server.login, None, server.host, server.port, self._place[0])
+            url = sa.URL.create("mysql+pymysql", server.login, None, server.host, server.port, self._place[0])
             timeouts = {"connect_timeout": _CONNECT_SECONDS, "read_timeout": timeout, "write_timeout": _SILENT_SECONDS}
             # PyMySQL would encode a str as Latin-1.
             password = (server.password or "").encode()
@@ -187,7 +202,10 @@ class SqlTableClient(Outside):
                 **timeouts,
                 **server.options,
             }
-            self._engines[timeout] = sa.create_engine(url, pool_size=1, paramstyle="format", connect_args=arguments)
+            # MySQL's idle timeout also closes a connection between transactions.
+            self._engines[timeout] = sa.create_engine(
+                url, pool_size=1, pool_recycle=_SILENT_SECONDS // 2, paramstyle="format", connect_args=arguments
+            )
         return self._engines[timeout]
 
     @contextmanager
@@ -199,27 +217,35 @@ class SqlTableClient(Outside):
             except OSError as error:
                 problem = f"the TLS files of its connection cannot be used ({error})"
                 raise no_entry(self._where, problem, self._owner, self._address) from error
-            except InvalidRequestError as error:
-                # The mariadb dialect rejects other servers, and names their version.
-                raise DestinationRefused(
-                    f"{self._where}: SqlTable is tested only with MariaDB, not with MySQL ({error}). Use Custom for it."
-                ) from error
             with conn, conn.begin():
                 # PyMySQL continues without TLS if the server does not offer it.
                 if "ssl" in self._server.options and not conn.exec_driver_sql(_CIPHER).one()[1]:
                     problem = "its connection requires TLS, which the server does not offer"
                     raise no_entry(self._where, problem, self._owner, self._address)
-                conn.exec_driver_sql(_SESSION)
+                flavor = self._identify(conn)
+                conn.exec_driver_sql(
+                    f"set session {flavor.statement_timeout} = 0, {flavor.idle_timeout} = {_SILENT_SECONDS}, "
+                    f"lock_wait_timeout = {_LOCK_SECONDS}"
+                )
                 yield conn
         except DBAPIError as error:
             raise self._translate(error) from error.orig
+
+    def _identify(self, conn: sa.Connection) -> Flavor:
+        try:
+            self._flavor = self._flavor or flavor_of(conn)
+        except ValueError as error:
+            raise DestinationRefused(f"{self._where}: {error}. Use Custom for it.") from None
+        return self._flavor
 
     def _translate(self, error: DBAPIError) -> DestinationUnreachable | DestinationRefused:
         # SQLAlchemy's own message includes the rows.
         code, *text = getattr(error.orig, "args", ()) or (0,)
         is_transient = code in _TRANSIENT or isinstance(error, InterfaceError)
+        is_transient |= self._flavor is not MARIADB and code in _TRANSIENT_IN_MYSQL
         shown = "" if self._owner.private and not is_transient else " ".join(" ".join(map(str, text)).split())
-        message = f"MariaDB error {code}: {shown}".rstrip(": ")
+        server = self._flavor.name if self._flavor else "MySQL or MariaDB"
+        message = f"{server} error {code}: {shown}".rstrip(": ")
         if is_transient:
             return no_answer(self._where, message)
         return no_entry(self._where, f"{message}; nothing was sent", self._owner, self._address)

@@ -19,10 +19,12 @@ from ratchet.destinations.sql_table.row_size import table_problem
 from ratchet.errors import SettingsError
 from ratchet.sinks.types import POSITION, SENT, TXID
 from ratchet.spec.columns import TABLE, Column
+from ratchet.values.login_settings import reject_unused
 
 MARKS = "ratchet_marks"
 """The table of commit markers, in the same database as the destination."""
 _DIALECTS = ("mysql", "mariadb")
+_TLS_SETTINGS = "ca", "capath", "cert", "key", "password", "cipher", "check_hostname", "verify_mode"
 _CONNECTION = ConnectionType(
     name="mysql",
     any_type=True,
@@ -33,7 +35,7 @@ _CONNECTION = ConnectionType(
 
 @dataclass(frozen=True, repr=False)
 class Server:
-    """How MariaDB is reached. The repr omits the fields, which include the password."""
+    """How the server is reached. The repr omits the fields, which include the password."""
 
     host: str
     port: int
@@ -58,7 +60,9 @@ class Server:
         dialect = url.scheme.partition("+")[0] or fields.kind or "mysql"
         if dialect not in _DIALECTS:
             instead = "Use Table for PostgreSQL" if dialect.startswith("postgres") else "Use Custom for other databases"
-            raise SettingsError(f"{fields.label}: SqlTable is tested only with MariaDB, not with {dialect}. {instead}.")
+            raise SettingsError(
+                f"{fields.label}: SqlTable works with MySQL and MariaDB, not with {dialect}. {instead}."
+            )
         if url.query:
             raise SettingsError(f"{fields.label}: the URL has parameters. Put ssl or unix_socket into the extra.")
         host, options = url.hostname if url.scheme else fields.host, _options(fields)
@@ -74,11 +78,18 @@ def _options(fields: ConnectionFields) -> dict[str, Any]:
         # Airflow's MySQL provider also accepts the object as text.
         with suppress(ValueError):
             options["ssl"] = json.loads(options["ssl"])
-    if not isinstance(options.get("ssl", {}), dict) or any(name.startswith("ssl_") for name in fields.extra):
+    tls = options.get("ssl", {})
+    unusable = [name for name in tls if name not in _TLS_SETTINGS] if isinstance(tls, dict) else ["ssl"]
+    unusable += [name for name in fields.extra if name.startswith("ssl_")]
+    if unusable:
         raise SettingsError(
-            f'{fields.label} has TLS settings that ratchet cannot apply. Use only {{"ssl": {{"ca": "FILE"}}}} in the '
+            f"{fields.label}: ratchet cannot apply the TLS setting {unusable[0]!r}. "
+            'Use only {"ssl": {"ca": "FILE"}} in the '
             "extra, with cert and key if the server needs them."
         )
+    # Airflow's MySQL provider ignores "iam": false, and uses aws_conn_id only with IAM.
+    used = ["ssl", "iam"] if fields.extra.get("iam") is False else ["ssl"]
+    reject_unused(fields.label, fields.extra, used, "Remove it, and log in with a password or a client certificate.")
     return options
 
 

@@ -1,4 +1,4 @@
-"""The row checks of a table in MariaDB."""
+"""The row checks of a table in MySQL or MariaDB."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from ratchet.destinations.kafka.encoded_sizes import json_size, python_value, si
 from ratchet.destinations.output_values import OutputValues
 from ratchet.destinations.port import Owner
 from ratchet.destinations.sql_table import row_size
+from ratchet.destinations.sql_table.flavors import MARIADB, Flavor
 from ratchet.destinations.sql_table.types import key_lengths
 from ratchet.spec.columns import Column
 
@@ -27,13 +28,16 @@ _ADDED_COLUMN_BYTES = 2
 
 
 def rules_of(
-    owner: Owner, packet_bytes: int = DEFAULT_PACKET_BYTES, page_bytes: int = row_size.DEFAULT_PAGE_BYTES
+    owner: Owner,
+    packet_bytes: int = DEFAULT_PACKET_BYTES,
+    page_bytes: int = row_size.DEFAULT_PAGE_BYTES,
+    flavor: Flavor = MARIADB,
 ) -> list[Rule]:
     """Return the rules for a server with this max_allowed_packet and innodb_page_size."""
     keys = [KeyLength(column=name, length=length) for name, length in key_lengths(owner.key).items()]
     # Escaping can double a value.
     room = (packet_bytes - _BYTES_PER_COLUMN * len(owner.columns)) // 2
-    return [OutputValues(format="mariadb"), *keys, StatementSize(max_bytes=room), *_inline_size(owner, page_bytes)]
+    return [OutputValues(format=flavor.format), *keys, StatementSize(max_bytes=room), *_inline_size(owner, page_bytes)]
 
 
 def _inline_size(owner: Owner, page_bytes: int) -> list[Rule]:

@@ -1,4 +1,4 @@
-"""Reads the rows of a MariaDB table back."""
+"""Reads the rows of a MySQL or MariaDB table back."""
 
 from __future__ import annotations
 
@@ -10,17 +10,20 @@ import sqlalchemy as sa
 
 from ratchet.destinations import text_values
 from ratchet.destinations.reader import BATCH_BYTES, Reader
+from ratchet.destinations.sql_table.flavors import Flavor
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import Binary, Boolean, Date, Decimal, Floating, Integer, Time, Timestamp, as_stored
 
 _FIRST_ROWS, _MAX_ROWS = 16, 8192
+_LONGEST_IDLE_SECONDS = 2_147_483
+"""The highest timeout that the servers accept on every platform."""
 _TXID = sa.column(TXID.name)
 
 
-def begin_snapshot(conn: sa.Connection) -> None:
+def begin_snapshot(conn: sa.Connection, flavor: Flavor) -> None:
     """Make a new transaction see one version throughout, for as long as it takes."""
-    conn.exec_driver_sql("set session idle_transaction_timeout = 0")
+    conn.exec_driver_sql(f"set session {flavor.idle_timeout} = {_LONGEST_IDLE_SECONDS}")
     conn.exec_driver_sql("set transaction isolation level repeatable read, read only")
 
 
@@ -54,7 +57,7 @@ def _expression(column: Column) -> sa.ColumnElement[Any]:
     value = sa.column(sa.quoted_name(column.name, True))
     match column.type:
         case Floating():
-            # MariaDB prints only six digits of a FLOAT, but all those of a DOUBLE.
+            # The server prints only six digits of a FLOAT, but all those of a DOUBLE.
             return value * sa.literal_column("1e0")
         case Timestamp():
             return sa.func.concat(value, "Z")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from ratchet.destinations.sql_table.flavors import MARIADB, Flavor
 from ratchet.spec import types
 from ratchet.spec.columns import Column
 
@@ -13,9 +14,7 @@ MAX_INLINE_BYTES = 40
 POINTER_BYTES = 22
 """The space that a longer value takes once it has been moved."""
 _HEADER_BYTES = 18
-_MAX_COLUMNS, _MAX_KEY_COLUMNS = 1017, 32
-_DECLARED_TEXT_BYTES, _DECLARED_UUID_BYTES = 21, 145
-"""The sizes that CREATE TABLE assumes."""
+_MAX_COLUMNS = 1017
 _MAX_DEFINITION_BYTES, _DEFINITION_BYTES_PER_COLUMN = 65_245, 18
 _REMEDY = "Combine columns in a struct or json column, or split them between two sinks"
 _FIXED_BYTES: dict[type, int] = {types.Boolean: 1, types.Date: 3, types.Time: 6, types.Timestamp: 8, types.Uuid: 37}
@@ -44,24 +43,34 @@ def fixed_bytes(kind: types.Type) -> int | None:
 
 def table_problem(fields: Sequence[Column], key: Sequence[Column], hidden: Sequence[Column]) -> str | None:
     """Return the reason why no server can create the table, with a remedy."""
-    if len(key) > _MAX_KEY_COLUMNS:
-        return f"the key has {len(key)} columns, but MariaDB allows {_MAX_KEY_COLUMNS}. Combine some in a transform"
+    if problem := _key_problem(key, MARIADB):
+        return problem
     if len(fields) > (allowed := _MAX_COLUMNS - len(hidden)):
-        return f"the sink has {len(fields):,} columns, but MariaDB has room for {allowed:,}. {_REMEDY}"
+        return f"the sink has {len(fields):,} columns, but InnoDB has room for {allowed:,}. {_REMEDY}"
     if sum(len(column.name) + _DEFINITION_BYTES_PER_COLUMN for column in (*fields, *hidden)) > _MAX_DEFINITION_BYTES:
         return "the column names together are too long for a MariaDB table definition. Shorten them"
     return None
 
 
 def width_problem(
-    fields: Sequence[Column], key: Sequence[Column], hidden: Sequence[Column], page_bytes: int = DEFAULT_PAGE_BYTES
+    fields: Sequence[Column],
+    key: Sequence[Column],
+    hidden: Sequence[Column],
+    page_bytes: int = DEFAULT_PAGE_BYTES,
+    flavor: Flavor = MARIADB,
 ) -> str | None:
-    """Return the reason why a server with this page size cannot create the table under innodb_strict_mode."""
-    size = overhead(len(fields) - len(key), hidden) + sum(_declared_bytes(column.type) for column in fields)
+    """Return the reason why such a server cannot create the table under innodb_strict_mode."""
+    size = overhead(len(fields) - len(key), hidden) + sum(_declared_bytes(column.type, flavor) for column in fields)
     if size > (limit := max_row_bytes(page_bytes)):
         return f"the columns need {size:,} bytes in each row, but InnoDB allows {limit:,}. {_REMEDY}"
+    return _key_problem(key, flavor)
+
+
+def _key_problem(key: Sequence[Column], flavor: Flavor) -> str | None:
+    if len(key) > (limit := flavor.max_key_columns):
+        return f"the key has {len(key)} columns, but {flavor.name} allows {limit}. Combine some in a transform"
     return None
 
 
-def _declared_bytes(kind: types.Type) -> int:
-    return _DECLARED_UUID_BYTES if kind == types.UUID else fixed_bytes(kind) or _DECLARED_TEXT_BYTES
+def _declared_bytes(kind: types.Type, flavor: Flavor) -> int:
+    return flavor.uuid_bytes if kind == types.UUID else fixed_bytes(kind) or flavor.text_bytes

@@ -1,4 +1,4 @@
-"""MariaDB's type for each declared type, and the expression that reads its value from PostgreSQL."""
+"""The column type for each declared type, and the expression that reads its value from PostgreSQL."""
 
 from __future__ import annotations
 
@@ -24,8 +24,6 @@ from ratchet.spec.types import (
     is_scalar,
 )
 
-COLLATION = "utf8mb4_nopad_bin"
-"""Under other collations, strings that differ in case or trailing spaces are equal."""
 _INDEX_BYTES = 3072
 _FIXED_BYTES = 144
 """The most that a key column of another type takes, which is a UUID."""
@@ -38,7 +36,7 @@ def key_lengths(key: Sequence[Column]) -> dict[str, int]:
     return {column.name: share // 4 if isinstance(column.type, String) else share for column in variable}
 
 
-def column_type(column: Column, key_length: int | None) -> TypeEngine[object]:
+def column_type(column: Column, key_length: int | None, collation: str) -> TypeEngine[object]:
     """Return the type that holds a column's values exactly. Arrays and documents are JSON text."""
     kind: TypeEngine  # pyright: ignore[reportMissingTypeArgument]
     match column.type:
@@ -59,9 +57,9 @@ def column_type(column: Column, key_length: int | None) -> TypeEngine[object]:
         case Binary():
             kind = mysql.VARBINARY(key_length) if key_length else mysql.LONGBLOB()
         case Uuid():
-            kind = mysql.CHAR(36, collation=COLLATION)
+            kind = mysql.CHAR(36, collation=collation)
         case _:
-            kind = mysql.VARCHAR(key_length, collation=COLLATION) if key_length else mysql.LONGTEXT(collation=COLLATION)
+            kind = mysql.VARCHAR(key_length, collation=collation) if key_length else mysql.LONGTEXT(collation=collation)
     return kind
 
 
