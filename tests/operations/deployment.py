@@ -99,6 +99,7 @@ class Deployment(ExitStack):
             "warehouse": Endpoint(self.site.warehouse_url),
             "shop": Endpoint(HOST, login["user"], PASSWORD, port=servers.mariadb, schema=name),
             "lakehouse": Endpoint("", extra=self.site.catalog_properties),
+            **servers.endpoints,
         }
         self.open = Connections({"bootstrap.servers": servers.kafka}, endpoints).open
         self._sessions = ExitStack()

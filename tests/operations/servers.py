@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,6 +14,7 @@ import psycopg
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.server import Server
 from ratchet.operate.migrate import migrate
+from ratchet.testing import Endpoint
 from tests.conftest import MEMORY, ROOM, _hash_once
 from tests.mariadb import MariaDB
 
@@ -29,6 +30,8 @@ class Servers:
     """A bootstrap address."""
     template: str = "template1"
     """The database that each sequence copies. An empty ledger in it saves time."""
+    endpoints: Mapping[str, Endpoint] = field(default_factory=dict)
+    """Further connections, by ID."""
 
 
 @contextmanager

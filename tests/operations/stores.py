@@ -147,7 +147,8 @@ class MariaDbTable(Store):
         self._cursor.execute(f"delete from {self.name} where _txid in %s", [txids])
 
     def create_foreign(self):
-        text = "longtext collate utf8mb4_nopad_bin"
+        is_mariadb = "MariaDB" in self._cursor.connection.get_server_info()
+        text = f"longtext collate utf8mb4_{'nopad' if is_mariadb else '0900'}_bin"
         self._cursor.execute(f"create table {self.name} (customer {text}, city {text}, amount decimal(12,2))")
         self._cursor.execute(f"insert into {self.name} values (%(customer)s, %(city)s, %(amount)s)", FOREIGN)
 

@@ -11,6 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.checks.rule import Rule, Violation
+from ratchet.checks.vectors import true_indexes
 from ratchet.errors import DestinationRefused
 from ratchet.spec.columns import Column
 
@@ -49,6 +50,19 @@ class PartitionPath(Rule, frozen=True):
         if names and self.path_bytes is not None:
             for index in np.flatnonzero(total > self.path_bytes).tolist():
                 yield index, f"partitioning by {', '.join(names)} needs a path of more than {self.path_bytes:,} bytes"
+
+
+class NoTrailingDot(Rule, frozen=True):
+    """No directory of `columns` ends with a dot. Azure Storage may drop it, and Hadoop's driver for it rejects it."""
+
+    name: ClassVar[str] = "partition_trailing_dot"
+    columns: tuple[str, ...]
+
+    def violations(self, rows: pa.Table, columns: Sequence[Column]) -> Iterator[Violation]:
+        for name in self.columns:
+            if name in rows.column_names and rows.column(name).type == pa.string():
+                for index in true_indexes(pc.ends_with(rows.column(name), ".")):
+                    yield index, f"partition column {name} ends with a dot, which a directory in Azure Storage must not"
 
 
 def split_by_partition(

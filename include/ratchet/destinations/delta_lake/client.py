@@ -30,7 +30,7 @@ from ratchet.destinations.lake import LakeClient, UpkeepCounts
 from ratchet.destinations.partition_paths import NULL_PARTITION
 from ratchet.destinations.port import Mark, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
-from ratchet.destinations.storage.errors import is_transient, summarize
+from ratchet.destinations.storage.errors import is_transient, redact, summarize
 from ratchet.destinations.storage.store import ObjectStore
 from ratchet.destinations.storage.volume import Bucket, Directory, volume_at
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
@@ -495,7 +495,8 @@ class DeltaLakeClient(LakeClient):
     def _translating_errors(self) -> Iterator[None]:
         try:
             yield
-        except RatchetError:
+        except RatchetError as error:
+            redact(error)
             raise
         except Exception as error:
             # The library also raises plain exceptions, which must not hold up other destinations.

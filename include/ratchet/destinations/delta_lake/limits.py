@@ -12,9 +12,9 @@ from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.constraints import constraint_rules
 from ratchet.destinations.delta_lake.storage import Storage
 from ratchet.destinations.output_values import OutputValues
-from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
+from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, NoTrailingDot, PartitionPath
 from ratchet.destinations.port import Owner
-from ratchet.destinations.storage.locations import KEY_LIMIT, Location, is_in_store
+from ratchet.destinations.storage.locations import KEY_LIMIT, Location, is_in_azure, is_in_store
 from ratchet.destinations.storage.store import ObjectStore
 from ratchet.errors import DestinationUnreachable
 
@@ -65,4 +65,5 @@ def _partition_rules(location: str, columns: Sequence[str], properties: dict[str
     else:
         # A local file has a suffix while it is written.
         name_bytes, path_bytes = NAME_BYTES, PATH_BYTES - len(f"{location}{change_data}{_DATA_FILE}#1".encode())
-    return [PartitionPath(columns=tuple(columns), name_bytes=name_bytes, path_bytes=path_bytes)]
+    dots = [NoTrailingDot(columns=tuple(columns))] if path_bytes and is_in_azure(location) else []
+    return [PartitionPath(columns=tuple(columns), name_bytes=name_bytes, path_bytes=path_bytes), *dots]

@@ -17,7 +17,7 @@ from ratchet.destinations.files.staging import FilesStaging
 from ratchet.destinations.manifests import TableLayout
 from ratchet.destinations.port import Mark, Owner, Undecided, no_answer, no_entry
 from ratchet.destinations.reader import Reader
-from ratchet.destinations.storage.errors import is_transient, summarize
+from ratchet.destinations.storage.errors import is_transient, redact, summarize
 from ratchet.destinations.storage.volume import Volume, concurrently
 from ratchet.destinations.storage.writers import DataFile, LinesFile, OpenFile, ParquetFile, Writers
 from ratchet.errors import DestinationRefused, RatchetError
@@ -204,7 +204,8 @@ class LoggedFiles(Publisher, ABC):
     def _translating_errors(self) -> Generator[None]:
         try:
             yield
-        except (RatchetError, Undecided):
+        except (RatchetError, Undecided) as error:
+            redact(error)
             raise
         except HardLinksUnsupported as error:
             raise DestinationRefused(
@@ -213,9 +214,11 @@ class LoggedFiles(Publisher, ABC):
             ) from error
         except CorruptRecord as error:
             remedy = "" if self._owner.direct else ", or move the directory away and run `ratchet attach --anew`"
+            redact(error)
             raise DestinationRefused(f"{self._where}: {error}. Restore it from a backup{remedy}.") from error
         except Exception as error:
             # obstore's errors have no common base class.
+            redact(error)
             reason = getattr(error, "strerror", None) or summarize(error, self._owner.private)
             if is_transient(error):
                 raise no_answer(self._where, reason) from error

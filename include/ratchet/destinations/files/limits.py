@@ -5,8 +5,8 @@ from __future__ import annotations
 from ratchet.checks.rule import Rule
 from ratchet.destinations.files.config import FilesConfig
 from ratchet.destinations.output_values import OutputValues
-from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, PartitionPath
-from ratchet.destinations.storage.locations import KEY_LIMIT, Location, is_in_store
+from ratchet.destinations.partition_paths import NAME_BYTES, PATH_BYTES, NoTrailingDot, PartitionPath
+from ratchet.destinations.storage.locations import KEY_LIMIT, Location, is_in_azure, is_in_store
 
 _LONGEST_FILE = "_ratchet/incoming/999999999-0123456789abcdef/ratchet_txid=999999999/part-00000"
 """The path of a file before it is published, without partition directories."""
@@ -22,4 +22,6 @@ def declared_rules(config: FilesConfig) -> list[Rule]:
     elif config.partition_by:
         room = PATH_BYTES - len(f"{config.name}/{_LONGEST_FILE}.{config.format}".encode())
         rules.append(PartitionPath(columns=config.partition_by, name_bytes=NAME_BYTES, path_bytes=room))
+    if config.partition_by and is_in_azure(config.name):
+        rules.append(NoTrailingDot(columns=config.partition_by))
     return rules

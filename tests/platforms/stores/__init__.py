@@ -1,0 +1,1 @@
+"""Azure Storage, Google Cloud Storage and MySQL as destinations."""

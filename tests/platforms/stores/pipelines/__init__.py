@@ -1,0 +1,1 @@
+"""The pipeline of the test through Airflow."""
