@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from itertools import product
 
 from .oracle import KEYED
-from .specs import DESTINATIONS, DIRECT, EXPIRING, SINKS
+from .specs import DESTINATIONS, DIRECT, EXISTING, EXPIRING, SINKS, is_wide
 from .steps import Operator
 
 COUNTS = ((1, 1, 1), (2, 0, 1), (0, 3, 1), (2, 2, 2), (1, 0, 0))
@@ -111,7 +111,7 @@ def _foreign_tables(op: Operator, sink_kind: str) -> list[str]:
     kinds = {DESTINATIONS[name].store: name for name in destinations_for(op, sink_kind) if name}
     # The foreign tables have no key, which only the lakes can do without.
     needed = "compact" if sink_kind in KEYED else "create_foreign"
-    return [name for store, name in kinds.items() if hasattr(store, needed)]
+    return [name for store, name in kinds.items() if hasattr(store, needed) and not is_wide(op.db)]
 
 
 def _new_destinations(op: Operator) -> Options:
@@ -123,6 +123,16 @@ def _new_destinations(op: Operator) -> Options:
 def _renames(op: Operator) -> Options:
     for sink in _sinks(op):
         yield from _when(_removal(op, sink), [sink], destinations_for(op, op.db.sinks[sink].kind))
+
+
+def _can_widen(op: Operator) -> bool:
+    if is_wide(op.db) or op.suspects or op.awaited() or _detached(op):
+        return False
+    if any(
+        link.skipped or op.is_foreign(store) or not op.oracle.stores[store].rows for store, link in op.db.links.items()
+    ):
+        return False
+    return all(sink.declared and sink.kind not in (DIRECT, EXISTING) and sink.rows() for sink in op.db.sinks.values())
 
 
 def _prunable(op: Operator) -> bool:
@@ -192,6 +202,7 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "add_column": lambda op: _when(
         2, [sink for sink in _sinks(op, SINKS.keys() - {"Accumulate"}) if not op.db.sinks[sink].has_note]
     ),
+    "widen_column": lambda op: _when(4 * _can_widen(op)),
     "drop_and_recreate": lambda op: _when(1.2 * bool(op.db.plans)),
     "back_up_ledger": lambda op: _when(2.5 * (op.backup is None)),
     "restore_ledger": lambda op: _when(5 * bool(op.backup and op.backup[1] != op.db)),

@@ -16,6 +16,7 @@ from .oracle import COMMITTERS, DIRECT, KEYED, Database
 NAME = "orders"
 CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "amount decimal(12,2)"
 COLUMNS = f"customer string, city string, {AMOUNT}"
+WIDENING = "(12,2)", "(20,4)"
 EXISTING_TABLE = (
     "create table {} (customer text, city text, amount numeric(12,2), note text, route text, "
     "_topic text, _partition integer, _offset bigint, _n integer, _txid bigint)"
@@ -89,6 +90,15 @@ DESTINATIONS = {
 }
 
 
+def is_wide(db: Database) -> bool:
+    return any(sink.is_wide for sink in db.sinks.values())
+
+
+def _widened(part: Any) -> Any:
+    field = "sum" if isinstance(part, Accumulate) else "columns"
+    return part.model_copy(update={field: getattr(part, field).replace(*WIDENING)})
+
+
 def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
     """Build the spec that declares the oracle's sinks, with `destinations` by store name."""
     sinks = []
@@ -98,9 +108,12 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             more = ", route string" * (sink.kind in APPENDS) + ", note string" * sink.has_note
             sinks.append(SINKS[sink.kind](name, more, to))
     function = f"{user_code.__name__}:update_balances"
+    value = Json(f"city string, {AMOUNT}, note string, route string")
+    if is_wide(db):
+        value, sinks = _widened(value), [*map(_widened, sinks)]
     return Pipeline(
         name=NAME,
-        source=Topic(NAME, key="customer string", value=Json(f"city string, {AMOUNT}, note string, route string")),
+        source=Topic(NAME, key="customer string", value=value),
         sinks=sinks,
         committers=[Committer(function, revisable=COMMITTERS[db.committer])] if db.committer else [],
         on_bad_row="dead_letter",

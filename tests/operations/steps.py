@@ -47,7 +47,7 @@ from .deployment import Deployment
 from .oracle import AUDITED, KEYED, Database, Sink
 from .records import Row
 from .servers import Servers
-from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME
+from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME, WIDENING, is_wide
 from .stores import FOREIGN, PostgresTable
 
 AUDIT = ("a test", "operator")
@@ -430,9 +430,9 @@ class Operator(Deployment):
 
     def _declare_sink(self, kind: str, destination: str | None, foreign: bool = False) -> None:
         name = f"sink_{next(self._sink_numbers)}"
-        self.db.sinks[name] = Sink(kind)
+        self.db.sinks[name] = Sink(kind, is_wide=is_wide(self.db))
         if kind == EXISTING:
-            self.query(EXISTING_TABLE.format(name))
+            self.query((EXISTING_TABLE.replace(*WIDENING) if is_wide(self.db) else EXISTING_TABLE).format(name))
         if destination:
             self._declare_store(name, destination, foreign)
 
@@ -487,6 +487,32 @@ class Operator(Deployment):
     def add_column(self, sink: str) -> None:
         with self._migration():
             self.db.sinks[sink].has_note = True
+
+    def widen_column(self) -> None:
+        """Widen `amount` everywhere, as the manual describes."""
+        for store in self.db.links:
+            self.detach(store)
+        self.widen_sinks()
+        for store in self.db.links:
+            self.widen_store(store)
+
+    def widen_sinks(self) -> None:
+        with self._migration(any(link.attached for link in self.db.links.values())):
+            for sink in self.db.sinks.values():
+                sink.is_wide = True
+        # `recover` cannot narrow the stores for a restored spec.
+        self.backup = None
+
+    def widen_store(self, name: str) -> None:
+        store, kind = self.stores[name], self.kinds[name]
+        column = "amount_sum" if self.oracle.sink_of(name).rows()[0].n else "amount"
+        if kind == "Table":
+            store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{WIDENING[1]}")
+        elif kind == "SqlTable":
+            store.site.mariadb.execute(f"alter table if exists {store.name} modify {column} decimal{WIDENING[1]}")
+        elif kind in ("DeltaLake", "Iceberg"):
+            self.clear_store(name)
+        (self.attach_anew if kind.endswith(("files", "DeltaLake", "Iceberg")) else self.attach)(name)
 
     def revert_columns(self, sink: str, txid: int) -> None:
         """Deploy the columns with which a transaction was committed."""

@@ -1,0 +1,112 @@
+"""The CPU cost of drift detection: `python -m benchmarks.drift`.
+
+Decoding runs alternately with and without detection. The difference is divided by the CPU time of a task that decodes,
+checksums and copies the same records into PostgreSQL. That leaves out Kafka, Spark and Airflow, and so overstates the
+share of a whole run. The exit status is 1 if it exceeds the target.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gc
+import sys
+from collections.abc import Callable, Iterator
+from functools import partial
+from statistics import median
+from time import process_time
+from unittest.mock import patch
+
+import numpy as np
+import psutil
+import pyarrow as pa
+from sqlalchemy import MetaData, Table
+
+from benchmarks import backlog, wide
+from benchmarks.command import HOME
+from ratchet import Debezium, Json, Topic
+from ratchet.dev.stack import Stack
+from ratchet.formats.drift import DriftDetector
+from ratchet.formats.envelope import Envelope
+from ratchet.ledger.connection import Ledger, driver_of
+from ratchet.sinks.binary import encoder_of
+from ratchet.sinks.checksum import batch_checksum
+from ratchet.sinks.forms import canonicalize
+from ratchet.sinks.types import POSITION, sql_column
+from ratchet.source.coalescing import TARGET_BYTES
+from ratchet.spark.tally import Tally
+from ratchet.spec.source import DeclaredFormat
+from ratchet.testing.records import batch_of
+
+TARGET = 0.03
+
+
+def workloads() -> Iterator[tuple[str, DeclaredFormat, list[bytes], int]]:
+    """Yield a name, a format, the values of one batch, and the number of batches in a task."""
+    row = b'{"id":%d,"account":"a-10919","amount":1000.31,"score":101,"kind":"cash"}'
+    narrow = [row % number for number in range(10**6, 10**6 + TARGET_BYTES // 110)]
+    orders = [text.encode() for text in wide.Orders(np.arange(TARGET_BYTES // 1100)).to_json().to_pylist()]
+    for suffix, more in (("", b"}"), (", 3 undeclared fields", b',"promo":"SPRING","fee":0.25,"geo":{"x":1}}')):
+        yield f"JSON{suffix}", Json(backlog.COLUMNS), [value[:-1] + more for value in narrow], 13
+        yield f"wide JSON{suffix}", Json(wide.COLUMNS), [value[:-1] + more for value in orders], 10
+        events = [b'{"op":"c","after":%b}' % (value[:-1] + more) for value in narrow[:5000]]
+        yield f"Debezium{suffix}", Debezium(backlog.COLUMNS), events, 1
+
+
+def decoding_seconds(topic: Topic, batch: pa.RecordBatch, batches: int) -> float:
+    # Otherwise full collections keep falling into the same half of each pair.
+    gc.collect()
+    gc.freeze()
+    started = process_time()
+    envelope, tally = Envelope(topic), Tally()
+    for _ in range(batches):
+        tally.read(batch)
+        tally.opened(envelope.open(batch))
+    Tally.sum([tally.to_json()])
+    assert not tally.errors
+    return process_time() - started
+
+
+def writing_seconds(url: str, topic: Topic, batch: pa.RecordBatch, batches: int) -> float:
+    """Return the CPU time of this process and of PostgreSQL's backend."""
+    columns = (*topic.columns, *POSITION)
+    decoded = pa.table(Envelope(topic).open(batch).rows).select([column.name for column in columns])
+    with Ledger(url) as ledger, ledger.unchecked().begin(dry_run=True) as conn:
+        Table("written", MetaData(), *map(sql_column, columns)).create(conn)
+        backend = psutil.Process(driver_of(conn).info.backend_pid)
+        started = process_time() + sum(backend.cpu_times()[:2])
+        for _ in range(batches):
+            for rows in canonicalize("bench", decoded, columns).to_batches():
+                batch_checksum(columns, rows)
+                encoder = encoder_of(rows.schema, columns)
+                with driver_of(conn).cursor().copy("copy written from stdin (format binary)") as copy:
+                    for data in (encoder.write_header(), encoder.write_batch(rows), encoder.finish()):
+                        copy.write(data)
+        return process_time() + sum(backend.cpu_times()[:2]) - started
+
+
+def without_detection(task: Callable[[], float]) -> float:
+    with patch.multiple(DriftDetector, watch=lambda _, decoder, __: decoder, report=lambda *_: None):
+        return task()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--runs", type=int, default=51)
+    runs, costs = parser.parse_args().runs, list[float]()
+    with Stack(HOME, {"postgres"}, say=lambda _: None) as stack:
+        for name, value, values, batches in workloads():
+            work = Topic("bench", value=value), batch_of(values), batches
+            writing = min(writing_seconds(stack.ledger_url, *work) for _ in range(2))
+            task = partial(decoding_seconds, *work)
+            pairs = [(task(), without_detection(task)) for _ in range(runs)]
+            added, decoding = median(first - second for first, second in pairs), median(plain for _, plain in pairs)
+            costs.append(added / (decoding + writing))
+            print(
+                f"{name}: {costs[-1]:+.1%} ({added * 1000:+.1f} ms; decoding {decoding * 1000:.0f} ms, writing "
+                f"{writing * 1000:.0f} ms)"
+            )
+    return int(max(costs) > TARGET)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
