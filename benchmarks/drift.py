@@ -1,17 +1,16 @@
 """The CPU cost of drift detection: `python -m benchmarks.drift`.
 
-Decoding runs alternately with and without detection. The difference is divided by the CPU time of a task that decodes,
-checksums and copies the same records into PostgreSQL. That leaves out Kafka, Spark and Airflow, and so overstates the
-share of a whole run. The exit status is 1 if it exceeds the target.
+The time inside the detector is measured directly, because the difference between two runs is smaller than their noise.
+It is divided by the time to decode, checksum and copy the same records into PostgreSQL. That leaves out Kafka, Spark
+and Airflow, and so overstates the share of a whole run. The exit status is 1 if it exceeds the target.
 """
 
 from __future__ import annotations
 
 import argparse
-import gc
 import sys
 from collections.abc import Callable, Iterator
-from functools import partial
+from contextlib import ExitStack
 from statistics import median
 from time import process_time
 from unittest.mock import patch
@@ -25,7 +24,7 @@ from benchmarks import backlog, wide
 from benchmarks.command import HOME
 from ratchet import Debezium, Json, Topic
 from ratchet.dev.stack import Stack
-from ratchet.formats.drift import DriftDetector
+from ratchet.formats.drift import DriftDetector, SamplingDecoder
 from ratchet.formats.envelope import Envelope
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.sinks.binary import encoder_of
@@ -38,6 +37,11 @@ from ratchet.spec.source import DeclaredFormat
 from ratchet.testing.records import batch_of
 
 TARGET = 0.03
+_DETECTION = {
+    DriftDetector: ("__init__", "watch", "report"),
+    SamplingDecoder: ("sample",),
+    Tally: ("opened", "to_json"),
+}
 
 
 def workloads() -> Iterator[tuple[str, DeclaredFormat, list[bytes], int]]:
@@ -52,18 +56,30 @@ def workloads() -> Iterator[tuple[str, DeclaredFormat, list[bytes], int]]:
         yield f"Debezium{suffix}", Debezium(backlog.COLUMNS), events, 1
 
 
-def decoding_seconds(topic: Topic, batch: pa.RecordBatch, batches: int) -> float:
-    # Otherwise full collections keep falling into the same half of each pair.
-    gc.collect()
-    gc.freeze()
-    started = process_time()
-    envelope, tally = Envelope(topic), Tally()
-    for _ in range(batches):
-        tally.read(batch)
-        tally.opened(envelope.open(batch))
-    Tally.sum([tally.to_json()])
-    assert not tally.errors
-    return process_time() - started
+def decoding_seconds(topic: Topic, batch: pa.RecordBatch, batches: int) -> tuple[float, float]:
+    """Return the CPU time of detection, and that of the remaining decoding."""
+    spent: list[float] = []
+
+    def timed(function: Callable[..., object]) -> Callable[..., object]:
+        def call(*arguments: object, **options: object) -> object:
+            before = process_time()
+            result = function(*arguments, **options)
+            spent.append(process_time() - before)
+            return result
+
+        return call
+
+    with ExitStack() as stack:
+        for owner, names in _DETECTION.items():
+            for name in names:
+                stack.enter_context(patch.object(owner, name, timed(getattr(owner, name))))
+        started = process_time()
+        envelope, tally = Envelope(topic), Tally()
+        for _ in range(batches):
+            tally.opened(envelope.open(batch))
+        tally.to_json()
+        assert not tally.errors and tally.drift[0].sampled
+        return sum(spent), process_time() - started - sum(spent)
 
 
 def writing_seconds(url: str, topic: Topic, batch: pa.RecordBatch, batches: int) -> float:
@@ -84,22 +100,15 @@ def writing_seconds(url: str, topic: Topic, batch: pa.RecordBatch, batches: int)
         return process_time() + sum(backend.cpu_times()[:2]) - started
 
 
-def without_detection(task: Callable[[], float]) -> float:
-    with patch.multiple(DriftDetector, watch=lambda _, decoder, __: decoder, report=lambda *_: None):
-        return task()
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--runs", type=int, default=51)
+    parser.add_argument("--runs", type=int, default=11)
     runs, costs = parser.parse_args().runs, list[float]()
     with Stack(HOME, {"postgres"}, say=lambda _: None) as stack:
         for name, value, values, batches in workloads():
             work = Topic("bench", value=value), batch_of(values), batches
             writing = min(writing_seconds(stack.ledger_url, *work) for _ in range(2))
-            task = partial(decoding_seconds, *work)
-            pairs = [(task(), without_detection(task)) for _ in range(runs)]
-            added, decoding = median(first - second for first, second in pairs), median(plain for _, plain in pairs)
+            added, decoding = map(median, zip(*(decoding_seconds(*work) for _ in range(runs)), strict=True))
             costs.append(added / (decoding + writing))
             print(
                 f"{name}: {costs[-1]:+.1%} ({added * 1000:+.1f} ms; decoding {decoding * 1000:.0f} ms, writing "

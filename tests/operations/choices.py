@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import product
 
-from .oracle import KEYED
+from .oracle import KEYED, TOTALS
 from .specs import DESTINATIONS, DIRECT, EXISTING, EXPIRING, SINKS, is_wide
 from .steps import Operator
 
@@ -197,10 +197,12 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     ],
     "add_destination": _new_destinations,
     "rename_sink": _renames,
-    "retire_sink": lambda op: [(_removal(op, sink), (sink,)) for sink in _sinks(op) if len(_sinks(op)) > 1],
+    "retire_sink": lambda op: [
+        (_removal(op, sink), (sink,)) for sink in _sinks(op) if op.oracle.written_sinks().keys() - {sink}
+    ],
     "redeclare_sink": lambda op: _when(1.5, [name for name, sink in op.db.sinks.items() if not sink.declared]),
     "add_column": lambda op: _when(
-        2, [sink for sink in _sinks(op, SINKS.keys() - {"Accumulate"}) if not op.db.sinks[sink].has_note]
+        2, [sink for sink in _sinks(op, SINKS.keys() - {"Accumulate", *TOTALS}) if not op.db.sinks[sink].has_note]
     ),
     "widen_column": lambda op: _when(4 * _can_widen(op)),
     "drop_and_recreate": lambda op: _when(1.2 * bool(op.db.plans)),

@@ -11,7 +11,7 @@ import ratchet
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, Upsert
 
 from . import stores, user_code
-from .oracle import COMMITTERS, DIRECT, KEYED, Database
+from .oracle import COMMITTERS, DIRECT, KEYED, TOTALS, Database
 
 NAME = "orders"
 CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "amount decimal(12,2)"
@@ -36,6 +36,7 @@ SINKS: dict[str, Callable[[str, str, list[Any]], Any]] = {
     "Accumulate": lambda name, more, to: Accumulate(name, key=CITY, sum=AMOUNT, count="n", to=to),
 }
 """Each takes a name, added columns and destinations. A keyed kind also needs an entry in `oracle.KEYED`."""
+SINKS |= dict.fromkeys(TOTALS, SINKS["Accumulate"])
 
 APPENDS = ("Append", EXPIRING)
 COPIED = (*APPENDS, *KEYED)
@@ -107,6 +108,11 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
             to = [destinations[store] for store, link in db.links.items() if link.sink == name]
             more = ", route string" * (sink.kind in APPENDS) + ", note string" * sink.has_note
             sinks.append(SINKS[sink.kind](name, more, to))
+            if sink.parent:
+                sinks[-1] = sinks[-1].model_copy(update={"of": sink.parent})
+            elif db.totals_of(name):
+                # The key of totals with destinations cannot be null.
+                sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
     function = f"{user_code.__name__}:update_balances"
     value = Json(f"city string, {AMOUNT}, note string, route string")
     if is_wide(db):

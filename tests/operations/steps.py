@@ -44,7 +44,7 @@ from tests.proof.timestamps import spans_day
 
 from .advice import follow_advice
 from .deployment import Deployment
-from .oracle import AUDITED, KEYED, Database, Sink
+from .oracle import AUDITED, KEYED, TOTALS, Database, Sink
 from .records import Row
 from .servers import Servers
 from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME, WIDENING, is_wide
@@ -238,7 +238,7 @@ class Operator(Deployment):
         self.db.requests += [(txid, False) for txid in result.txids]
         self.run()
         if not self.oracle.unfinished() and not self.suspects:
-            for name, sink in self.oracle.declared_sinks().items():
+            for name, sink in self.oracle.written_sinks().items():
                 assert all(sink.txids.get(txid) == sink.has_note for txid in queued), f"{name} is still stale"
         return any(txid in queued for txid, _ in self.db.commits - before)
 
@@ -421,6 +421,7 @@ class Operator(Deployment):
         """Deploy the changes that the block makes to the oracle, or undo them if `migrate` refuses."""
         before = deepcopy(self.db)
         yield
+        self.oracle.recompute_totals()
         try:
             with self._refusal(may_refuse):
                 self.migrate()
@@ -429,8 +430,10 @@ class Operator(Deployment):
             raise
 
     def _declare_sink(self, kind: str, destination: str | None, foreign: bool = False) -> None:
+        if kind in TOTALS and not self.oracle.parent_for(kind):
+            self._declare_sink(TOTALS[kind], None)
         name = f"sink_{next(self._sink_numbers)}"
-        self.db.sinks[name] = Sink(kind, is_wide=is_wide(self.db))
+        self.db.sinks[name] = Sink(kind, is_wide=is_wide(self.db), parent=self.oracle.parent_for(kind))
         if kind == EXISTING:
             self.query((EXISTING_TABLE.replace(*WIDENING) if is_wide(self.db) else EXISTING_TABLE).format(name))
         if destination:
@@ -445,6 +448,8 @@ class Operator(Deployment):
             self.suspects.add(store)
 
     def _undeclare(self, sink: str) -> None:
+        for totals in self.db.totals_of(sink):
+            self._undeclare(totals)
         self.db.sinks[sink].declared, self.db.sinks[sink].was_retired = False, True
         self.suspects |= {store for store, link in self.db.links.items() if link.sink == sink and link.attached}
         if sink == AUDITED:
@@ -480,6 +485,8 @@ class Operator(Deployment):
             self._undeclare(sink)
 
     def redeclare_sink(self, sink: str) -> None:
+        if (parent := self.db.sinks[sink].parent) and not self.db.sinks[parent].declared:
+            self.redeclare_sink(parent)
         with self._migration():
             self.db.sinks[sink].declared = True
         self.suspects |= {store for store, link in self.db.links.items() if link.sink == sink}
@@ -505,11 +512,11 @@ class Operator(Deployment):
 
     def widen_store(self, name: str) -> None:
         store, kind = self.stores[name], self.kinds[name]
-        column = "amount_sum" if self.oracle.sink_of(name).rows()[0].n else "amount"
+        column, size = ("amount_sum", "(38,4)") if self.oracle.sink_of(name).rows()[0].n else ("amount", WIDENING[1])
         if kind == "Table":
-            store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{WIDENING[1]}")
+            store.site.warehouse.execute(f"alter table if exists {store.name} alter {column} type numeric{size}")
         elif kind == "SqlTable":
-            store.site.mariadb.execute(f"alter table if exists {store.name} modify {column} decimal{WIDENING[1]}")
+            store.site.mariadb.execute(f"alter table if exists {store.name} modify {column} decimal{size}")
         elif kind in ("DeltaLake", "Iceberg"):
             self.clear_store(name)
         (self.attach_anew if kind.endswith(("files", "DeltaLake", "Iceberg")) else self.attach)(name)

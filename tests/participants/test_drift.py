@@ -5,13 +5,15 @@ from types import SimpleNamespace
 import pytest
 
 from examples.evolving_orders import COLUMNS, PIPELINE
-from ratchet import Append, Json
+from ratchet import Accumulate, Append, Json, Pipeline, Route, Topic, Upsert
+from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.snapshot import drift
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol import process
 from ratchet.telemetry.measures import points
+from ratchet.testing import Record
 
 OLD = {"id": 1, "customer": "Zoë", "quantity": 1, "amount": "2.50", "trace_id": "t"}
 NEW = {"id": 2, "customer": "Zoë", "amount": "1.00", "couponCode": "SPRING"}
@@ -73,3 +75,45 @@ def test_old_transactions_and_those_of_earlier_releases_are_left_out(sandbox, mo
     assert [each.sampled for each in box.drift()] == [1]
     box.commit([b"invalid"])
     assert box.drift() == ()
+
+
+@pytest.mark.slow
+def test_routes_with_totals_drift_and_widen_separately(sandbox, log):
+    def shop(key, amount, **options):
+        columns = f"{key}, {amount}"
+        payments = [
+            Upsert("payments", key="id int", columns=f"{columns}, raw json"),
+            Accumulate("totals", of="payments", key=key, sum=amount, count="n"),
+        ]
+        routes = [
+            Route(Topic("payments", key="id int", value=Json(columns, document="raw"), **options), sinks=payments),
+            Route(Topic("shops", value=Json("shop int, city string")), sinks=[Append("shops", columns="shop int")]),
+        ]
+        return Pipeline(name="shop", routes=routes)
+
+    def payment(key, number, amount):
+        return Record({"shop": number, "amount": amount, "city": "Oslo"}, key=key, topic="payments")
+
+    narrow = "shop smallint", "amount decimal(6,2)"
+    assert shop(*narrow).code_hash == shop(*narrow, ignored_fields=["city"]).code_hash
+    box = sandbox(shop(*narrow))
+    box.commit([payment(1, 1, "2.50"), payment(2, None, "1.00"), Record({"city": "Oslo"}, topic="shops")])
+    box.commit([payment(1, 1, "0.0001"), payment(3, 2**40, "7.00")])
+    assert [(each.topic, each.columns, [field.field for field in each.vanished]) for each in box.drift()] == [
+        ("payments", "city string", []),
+        ("shops", "", ["shop"]),
+    ]
+    assert any("topic shops has no field shop" in line for line in log)
+    box.deploy(shop("shop bigint", "amount decimal(12,4)"))
+    assert box.verify() == []
+    box.replay(2)
+    box.commit([payment(4, None, "0.0002")])
+    totals = [tuple(row.values()) for row in box.query("select shop, amount_sum::text, n from totals order by shop")]
+    assert totals == [(1, "0.0001", 1), (2**40, "7.0000", 1), (None, "1.0002", 2)]
+    assert box.query("select distinct raw ->> 'city' as city from payments") == [{"city": "Oslo"}]
+    assert box.verify() == []
+
+
+def test_document_needs_a_sink():
+    with pytest.raises(SpecError, match="Add `raw json` to the columns"):
+        Pipeline(name="orders", source=PIPELINE.source, sinks=[Append("orders", columns=COLUMNS)])

@@ -61,7 +61,7 @@ class DriftDetector:
         if "*" in self._topic.ignored_fields or not (hasattr(decoder, "sample_rows") or hasattr(decoder, "all_fields")):
             return decoder
         # A value often repeats the fields of its key, which a spec can declare only once.
-        return _Sampling(decoder, Coverage((*declared.row_columns, *self._topic.key_columns)), self)
+        return SamplingDecoder(decoder, Coverage((*declared.row_columns, *self._topic.key_columns)), self)
 
     def choose(self, values: pa.BinaryArray, decoded: Decoded) -> list[int]:
         """Return the indexes of the valid values to sample. The last one is always among them."""
@@ -120,20 +120,23 @@ class DriftDetector:
             yield UndeclaredField(_printable(name), len(seen.values), column)
 
 
-class _Sampling:
+class SamplingDecoder:
     def __init__(self, decoder: Any, coverage: Coverage, detector: DriftDetector):
         self.columns: tuple[Column, ...] = decoder.columns
         self._decoder, self._coverage, self._detector = decoder, coverage, detector
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         decoded = self._decoder.decode(values, headers)
+        self.sample(values, headers, decoded)
+        return decoded
+
+    def sample(self, values: pa.BinaryArray, headers: pa.ListArray | None, decoded: Decoded) -> None:
         if chosen := self._detector.choose(values, decoded):
             indexes = pa.array(chosen, pa.int32())
             # A field that the decoder has skipped may be too deep to parse, which must not fail the transaction.
             with suppress(RecursionError):
                 rows = self._rows(values.take(indexes), None if headers is None else headers.take(indexes))
                 self._detector.examine(rows, self._coverage)
-        return decoded
 
     def _rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:
         parse = getattr(self._decoder, "sample_rows", None) or self._decoder.all_fields
