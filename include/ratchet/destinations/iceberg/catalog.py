@@ -16,6 +16,7 @@ from sqlalchemy.exc import ArgumentError, IntegrityError, OperationalError, Prog
 
 from ratchet.destinations.connections import Connections, ConnectionType
 from ratchet.destinations.storage.s3 import CA_FILE, resolve_store
+from ratchet.destinations.storage.warehouse import check_properties
 from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
@@ -122,6 +123,7 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
     elif login or password:
         properties["uri"] = _with_login(where, properties["uri"], login, password)
     _check_login(where, properties)
+    check_properties(where, properties)
     return json.dumps(properties)
 
 

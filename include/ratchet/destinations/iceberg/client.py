@@ -63,6 +63,8 @@ from ratchet.destinations.iceberg.types import (
 from ratchet.destinations.lake import LakeClient, UpkeepCounts
 from ratchet.destinations.port import Mark, Owner, Presence, no_answer, no_entry
 from ratchet.destinations.reader import Reader
+from ratchet.destinations.storage.errors import redact
+from ratchet.destinations.storage.warehouse import check_location
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.sinks.types import TXID
 from ratchet.spec.columns import Column
@@ -198,6 +200,7 @@ class IcebergClient(LakeClient):
             table = self._catalog.load_table(self._config.name)
         except (NoSuchTableError, NoSuchNamespaceError):
             return None
+        check_location(self._where, table.location(), table.io.properties)
         ownership = table.properties.get(PIPELINE), table.properties.get(SINK)
         if ownership not in ((None, None), (self._owner.pipeline, self._owner.sink)):
             raise DestinationRefused(
@@ -381,6 +384,7 @@ def _translating_errors(where: str, owner: Owner) -> Iterator[None]:
     except RatchetError:
         raise
     except Exception as error:
+        redact(error)
         # The library also raises plain exceptions, which must not hold up other destinations.
         refused = isinstance(error, BadRequestError | ForbiddenError | OAuthError | UnauthorizedError)
         is_transient = isinstance(

@@ -52,6 +52,9 @@ class ObjectStore:
         options: Any = {"timeout": f"{SECONDS}s", "connect_timeout": f"{CONNECT_SECONDS}s"}
         if ca_file := config.pop(s3.CA_FILE, None):
             options["root_certificate"] = s3.read_ca_file(ca_file)
+        if "google_allow_http" in config:
+            # For this store, obstore lets the client options replace those in the config.
+            options["allow_http"] = config.pop("google_allow_http")
         return client(
             self.location.bucket,
             prefix=self.location.prefix,
