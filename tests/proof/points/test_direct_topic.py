@@ -34,7 +34,10 @@ pytestmark = [pytest.mark.all, pytest.mark.invariant("I1", "I2", "I3"), pytest.m
 
 WORKER, COMMIT = "spark worker", "commit"
 STEPS = re.compile(r"ledger\.chunks|Publisher\.publish|steps\.reached|(Writer\.finish|_commit_in_turn): COMMIT")
-PUBLISH = "commit: protocol.delivery.deliver._publish > destinations.kafka.publisher.KafkaTopicPublisher.publish: "
+PUBLISH = (
+    "commit: destinations.kafka.publisher.KafkaTopicPublisher.publish > "
+    "destinations.kafka.client.KafkaTopicClient._transaction: "
+)
 
 
 def run_task(directory: str, url: str, properties: dict[str, str], topic: str, role: str, begun: Begun) -> None:

@@ -43,8 +43,11 @@ NOTED = "commit: protocol.delivery.deliver._catch_up > ledger.steps.reached: UPD
 SENT = (
     "commit: destinations.kafka.client.KafkaTopicClient.apply > destinations.kafka.client.KafkaTopicClient._send: SEND"
 )
-MARKED = "commit: protocol.delivery.deliver._deliver_next > destinations.kafka.client.KafkaTopicClient.apply: PUT"
-ENDED = "commit: protocol.delivery.deliver._deliver_next > destinations.kafka.client.KafkaTopicClient.apply: COMMIT"
+TRANSACTION = (
+    "commit: destinations.kafka.client.KafkaTopicClient.apply > "
+    "destinations.kafka.client.KafkaTopicClient._transaction: "
+)
+MARKED, ENDED = TRANSACTION + "PUT", TRANSACTION + "COMMIT"
 COMMITTED = "commit: protocol.commit._commit > protocol.commit._commit_in_turn: COMMIT"
 WROTE = "spark worker: spark.writing.Writing.__call__ > sinks.writer.Writer.finish: COMMIT"
 MERGED = (

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 
@@ -100,9 +100,8 @@ class KafkaTopicClient(Outside):
             topic_properties = topic_id, partitions, self._config.format
             first = StoredMark(mark.step, mark.token, None, mark.step, sink, address, *topic_properties)
             try:
-                producer.begin()
-                producer.put(MARKS, first.to_json(), self._key)
-                producer.commit()
+                with self._transaction(producer, first):
+                    pass
             except ProducerFenced as error:
                 raise DestinationUnreachable(
                     f"{self._where}: another process is initializing the destination. Try again."
@@ -121,27 +120,18 @@ class KafkaTopicClient(Outside):
             serializers = {topic: self._serializer(topic, change.fields) for topic in parts}
             moved = replace(stored, step=to.step, token=to.token, txid=change.until)
             try:
-                producer.begin(send_lock.heartbeat(change.conn))
-                for topic, part in parts.items():
-                    if self._config.route_column is not None:
-                        producer.switch(topic, self._marks.longest_record(topic))
-                    with suppress(TrialEnded):
-                        self._send(producer, serializers[topic], topic, part, moved.step)
-                producer.flush()
-                change.end_trial()
-                # Do not commit to a topic that has been recreated in the meantime.
-                self._check_topic_unchanged(stored)
-                producer.put(MARKS, moved.to_json(), self._key)
-                producer.commit()
+                with self._transaction(producer, moved, send_lock.heartbeat(change.conn)):
+                    for topic, part in parts.items():
+                        if self._config.route_column is not None:
+                            producer.switch(topic, self._marks.longest_record(topic))
+                        with suppress(TrialEnded):
+                            self._send(producer, serializers[topic], topic, part, moved.step)
+                    producer.flush()
+                    change.end_trial()
+                    # Do not commit to a topic that has been recreated in the meantime.
+                    self._check_topic_unchanged(stored)
             except ProducerFenced:
                 return False
-            except DestinationUnreachable:
-                # A commit whose answer is lost must not be followed by an abort.
-                raise
-            except BaseException:
-                # An open transaction would block readers until it times out.
-                producer.abort()
-                raise
         return True
 
     def check_restart(self, at: Mark | None, to: Mark, content: Content | None) -> None:
@@ -176,24 +166,35 @@ class KafkaTopicClient(Outside):
                     return True
                 if content is not None:
                     self._check_empty()
-                producer.begin(None if content is None else send_lock.heartbeat(content.conn))
-                if content is not None:
-                    topic = self._config.name
-                    self._send(producer, self._serializer(topic, content.fields), topic, content, first.step)
-                    producer.flush()
-                    self._check_topic_unchanged(first)
-                producer.put(MARKS, first.to_json(), self._key)
-                producer.commit()
+                with self._transaction(producer, first, None if content is None else send_lock.heartbeat(content.conn)):
+                    if content is not None:
+                        topic = self._config.name
+                        self._send(producer, self._serializer(topic, content.fields), topic, content, first.step)
+                        producer.flush()
+                        self._check_topic_unchanged(first)
             except (ProducerFenced, Undecided) as error:
                 raise DestinationUnreachable(
                     f"{self._where}: another process is sending to the topic. Try again."
                 ) from error
-            except DestinationUnreachable:
-                raise
-            except BaseException:
-                producer.abort()
-                raise
         return True
+
+    @contextmanager
+    def _transaction(
+        self, producer: TransactionalProducer, marker: StoredMark, heartbeat: Callable[[], None] | None = None
+    ) -> Iterator[None]:
+        """Commit the records that the block sends together with `marker`, or abort them if it fails."""
+        try:
+            producer.begin(heartbeat)
+            yield
+            producer.put(MARKS, marker.to_json(), self._key)
+            producer.commit()
+        except (ProducerFenced, DestinationUnreachable):
+            # A fenced producer cannot abort, and a commit whose answer is lost must not be followed by an abort.
+            raise
+        except BaseException:
+            # An open transaction would block readers until it times out.
+            producer.abort()
+            raise
 
     def _check_keyed(self, content: Content) -> None:
         if not content.key:

@@ -21,12 +21,11 @@ from ratchet.destinations.kafka.marks import StoredMark
 from ratchet.destinations.kafka.producer import BATCH_BYTES, ProducerFenced
 from ratchet.destinations.kafka.staging import Manifest, TopicStaging, digest_of
 from ratchet.destinations.port import Mark
-from ratchet.errors import DestinationRefused, DestinationUnreachable, LedgerUnreachable, StagedFilesUnusable
+from ratchet.errors import DestinationRefused, LedgerUnreachable, StagedFilesUnusable
 from ratchet.ledger import chunks, steps
 from ratchet.ledger.chunks import Entry
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks.staging import Staging
-from ratchet.spec.subscription import MARKS
 
 
 class KafkaTopicPublisher(KafkaTopicClient, Publisher):
@@ -78,29 +77,23 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
             topic_id, partitions = self._topic()
             if topic_id == stored.topic_id:
                 partitions = stored.partitions
+            moved = replace(stored, step=to.step, token=to.token, txid=staged.txid)
             try:
-                producer.begin(send_lock.heartbeat(driver_of(conn)))
-                for entry in self._entries(conn, staged, manifests):
-                    batches, manifest = self._batches(conn, staged, entry), manifests[entry.writer]
-                    largest = max(manifest.batch_bytes, manifest.required_limit)
-                    if manifest.partitions == partitions and largest <= producer.max_bytes:
-                        producer.send_batches(batches)
-                    else:
-                        producer.send(records_in(batches), partitions)
-                producer.flush()
-                if self._topic()[0] != topic_id:
-                    raise DestinationRefused(f"{self._where}: the topic was recreated during the delivery. Try again.")
-                moved = replace(stored, step=to.step, token=to.token, txid=staged.txid)
-                producer.put(MARKS, moved.to_json(), self._key)
-                producer.commit()
+                with self._transaction(producer, moved, send_lock.heartbeat(driver_of(conn))):
+                    for entry in self._entries(conn, staged, manifests):
+                        batches, manifest = self._batches(conn, staged, entry), manifests[entry.writer]
+                        largest = max(manifest.batch_bytes, manifest.required_limit)
+                        if manifest.partitions == partitions and largest <= producer.max_bytes:
+                            producer.send_batches(batches)
+                        else:
+                            producer.send(records_in(batches), partitions)
+                    producer.flush()
+                    if self._topic()[0] != topic_id:
+                        raise DestinationRefused(
+                            f"{self._where}: the topic was recreated during the delivery. Try again."
+                        )
             except ProducerFenced:
                 return False
-            except DestinationUnreachable:
-                # A commit whose answer is lost must not be followed by an abort.
-                raise
-            except BaseException:
-                producer.abort()
-                raise
         return True
 
     def _check_topic_unchanged(self, stored: StoredMark) -> None:
