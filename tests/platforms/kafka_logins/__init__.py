@@ -1,0 +1,1 @@
+"""Every Kafka login, against a real broker and a real KDC."""
