@@ -37,6 +37,7 @@ from tests.kafka.test_producer import (
     test_partitions_order_and_bytes_are_those_of_librdkafka,
     test_requests_whose_responses_are_lost_take_effect_once,
 )
+from tests.kafka.test_topics import admin, test_ends_retention_sizes_and_times_of_many_topics_are_asked_for_together
 from tests.oldest import broker
 from tests.source.conformance import checked
 from tests.source.topics import stable_ranges, witnessed, write_everything
@@ -60,4 +61,4 @@ def test_the_reader_agrees_with_librdkafka(kafka_properties, make_topic):
 def test_a_compacted_source_is_refused(client, make_topic):
     topic = make_topic(cleanup_policy="compact")
     with pytest.raises(SettingsError, match="older than Kafka 3.1"):
-        client.offsets(Topic(topic, value=Json("a bigint"), compacted=True))
+        client.offsets(Topic(topic, value=Json("a bigint"), key="id bigint", compacted=True, tombstones="delete"))

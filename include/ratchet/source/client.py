@@ -122,8 +122,9 @@ class Client:
 
         def request() -> dict[int, tuple[int, ...]]:
             admin = self._open()
-            brokers = admin.describe_cluster()["brokers"]
-            nodes = [broker["broker_id"] for broker in brokers if not broker.get("is_fenced")]
+            # kafka-python's describe_cluster raises KeyError for brokers before Kafka 3.7.
+            metadata = admin._manager.run(admin._get_cluster_metadata, [])  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
+            nodes = [broker["node_id"] for broker in metadata["brokers"]]
             return {node: tuple(admin.get_broker_version_data(node).broker_version) for node in nodes}  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
 
         return self._with_retries(request)
