@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from sqlalchemy import event
+from sqlalchemy.dialects.postgresql import Insert
 
 from ratchet.ledger import statement_cache
 from ratchet.ledger.requests import of_run
@@ -22,7 +23,8 @@ def test_runs_use_every_precompiled_statement_with_their_own_parameters(ledger, 
     queries = common_queries(SPEC.model_copy(update={"name": "another"}))
     statement_cache.precompile(queries)
     unused = set(statement_cache.PRECOMPILED.values())
-    assert len(unused) == len(queries)
+    # One query uses PostgreSQL's own INSERT construct, which SQLAlchemy 2.0 never caches.
+    assert len(unused) == len(queries) - (not Insert.inherit_cache)
 
     @event.listens_for(ledger.engine, "before_cursor_execute", named=True)
     def note(context, **_):
