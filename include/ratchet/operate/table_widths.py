@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from ratchet.destinations.port import Owner, Presence
 from ratchet.destinations.sql_table import SqlTable
+from ratchet.destinations.sql_table.flavors import FLAVORS
 from ratchet.destinations.sql_table.row_size import width_problem
 from ratchet.errors import RatchetError
 from ratchet.protocol.delivery.deliver import Open
@@ -27,11 +28,11 @@ def _problems(spec: Pipeline, opens: Open) -> Iterator[str]:
     for sink in all_sinks_of(spec):
         for table in (each for each in sink.destinations if isinstance(each, SqlTable)):
             owner = Owner.of(spec, sink)
-            if not width_problem(owner.fields, owner.key, owner.added):
+            if not any(width_problem(owner.fields, owner.key, owner.added, flavor=each) for each in FLAVORS):
                 continue
             # A server that cannot be asked now refuses the table at its first delivery.
             with suppress(RatchetError), opens(table, owner) as opened:
                 client = cast("SqlTableClient", opened)
-                problem = width_problem(owner.fields, owner.key, owner.added, client.page_bytes())
+                problem = width_problem(owner.fields, owner.key, owner.added, client.page_bytes(), client.flavor())
                 if problem and client.presence() is Presence.MISSING:
                     yield f"{table.address}: {problem}"
