@@ -219,6 +219,25 @@ def test_oversized_group_is_a_dead_letter(sandbox):
     assert rows(box) == [("x", 2, 1)]
 
 
+@slow
+def test_null_keys_do_not_scan_once_each(sandbox):
+    grouped = totals(key="city string, shop string")
+    committer = Committer(f"{__name__}:count_reads")
+    pipeline = spec(grouped, parent=PARENTS["null keys"], committers=[committer])
+    box = sandbox(pipeline, setup="create table seen (reads bigint)")
+    for amount in (1, 2):
+        box.commit([sale(str(n), str(n), amount) for n in range(900)])
+        box.query("analyze")
+    assert max(rows(box, "seen", "reads")) < (30 * 900,) and box.verify() == []
+
+
+def count_reads(batch):
+    batch.execute(
+        "insert into seen select sum(seq_tup_read + idx_tup_fetch) from pg_stat_xact_user_tables "
+        "where relname in ('sales', 'totals')"
+    )
+
+
 def copy_totals(batch):
     batch.execute("insert into seen select amount_sum from totals")
 

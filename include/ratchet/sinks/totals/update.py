@@ -7,7 +7,7 @@ from sqlalchemy import Connection, FromClause, Table, func, select, union_all
 from sqlalchemy.dialects.postgresql import insert
 
 from ratchet.sinks.keyed import make_room
-from ratchet.sinks.keys import count_rows, same_keys, temporary
+from ratchet.sinks.keys import count_rows, has_null, temporary
 from ratchet.sinks.port import Applied, Delta, Touched
 from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import ROWS, Query, Totals, value_count
@@ -57,7 +57,9 @@ class TotalsUpdate:
             keys = written.distinct().subquery("_touched")
         rows = _matching(parent.target, keys, parent.key_names)
         if not overwrites:
-            return _plus_stored(totals, totals.aggregate(rows).where(rows.c._txid == txid).cte("_difference"))
+            # For the bare column, PostgreSQL would expect one row and might compare it with every key.
+            is_new = rows.c._txid + 0 >= txid
+            return _plus_stored(totals, totals.aggregate(rows).where(is_new).cte("_difference"))
         before = self._save("before", totals.aggregate(rows, negate=True))
         both = _summed(totals, select(before), totals.aggregate(rows))
         is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
@@ -85,8 +87,22 @@ def recompute(conn: Connection, totals: Totals, *, log: bool) -> None:
     _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
 
 
+def _key_conditions(table: Table, keys: FromClause, names: list[str]) -> list[sa.ColumnElement[bool]]:
+    """Return disjoint conditions for the table's rows that have one of these distinct keys.
+
+    No index finds composite keys with nulls, and a join could scan the table for each. IS TRUE keeps PostgreSQL from
+    making the subquery a join, so it hashes the keys and scans at most once.
+    """
+    conditions = [sa.and_(*(table.c[name] == keys.c[name] for name in names))]
+    if any(table.c[name].nullable for name in names):
+        wanted = select(func.jsonb_build_array(*keys.c[*names])).where(has_null(keys, names))
+        is_wanted = func.jsonb_build_array(*table.c[*names]).in_(wanted).is_(True)
+        conditions.append(sa.and_(wanted.exists(), has_null(table, names), is_wanted))
+    return conditions
+
+
 def _matching(table: Table, keys: FromClause, names: list[str]) -> FromClause:
-    return union_all(*(select(table).join(keys, same) for same in same_keys(table, keys, names))).subquery()
+    return union_all(*(select(table).where(same) for same in _key_conditions(table, keys, names))).subquery()
 
 
 def _summed(totals: Totals, *terms: Query) -> FromClause:
@@ -109,9 +125,10 @@ def _store(conn: Connection, totals: Totals, groups: FromClause, txid: int, log_
     write = insert(table).from_select(list(values), select(*values.values()).where(groups.c[ROWS] > 0))
     updates: dict[str, sa.ColumnElement] = {name: write.excluded[name] for name in totals.value_names}
     updates[TXID.name] = func.greatest(table.c._txid, write.excluded._txid)
+    empty = select(groups).where(groups.c[ROWS] <= 0).subquery("_empty")
     statements = [
         write.on_conflict_do_update(index_elements=keys, set_=updates),
-        *(sa.delete(table).where(groups.c[ROWS] <= 0, same) for same in same_keys(table, groups, keys)),
+        *(sa.delete(table).where(same) for same in _key_conditions(table, empty, keys)),
         *([key_log.entries(totals, groups, log_as)] if log_as else []),
     ]
     count = select(func.count()).select_from(groups)
