@@ -105,8 +105,8 @@ def test_nested_fields():
     assert counts(drift) == {"items[].n": 1, "to.zip": 1}
     assert list(drift.describe_undeclared()) == [
         "topic orders has 2 undeclared fields: items[].n (in 1), to.zip (in 1), of 1 sampled row. Either add "
-        "`to_zip string from to.zip` to the columns of the format and the sink and extend the enclosing type or schema "
-        "for items[].n, or set Topic(ignored_fields=…)"
+        "`to_zip string from to.zip` to the format's columns (a sink takes only the name and type) and extend the "
+        "enclosing type or schema for items[].n, or set Topic(ignored_fields=…)"
     ]
 
 

@@ -133,8 +133,8 @@ class SamplingDecoder:
     def sample(self, values: pa.BinaryArray, headers: pa.ListArray | None, decoded: Decoded) -> None:
         if chosen := self._detector.choose(values, decoded):
             indexes = pa.array(chosen, pa.int32())
-            # A field that the decoder has skipped may be too deep to parse, which must not fail the transaction.
-            with suppress(RecursionError):
+            # A field that the decoder has skipped can break a parser in any way, which must not fail the transaction.
+            with suppress(Exception):
                 rows = self._rows(values.take(indexes), None if headers is None else headers.take(indexes))
                 self._detector.examine(rows, self._coverage)
 

@@ -6,7 +6,7 @@ from abc import abstractmethod
 from array import array
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal as Exact
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, delete, insert, select
@@ -196,7 +196,7 @@ class Kept(Sink, frozen=True):
         rows = sa.table(table.name, *map(sa.column, names), schema=table.schema)
         cells = (_cell(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
         misfits = (_misfit(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
-        query = select(rows.c._txid, sa.or_(sa.false(), *misfits), *cells)
+        query: Select[*tuple[Any, ...]] = select(rows.c._txid, sa.or_(sa.false(), *misfits), *cells)
         query = query.where(rows.c._txid.between(txids.first, txids.last), *self.mine(rows, txids.pipeline), *which)
         for txid, is_misfit, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
             schema = schemas.indexes[txid - txids.first]

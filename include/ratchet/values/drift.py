@@ -68,7 +68,8 @@ class Drift:
         if self.undeclared:
             problem += ": " + ", ".join(f"{each.field} (in {each.rows:,})" for each in self.undeclared)
             problem += f", of {self.sampled:,} sampled row{'s' * (self.sampled != 1)}"
-            remedies = [f"add `{self.columns}` to the columns of the format and the sink"] if self.columns else []
+            addition = f"add `{self.columns}` to the format's columns (a sink takes only the name and type)"
+            remedies = [addition] if self.columns else []
             if others := ", ".join(each.field for each in self.undeclared if not each.column):
                 remedies.append(f"extend the enclosing type or schema for {others}")
         else:

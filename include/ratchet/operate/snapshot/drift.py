@@ -10,7 +10,7 @@ from sqlalchemy import Connection, func, select, true
 
 from ratchet.ledger.schema import heads, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.sinks.keys import distinct_on
+from ratchet.sinks.keys import distinct_on  # pyright: ignore[reportUnknownVariableType]: unparameterized Select
 from ratchet.values.drift import Drift, VanishedField, combine
 
 WINDOW = 20

@@ -28,7 +28,7 @@ export function DriftNotice({ drift }: { drift: Drift }) {
         </Table>
       )}
       {unnamed > 0 && <p>{undeclared.length ? `And ${counted(unnamed, "more undeclared field")}.` : `${counted(unnamed, "undeclared field")}, not named because the pipeline is private. Compare a record with the spec.`}</p>}
-      {columns && <p>Add to the columns of the format and the sink: <Command line={columns} /></p>}
+      {columns && <p>Add to the format's columns (a sink takes only the name and type): <Command line={columns} /></p>}
       <p>To stop reporting a field, list it in <code>Topic(ignored_fields=…)</code>.</p>
     </section>
   );
