@@ -66,7 +66,17 @@ def test_an_edit_during_packing_is_refused(project):
     environment = Environment(spec())
     (project / "shop/etl.py").write_text("")
     with pytest.raises(OtherCode, match="changed while"):
-        environment.write_project(project / "layer")
+        environment.write(environment.project, project / "layer")
+
+
+@pytest.mark.slow
+def test_a_package_upgraded_during_packing_is_not_cached(project):
+    environment = Environment(spec())
+    _, packages, _ = environment.libraries
+    (project / "site-packages/rates-1.dist-info/RECORD").write_text("vendor/rates.py,sha256=b,0")
+    with pytest.raises(OtherCode, match="changed while"):
+        environment.write(packages, project / "layer")
+    assert not (project / "layer").exists()
 
 
 def test_the_store_repairs_layers_and_deletes_only_unused_ones(project):

@@ -131,6 +131,9 @@ def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
     requirements = [Requirement(f"{DISTRIBUTION}[{','.join(extras)}]"), Requirement("pyspark-client")]
     # Executors renew AWS credentials with boto3, which the aws extra installs through Airflow's provider.
     requirements.append(Requirement("boto3"))
+    if "iceberg" in extras:
+        # Only the catalog knows whether a table is on Azure.
+        requirements.append(Requirement("adlfs"))
     requirements += (Requirement(owner) for module in imports.installed for owner in _owners(module))
     return Contents(imports.local, _closure(requirements))
 

@@ -35,14 +35,12 @@ class Layer:
     """Lists each file's name on the import path, and its location here."""
 
     def write(self, target: Path) -> None:
-        """Write the layer as a .tar.gz file, which appears only when it is complete."""
-        unfinished = target.with_suffix(".partial")
-        with tarfile.open(unfinished, "w:gz", compresslevel=1, dereference=True) as packed:
+        """Write the layer as a .tar.gz file."""
+        with tarfile.open(target, "w:gz", compresslevel=1, dereference=True) as packed:
             for name, file in sorted(dict(self.files()).items()):
                 is_bytecode = file.suffix == ".pyc" and file.parent.name == "__pycache__"
                 if not is_bytecode and file.is_file():
                     packed.add(file, f"{folder_of(self.name)}/{name}")
-        unfinished.replace(target)
 
 
 class Environment:
@@ -56,14 +54,14 @@ class Environment:
         self._packages = sorted({*self._imports.local, *own})
         self.project = Layer(self._project_name(), self._project_files)
         self.variables = {project.VARIABLE: project.spec_package()}
-
-    @cached_property
-    def key(self) -> str:
+        self.key = self._key(self.project.name, code.library_hash())
         """A hash that changes with any layer. Every job needs it, so it avoids resolving requirements."""
+
+    def _key(self, project_name: str, library_hash: str) -> str:
         records = {file for folder in sys.path for file in Path(folder).glob("*.*-info") if project.is_installed(file)}
         installed = sorted(f"{folder.name} {_file_hash(folder / 'RECORD')}" for folder in records)
         needs = [*self._imports.installed, *self._extras, *self.variables.values()]
-        return _hash([self.project.name, code.library_hash(), *needs, *installed])
+        return _hash([project_name, library_hash, *needs, *installed])
 
     @cached_property
     def libraries(self) -> list[Layer]:
@@ -76,11 +74,18 @@ class Environment:
             layers.append(_distributions_layer("packages", added))
         return [*layers, _distributions_layer("dependencies", base)]
 
-    def write_project(self, target: Path) -> None:
-        """Write the project's layer. Raises OtherCode if its files no longer match its name."""
-        self.project.write(target)
-        if self._project_name() != self.project.name:
-            raise OtherCode("The project's files changed while they were being packed for Spark. Run the job again.")
+    def write(self, layer: Layer, target: Path) -> None:
+        """Write a layer's file, which appears only when it is complete.
+
+        Raises:
+            OtherCode: Files have changed since the layers were named, so caches would keep the wrong contents.
+        """
+        unfinished = target.with_suffix(".partial")
+        layer.write(unfinished)
+        project_name = self._project_name() if layer is self.project else self.project.name
+        if self._key(project_name, code.library_hash.__wrapped__()) != self.key:
+            raise OtherCode("The project or a package changed while it was being packed for Spark. Run the job again.")
+        unfinished.replace(target)
 
     def _project_files(self) -> list[tuple[str, Path]]:
         files = archive.package_files(self._packages)

@@ -105,7 +105,7 @@ class Uploader:
         }
         with tempfile.TemporaryDirectory(prefix="ratchet-") as folder:
             code = Path(folder, f"{project.name}.{uuid4().hex}{launcher.SUFFIX}")
-            self.environment.write_project(code)
+            self.environment.write(project, code)
             script = Path(folder, f"ratchet-python-{uuid4().hex}")
             script.write_text(f'#!/bin/sh\nexec {shlex.quote(self.executors.python)} -I "$0.py" "$@"\n')
             program = script.with_suffix(".py")
@@ -122,7 +122,7 @@ class Uploader:
             built = cache / f"{layer.name}.tar.gz"
             if not built.exists():
                 get_logger().info(f"Packing {layer.name} for Spark's executors")
-                layer.write(built)
+                self.environment.write(layer, built)
             built.touch()
             get_logger().info(f"Uploading {layer.name} ({built.stat().st_size / 1e6:,.1f} MB) to Spark Connect")
             with tempfile.TemporaryDirectory(prefix="ratchet-") as folder:
