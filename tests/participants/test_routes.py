@@ -8,11 +8,11 @@ import pyarrow as pa
 import pytest
 
 from examples.mirror import PIPELINE as MIRROR
-from ratchet import Append, Avro, Csv, Json, Pipeline, Route, Sql, Topic, Upsert
+from ratchet import Accumulate, Append, Avro, Csv, Json, Pipeline, Route, Sql, Topic, Upsert
 from ratchet.errors import NotRevisable, SpecError, TransformError
-from ratchet.formats.routing import NO_ROUTE
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.spark.routing import NO_ROUTE
 from ratchet.spec.periods import Periods
 from ratchet.testing import Record, check, run
 from ratchet.transforms.kinds import kind_of
@@ -151,6 +151,24 @@ def test_removed_route_loses_and_repeats_nothing(sandbox):
         box.release(1)
     box.replay(1)
     assert box.query("select n from a") == [{"n": 5}]
+    assert box.verify() == []
+
+
+@pytest.mark.slow
+def test_totals_in_a_route(sandbox):
+    totals = Accumulate("by_price", of="prices", key="n decimal(6,2)", count="items")
+    with pytest.raises(SpecError, match="same list of sinks"):
+        routed(PRICES, Route(route("a").source, sinks=[totals]))
+    spec = routed(route("a"), Route(PRICES.source, sinks=[*PRICES.sinks, totals]))
+    assert spec.code_hash == routed(route("a"), PRICES).code_hash
+    records = [Record(price, key, topic="prices") for price, key in (("1", "x"), ("2", "y"), ("2", "x"))]
+    box = sandbox(routed(route("a")))
+    box.commit([Record({"n": 1}, topic="a")])
+    box.deploy(spec)
+    box.commit(records[:2])
+    box.commit(records[2:])
+    box.replay(2)
+    assert box.query("select n, items from by_price") == run(spec, records)["by_price"] == [{"n": 2, "items": 2}]
     assert box.verify() == []
 
 

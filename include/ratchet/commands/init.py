@@ -168,13 +168,14 @@ def _next_steps(name: str) -> str:
 
 
 def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) -> None:
-    from ratchet import Bytes, Topic
+    from ratchet.formats.raw import Bytes
     from ratchet.operate.project.routes import import_line, route_lines, spec_module, table_for
     from ratchet.operate.project.scaffold import printable, write
     from ratchet.source.kafka import Kafka
     from ratchet.spec.loading import read_specs
+    from ratchet.spec.source import Topic
 
-    subscription = Topic(pattern=pattern, value=Bytes("payload binary"))
+    subscription = Topic(None, pattern=pattern, value=Bytes("payload binary"))
     with Kafka(kafka_properties()) as brokers:
         topics = brokers.topics(subscription).names
     specs = read_specs()[0] if layout.specs.is_dir() else {}

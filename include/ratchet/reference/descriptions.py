@@ -17,10 +17,7 @@ from ratchet.sinks.tables import Made
 from ratchet.spec.parts import DeclaredSink
 
 CLASSES: Mapping[type, str] = {
-    Pipeline: (
-        "Reads one topic, or several of one format, and writes the transformed records to its sinks in ordered "
-        "transactions."
-    ),
+    Pipeline: ("Reads Kafka topics, and writes the transformed records to its sinks in ordered transactions."),
     Arrivals: "Starts a run when records arrive, and further runs while enough records are waiting.",
     Append: "Stores every row that the transform returns, exactly once. Readers query a view with the sink's name.",
     Upsert: (
@@ -83,7 +80,7 @@ FIELDS: Mapping[type, Mapping[str, str]] = {
             "The name of the pipeline and its DAG: up to 32 characters from a to z, 0 to 9 and `_`, starting with a "
             "letter."
         ),
-        "source": "The Kafka topic or topics to read.",
+        "source": "The Kafka topic or topics to read. Required without `routes`.",
         "description": "Markdown text for the top of the DAG's documentation.",
         "transform": (
             "A function, as `module:function`, or `Sql(…)` statements. Without a transform, sink columns are matched"
