@@ -1,5 +1,6 @@
 """Schema drift in the log, `status` and the metrics."""
 
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -8,6 +9,7 @@ from examples.evolving_orders import COLUMNS, PIPELINE
 from ratchet import Accumulate, Append, Json, Pipeline, Route, Topic, Upsert
 from ratchet.errors import SpecError
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.work import Absent
 from ratchet.operate.snapshot import drift
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
@@ -112,6 +114,17 @@ def test_routes_with_totals_drift_and_widen_separately(sandbox, log):
     assert totals == [(1, "0.0001", 1), (2**40, "7.0000", 1), (None, "1.0002", 2)]
     assert box.query("select distinct raw ->> 'city' as city from payments") == [{"city": "Oslo"}]
     assert box.verify() == []
+
+
+@pytest.mark.slow
+def test_log_names_a_vanished_field_once_unless_it_is_ignored(sandbox, log, monkeypatch):
+    source = PIPELINE.source.model_copy(update={"ignored_fields": ("quantity",)})
+    box = sandbox(PIPELINE.model_copy(update={"source": source}))
+    # Spark's jobs also report these in `absent`.
+    job, absent = box._job, (Absent("quantity", "quantity"), Absent("amount", "amount"))
+    monkeypatch.setattr(box, "_job", lambda work: replace(job(work), absent=absent))
+    box.commit([{"id": 1, "customer": "Zoë"}])
+    assert len(log) == 1 and "no message has a field amount" in log[0]
 
 
 def test_document_needs_a_sink():

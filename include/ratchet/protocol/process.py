@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from ratchet.errors import BadRow, Refused
 from ratchet.ledger.connection import Ledger
@@ -48,9 +48,14 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         # The next epoch reads the limits and the spec's option again.
         vote_no(ledger, work.token, str(error).removeprefix(f"{spec.name}: "), error.code)
         raise
+    reports = [Drift.from_json(each) for each in vote.drift]
+    if vote.absent and spec.source.ignored_fields:
+        reported = {each.column for drift in reports for each in drift.vanished}
+        reported |= {column.name for column in spec.source.key_columns}
+        vote = replace(vote, absent=tuple(each for each in vote.absent if each.column in reported))
     for absent in vote.absent or ():
         get_logger().warning(f"{work.token}: {absent}")
-    for drift in map(Drift.from_json, vote.drift):
+    for drift in reports:
         # `absent` has covered the vanished fields, unless the pipeline has routes.
         for message in (*drift.describe_undeclared(), *(() if vote.absent else drift.describe_vanished())):
             get_logger().warning(f"{work.token}: {message}")
