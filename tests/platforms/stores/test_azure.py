@@ -17,6 +17,7 @@ from ratchet import Append, DeltaLake, Files, Upsert
 from ratchet.destinations.storage.store import ObjectStore
 from ratchet.destinations.storage.volume import Bucket
 from ratchet.operate.doctor.destinations import checks
+from ratchet.operate.verify import verify
 from ratchet.testing import Endpoint
 from tests.ledger.conftest import ratchet
 from tests.ledger.destinations import test_delta_paths as paths
@@ -88,11 +89,15 @@ class TestConformance(Conformance):
         writes.test_maintenance_publishes_for_a_dead_task,
         writes.test_concurrent_slices_set_up_the_table_once,
         losses.test_files_lost_after_commit_can_be_replayed,
-        losses.test_staging_is_swept_only_for_finished_epochs,
     ],
 )
 def test_direct_writes(pipeline, scenario):
     scenario(pipeline)
+
+
+@pytest.mark.parametrize("home", ["files"], indirect=True)
+def test_sweep(pipeline):
+    losses.test_staging_is_swept_only_for_finished_epochs(pipeline)
 
 
 def test_replay_of_encoded_partitions(bare, log, home):
@@ -154,11 +159,15 @@ def test_verify_contents(sandbox, bucket, login):
     box.commit([*orders(3), {"id": 4, "who": "Acme Inc."}])
     box.replay(1, orders(1, 2, cents=50))
     assert "ends with a dot" in tuples(box, "select error from ratchet.dead_letters")[0][0]
-    assert damaged(compared(box)) == [] and unchecked(compared(box)) == ""
+
+    def all_checks():
+        return [*compared(box), *verify(box._ledger, spec, opens=box._open)]
+
+    assert damaged(intact := all_checks()) == [] and unchecked(intact) == ""
     for key in bucket.keys():
         if "%203/" in key:
             rewrite(bucket, key, lambda table: table.set_column(0, "id", pa.array([9])))
-    assert len(damaged(compared(box))) == 5
+    assert damaged(all_checks()) == [[2]] * 5
 
 
 def test_large_copy_and_missing_objects(bucket):

@@ -211,7 +211,9 @@ class Bucket(Volume):
         """Copy an object within the store."""
         if self.store.location.scheme == "abfss":
             # Azure may acknowledge a copy before it is complete.
-            self.client.put(target, iter(self.client.get(source)), max_concurrency=4)
+            with self.create(target) as file:
+                file.writelines(self.client.get(source))
+                self.complete(target, file)
         else:
             self.client.copy(source, target)
 
