@@ -138,6 +138,13 @@ def test_sample_covers_the_batch(has_field):
     assert drift.columns == "new bigint" and drift.sampled == 100
 
 
+def test_later_batches_are_sampled():
+    envelope, tally = Envelope(Topic("orders", value=Json("id int"))), Tally()
+    for record in ({"a": 1}, {"a": 1}, {"a": 1, "b": True}):
+        tally.opened(envelope.open(batch_of([record] * 500)))
+    assert counts(tally.drift[0]) == {"a": 112, "b": 6} and tally.drift[0].columns == "a bigint, b boolean"
+
+
 def test_hostile_fields_are_bounded_and_printable():
     odd = b'{"id": 1, "a\\u0000\\n": 1, "b": 1e9999999999999999999999, "c": %b}' % (b"9" * 5000)
     many = {"id": 2, "d" * 1000: 1, "": 1} | {f"user_{n}": n for n in range(300)}

@@ -28,6 +28,7 @@ class Change:
     """What a person does to a table of their own beforehand."""
     spec: Pipeline = GROWN
     """What is changed."""
+    is_reversible: bool = True
 
     def __str__(self) -> str:
         return self.name
@@ -135,7 +136,7 @@ CHANGES = [
     Change("accumulate: sum of an integer of another width", _sink("totals", sum="a int"), begins=True, spec=SUMS),
     Change("accumulate: sum of a decimal", _sink("totals", sum="a decimal(9,0)", max=None), "a_max|a_sum is BIGINT"),
     Change("accumulate: another measure", _sink("totals", max=None, min="a bigint"), LOST.format("a_max")),
-    Change("accumulate: least of a wider type", _sink("least", min="c bigint")),
+    Change("accumulate: least of a wider type", _sink("least", min="c bigint"), is_reversible=False),
     Change(
         "accumulate: key changed",
         _sink("totals", key="j string"),

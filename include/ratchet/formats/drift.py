@@ -26,7 +26,7 @@ from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import DeclaredFormat, Topic
 from ratchet.values.drift import MAX_FIELDS, Drift, UndeclaredField, VanishedField
 
-_FIRST_VALUES, _LATER_VALUES = 100, 8
+_FIRST_VALUES, _LATER_VALUES = 100, 6
 """The sample sizes of a task's first batch, which covers a small transaction completely, and of each later one."""
 _FIRST_BYTES, _SHARE = 2**16, 1 / 1000
 """Large values are sampled less often: a task's budget starts at this size and grows by this share of its input."""
@@ -55,6 +55,8 @@ class DriftDetector:
         self._budget: float = _FIRST_BYTES
         self._sample_size, self._sampled = _FIRST_VALUES, 0
         self._fields: dict[Path, _Occurrences] = {}
+        self._settled: dict[Path, str] = {}
+        """The declarations that were inferred from a large sample, which later batches reuse."""
 
     def watch(self, decoder: Decoder, declared: DeclaredFormat) -> Decoder:
         """Wrap a decoder so that its values are sampled, if it has `sample_rows` or `all_fields`."""
@@ -101,6 +103,10 @@ class DriftDetector:
         return Drift(self._topic.title, self._declaration, sampled, len(paths), undeclared, vanished)
 
     def _describe(self, paths: dict[str, Path], fields: dict[Path, _Occurrences]) -> Iterator[UndeclaredField]:
+        if all(path in self._settled for path in paths.values()):
+            for name, path in paths.items():
+                yield UndeclaredField(name, len(fields[path].values), self._settled[path])
+            return
         readable = [
             path
             for name, path in paths.items()
@@ -117,6 +123,8 @@ class DriftDetector:
                 is_described = is_described or seen.schema.logical or seen.schema.type in ("float", "double")
                 kind = column_type(seen.schema) if is_described else value_type(seen.values)
                 column = str(Column(names[path], kind, origin=None if path == (names[path],) else FieldPath(path)))
+                if len(seen.values) > _LATER_VALUES:
+                    self._settled[path] = column
             yield UndeclaredField(_printable(name), len(seen.values), column)
 
 
@@ -133,9 +141,11 @@ class SamplingDecoder:
     def sample(self, values: pa.BinaryArray, headers: pa.ListArray | None, decoded: Decoded) -> None:
         if chosen := self._detector.choose(values, decoded):
             indexes = pa.array(chosen, pa.int32())
+            if headers is not None:
+                headers = headers.slice(0, len(chosen)) if headers.null_count == len(headers) else headers.take(indexes)
             # A field that the decoder has skipped can break a parser in any way, which must not fail the transaction.
             with suppress(Exception):
-                rows = self._rows(values.take(indexes), None if headers is None else headers.take(indexes))
+                rows = self._rows(values.take(indexes), headers)
                 self._detector.examine(rows, self._coverage)
 
     def _rows(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> Iterator[Record]:

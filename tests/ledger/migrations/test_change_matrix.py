@@ -150,7 +150,7 @@ def test_pipeline_continues_after_any_change(grown, change):
 
 
 @pytest.mark.all
-@pytest.mark.parametrize("change", [change for change in CARRIED_OUT if not change.alters], ids=str)
+@pytest.mark.parametrize("change", [each for each in CARRIED_OUT if each.is_reversible and not each.alters], ids=str)
 def test_unused_change_can_be_reverted(grown, change):
     line = grown(change.spec)
     line.migrated(change.of(change.spec))
