@@ -8,6 +8,7 @@ import jwt
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from deltalake.fs import DeltaStorageHandler
 
 from ratchet import Append, DeltaLake, Files, Iceberg
 from ratchet.destinations.connections import ConnectionFields
@@ -88,6 +89,16 @@ def test_an_outage_hides_the_token(bucket, monkeypatch, kind):
         where = bucket.where(token := bucket.sas(), f"http://{HOST}:{closed.getsockname()[1]}/{ACCOUNT}")
         start(kind(where.name, store="c"), where.by)
     assert_hidden(token, outage.value)
+
+
+def test_a_failed_deletion_hides_the_token(bucket):
+    """delta-rs hides the URL of most requests itself, but not that of a deletion, as in its log cleanup."""
+    where = bucket.where(token := bucket.sas(hours=-1))
+    with where.declared().open(OWNER, where.by) as client:
+        with pytest.raises(DestinationRefused) as refusal, client._translating_errors():
+            DeltaStorageHandler(client._storage.place, client._storage.options).delete_file("a")
+    assert "sig=***" in str(refusal.value.__cause__)
+    assert_hidden(token, refusal.value)
 
 
 def test_iceberg_on_azure(sandbox, bucket, tmp_path):
