@@ -31,6 +31,7 @@ PARENTS = {
     "null keys": Upsert(
         "sales", key="id string, city string", columns=COLUMNS.replace("city string, ", ""), order="fee"
     ),
+    "one null key": Upsert("sales", key="city string", columns=COLUMNS.replace("city string, ", ""), order="fee"),
 }
 COPY = Table("copied", database="other")
 slow = pytest.mark.slow
@@ -225,8 +226,9 @@ def test_null_keys_do_not_scan_once_each(sandbox):
     committer = Committer(f"{__name__}:count_reads")
     pipeline = spec(grouped, parent=PARENTS["null keys"], committers=[committer])
     box = sandbox(pipeline, setup="create table seen (reads bigint)")
-    for amount in (1, 2):
-        box.commit([sale(str(n), str(n), amount) for n in range(900)])
+    # The statistics of the first commit make PostgreSQL expect no nulls.
+    for city in ("Zoë", None):
+        box.commit([sale(str(n), str(n), 1, city=city) for n in range(900)])
         box.query("analyze")
     assert max(rows(box, "seen", "reads")) < (30 * 900,) and box.verify() == []
 

@@ -15,8 +15,10 @@ from ratchet.sinks.types import TXID
 
 MIN_SCAN_ROWS = 1_000
 """A smaller delta always searches the parent's index."""
-_BYTES_PER_SEARCH = 1_000
+_BYTES_PER_SEARCH = 1_500
 """Scanning this much of the parent costs about as much as searching it for one key."""
+_MAX_ARRAY_KEYS = 300_000
+"""This many keys of the greatest size in an index fit in an array."""
 # Comparing a stored total costs several times as much as aggregating a row.
 _SCAN_BYTES = sa.text("""
     select pg_relation_size(cast(:parent as regclass)) + 8 * pg_relation_size(cast(:totals as regclass))
@@ -52,10 +54,9 @@ class TotalsUpdate:
             # The refold drops its own table of keys.
             keys = self._save("keys", select(revised.keys).distinct())
             count_rows(self._conn, keys)
+            rows = _matching(parent.target, keys, parent.key_names)
         else:
-            written = select(*parent.delta.c[*parent.key_names]).where(parent.delta.c._txid == txid)
-            keys = written.distinct().subquery("_touched")
-        rows = _matching(parent.target, keys, parent.key_names)
+            rows = self._touched_rows()
         if not overwrites:
             # For the bare column, PostgreSQL would expect one row and might compare it with every key.
             is_new = rows.c._txid + 0 >= txid
@@ -64,6 +65,18 @@ class TotalsUpdate:
         both = _summed(totals, select(before), totals.aggregate(rows))
         is_changed = sa.or_(*(both.c[name] != 0 for name in totals.value_names))
         return _plus_stored(totals, select(both).where(is_changed).cte("_difference"))
+
+    def _touched_rows(self) -> FromClause:
+        """Select the parent's rows with the delta's keys, searching the index in key order."""
+        parent = self._totals.parent
+        table, names = parent.target, parent.key_names
+        keys = select(*parent.delta.c[*names]).where(parent.delta.c._txid == self._delta.txid)
+        if len(names) > 1 or self._delta.rows.count > _MAX_ARRAY_KEYS:
+            return _matching(table, keys.distinct().order_by(*keys.selected_columns).subquery(), names)
+        # An array takes one index scan, where a join starts one for each key.
+        in_array = table.c[names[0]] == sa.any_(func.array(keys.scalar_subquery()))
+        _, *with_nulls = _key_conditions(table, keys.subquery(), names)
+        return union_all(*(select(table).where(same) for same in (in_array, *with_nulls))).subquery()
 
     def _is_scan_cheaper(self, searches: int) -> bool:
         if self._delta.rows.count < MIN_SCAN_ROWS:
