@@ -20,7 +20,9 @@ from ratchet.spark.upload.launcher import IDLE_SECONDS
 
 def main(module: str = "pyspark.worker") -> None:
     workers.preload()
-    importlib.import_module(module)
+    # Each session has its own workers, and each would spend most of a second loading numba.
+    for name in ("ratchet.source.fetch.scanner", "ratchet.sinks.xxh64", module):
+        importlib.import_module(name)
     gc.freeze()
     _exit_when_idle(float(os.environ[IDLE_SECONDS]))
     workers.run_daemon()
