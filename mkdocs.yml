@@ -49,15 +49,18 @@ nav:
       - guides/transforms.md
       - guides/formats.md
       - guides/debezium.md
+      - guides/mirror.md
       - guides/destinations.md
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
+      - guides/periods.md
       - guides/schema-changes.md
       - guides/querying.md
       - guides/extending.md
   - Operations:
       - operations/deploy.md
+      - operations/spark-connect.md
       - operations/clusters.md
       - operations/monitoring.md
       - operations/ui.md

@@ -19,7 +19,7 @@ from ratchet.ledger.schema import events
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import Claim, SliceToken, utc
-from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.withheld import postgres_said
 
@@ -136,7 +136,7 @@ def refers_to_nothing(error: DBAPIError, spec: Pipeline) -> bool:
     diag = getattr(error.orig, "diag", None)
     if sqlstate_of(error) != FOREIGN_KEY or diag is None:
         return False
-    mine = {(table.schema, table.name) for sink in sinks_of(spec) for table in sink.tables}
+    mine = {(table.schema, table.name) for sink in all_sinks_of(spec) for table in sink.tables}
     return (diag.schema_name, diag.table_name) in mine
 
 

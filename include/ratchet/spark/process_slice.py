@@ -19,6 +19,8 @@ from functools import partial
 from pathlib import Path
 from threading import Thread
 
+import pyspark
+
 from ratchet.errors import FAILED_FOR_GOOD, WORTH_ANOTHER_TRY, OtherCode, RatchetError, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceToken
@@ -26,9 +28,7 @@ from ratchet.logs import about, choose_form, get_logger
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import load_work
-from ratchet.spark.engine import driver_session
 from ratchet.spark.servers import Servers
-from ratchet.spark.slice import run_slice
 from ratchet.spec.code import library_hash
 from ratchet.spec.loading import load_pipeline
 from ratchet.values.endpoint import CONNECTIONS, endpoints_of
@@ -42,6 +42,12 @@ def main(arguments: list[str]) -> None:
     with Ledger(ledger_url) as ledger:
         with errors_recorded(ledger, token):
             _check_version()
+            if pyspark.__version__.startswith("3."):
+                raise SettingsError(f"spark-submit belongs to Spark {pyspark.__version__}. Use Spark 4.0 or later.")
+            # Spark 3 cannot import these.
+            from ratchet.spark.engine import driver_session
+            from ratchet.spark.slice import run_slice
+
             spec = load_pipeline(token.pipeline)
         with kept_out(spec.private), errors_recorded(ledger, token):
             work = load_work(ledger, spec, token)
