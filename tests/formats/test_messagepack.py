@@ -159,3 +159,9 @@ def test_what_a_field_cannot_mean(columns, value, error):
     decoded = decode(columns, value)
     (said,) = decoded.errors.to_pylist()
     assert said is not None and error in said and said.isprintable()
+
+
+@pytest.mark.parametrize(("value", "end"), [(b"\x81\x81\x01\x01\x01", 5), (b"\x82\x91\x80\x01\xa1a\x02", 4)])
+def test_an_unhashable_key_has_one_reason_in_every_msgspec(value, end):
+    (reason,) = MessagePack("a int").decoder(Use()).all_fields(pa.array([value]), None)
+    assert f"(MessagePack data is malformed: map keys must be hashable (byte {end}))" in str(reason)

@@ -9,6 +9,7 @@
 from __future__ import annotations
 
 import re
+from bisect import bisect_left
 from dataclasses import dataclass
 from typing import Any
 
@@ -65,7 +66,7 @@ class MessagePackDecoder:
         if not _may_have_nanoseconds(value):
             try:
                 return self._read(value)
-            except refused:
+            except (*refused, TypeError):
                 # The cause may be an invalid timestamp in an undeclared field.
                 pass
         try:
@@ -73,11 +74,27 @@ class MessagePackDecoder:
         except refused as error:
             return NoRow(f"the value: found {len(value)} bytes that are none ({error}), wanted {WANTED}")
 
+    def _parse_map(self, encoded: Any) -> dict[object, Raw]:
+        """msgspec 0.21 raises TypeError for an unhashable key. Give the dead letter the reason of later versions."""
+        try:
+            return self._fields(encoded)
+        except TypeError:
+            data = memoryview(encoded)
+        end = bisect_left(range(len(data)), True, key=lambda size: self._has_unhashable_key(data[:size]))
+        raise ValueError(f"MessagePack data is malformed: map keys must be hashable (byte {end})")
+
+    def _has_unhashable_key(self, prefix: memoryview) -> bool:
+        try:
+            self._fields(prefix)
+        except (TypeError, MsgspecError) as error:
+            return isinstance(error, TypeError)
+        return False
+
     def _parse_elements(self, encoded: Any) -> object:
         """Parse bytes or a msgspec.Raw recursively. msgspec's errors propagate."""
         marker = memoryview(encoded)[0] if len(memoryview(encoded)) else None
         if marker in _MAPS:
-            return {name: self._parse_elements(raw) for name, raw in self._fields(encoded).items()}
+            return {name: self._parse_elements(raw) for name, raw in self._parse_map(encoded).items()}
         if marker in _ARRAYS:
             return [self._parse_elements(raw) for raw in self._items(encoded)]
         if marker not in _EXTENSIONS:
