@@ -7,6 +7,7 @@ import zipfile
 import pytest
 
 from ratchet.dev.stack import CHECKOUT
+from tests.environments import find_python
 
 from .installation import Shell, build_wheel, code_blocks, run
 
@@ -29,6 +30,15 @@ def test_the_wheel_holds_the_whole_ratchet_package_and_nothing_else(wheel):
     files = {str(file.relative_to(source)) for file in source.glob("ratchet/**/[!.]*") if file.is_file()}
     assert shipped == {name for name in files if "__pycache__" not in name and "/page/web/" not in name}
     assert wheel.name.startswith("airflow_provider_ratchet-")
+
+
+@pytest.mark.all
+@pytest.mark.timeout(1200)
+def test_the_demo_runs_from_a_git_url_on_the_newest_versions(scratch):
+    shell = Shell.create(scratch / "git-demo", CHECKOUT / "tests/newest/requirements.txt", find_python("3.13"))
+    commit = run("git", "rev-parse", "HEAD", cwd=CHECKOUT).strip()
+    shell.env["SOURCE"] = f"airflow-provider-ratchet[demo] @ git+file://localhost{CHECKOUT}@{commit}"
+    assert "all equal" in shell.run('pip install --no-build-isolation "$SOURCE"; CI=true ratchet demo')
 
 
 @pytest.mark.all

@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 import httpx
 import pytest
-from tests.platforms.programs import conda_program
 
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.connect import spark_home
@@ -18,6 +17,7 @@ from ratchet.dev.stack.ports import HOST, Ports
 from ratchet.dev.stack.server import Server
 from tests.acceptance.transforms import HOLDS
 from tests.adoption.installation import code_blocks, run
+from tests.platforms.programs import conda_program
 from tests.until import until
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
@@ -49,10 +49,11 @@ def api(home, supervisor, tmp_path):
     (home / "kubeconfig").write_text(json.dumps(config))
     etcd = f"""--listen-client-urls {store} --advertise-client-urls {store} --listen-peer-urls {peer}
         --initial-advertise-peer-urls {peer} --initial-cluster default={peer}"""
+    # WatchList needs a newer etcd.
     server = f"""--etcd-servers {store} --bind-address {HOST} --advertise-address {HOST}
         --secure-port {urlsplit(url).port} --endpoint-reconciler-type none --token-auth-file tokens
         --tls-cert-file tls.crt --tls-private-key-file key --service-account-issuer test
-        --service-account-key-file key --service-account-signing-key-file key"""
+        --service-account-key-file key --service-account-signing-key-file key --feature-gates WatchList=false"""
     namespace, trust = f"{url}/api/v1/namespaces/default", ssl.create_default_context(cafile=certificate)
     with httpx.Client(base_url=namespace, verify=trust, headers={"Authorization": f"Bearer {token}"}) as http:
         http.timeout = 60
