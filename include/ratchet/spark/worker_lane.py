@@ -61,7 +61,8 @@ class WriteTask:
                 f"{self.spec.name}: this worker has code hash {self.spec.job_hash}, but the driver has "
                 f"{self.job_hash}. Install the same version on every machine in the cluster."
             )
-        transform, sinks = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints), sinks_of(self.spec)
+        transform = transform_of(self.spec, self.intake.topics, self.intake.servers.endpoints)
+        sinks = sinks_of(self.spec)
         by_name = {sink.name: sink for sink in sinks}
         with Writer(self.into, tag, sinks) as writer:
             for opened in self.intake.opened(batches, tally):

@@ -41,7 +41,9 @@ def topic_of(record: object, names: Sequence[str]) -> str:
     return record.topic
 
 
-def batch_of(records: Sequence[object], offsets: Sequence[int] | None = None, topics: Topics | None = None) -> pa.RecordBatch:
+def batch_of(
+    records: Sequence[object], offsets: Sequence[int] | None = None, topics: Topics | None = None
+) -> pa.RecordBatch:
     """The records as a source gives them; each is a Record, or a value. `topics` numbers those of routes."""
     given = [of if isinstance(of, Record) else Record(of) for of in records]
     count = len(given)
