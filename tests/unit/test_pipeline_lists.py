@@ -17,7 +17,9 @@ def spec(name, table=None):
     [
         ("PIPELINES = [spec('a'), spec('b')]", "ab", None),
         ("PIPELINES = {'x': spec('a')}", "a", None),
-        ("PIPELINE = spec('m'); PIPELINES = PIPELINE, spec('b')", "bm", None),
+        ("PIPELINE = spec('m'); PIPELINES = PIPELINE, None", "m", None),
+        ("PIPELINES = {'test': spec('b'), 'live': spec('m')}; PIPELINE = PIPELINES['live']", "m", None),
+        ("PIPELINE = spec('m'); PIPELINES = iter('ab')", "m", None),
         ("from . import z; PIPELINES = [z.PIPELINE, spec('a')]", "a", None),
         ("PIPELINES = ['a', 'b']", "", None),
         ("PIPELINES = [spec('a'), None]", "", "not a list of pipelines"),

@@ -104,7 +104,7 @@ def modules() -> list[str]:
 
 
 def _read(where: str) -> list[Pipeline]:
-    """A module's PIPELINE and PIPELINES; SpecError if they have other types, or it cannot be imported."""
+    """A module's PIPELINE, or else its PIPELINES; SpecError if they have other types, or it cannot be imported."""
     try:
         module = importlib.import_module(where)
         spec, listed = getattr(module, "PIPELINE", None), getattr(module, "PIPELINES", ())
@@ -114,13 +114,15 @@ def _read(where: str) -> list[Pipeline]:
         raise SpecError(f"cannot be imported: {type(error).__name__}: {error}") from error
     if spec is not None and not isinstance(spec, Pipeline):
         raise SpecError(f"PIPELINE is a {type(spec).__name__}, not a Pipeline")
-    specs = [] if spec is None else [spec]
+    if spec is not None:
+        # PIPELINES may hold the variants from which it was chosen, and those must not run.
+        return [spec]
     items = _items(listed)
     pipelines = [item for item in items if isinstance(item, Pipeline)]
     # A module may use the name for something else, such as a list of names.
     if isinstance(listed, Iterator) or 0 < len(pipelines) < len(items):
         raise SpecError("PIPELINES is not a list of pipelines. Write PIPELINES = [Pipeline(…), …], or rename it")
-    return specs + pipelines
+    return pipelines
 
 
 def _items(value: object) -> list[object]:
