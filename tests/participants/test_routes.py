@@ -155,6 +155,19 @@ def test_removed_route_loses_and_repeats_nothing(sandbox):
 
 
 @pytest.mark.slow
+def test_replay_keeps_the_rows_of_a_sink_that_changed_topics(sandbox):
+    box = sandbox(routed(PRICES, route("a")))
+    box.commit([Record({"n": 5}, topic="a"), Record("2", "x", topic="prices")])
+    box.deploy(routed(PRICES, route("renamed", sink="a")))
+    with pytest.raises(NotRevisable, match="no route for 'a'.*rows of a"):
+        box.replay(1)
+    assert box.query("select n from a") == [{"n": 5}]
+    box.deploy(routed(PRICES, route("a")))
+    box.replay(1)
+    assert box.query("select n from a") == [{"n": 5}]
+
+
+@pytest.mark.slow
 def test_totals_in_a_route(sandbox):
     totals = Accumulate("by_price", of="prices", key="n decimal(6,2)", count="items")
     with pytest.raises(SpecError, match="same list of sinks"):

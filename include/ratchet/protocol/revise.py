@@ -12,7 +12,7 @@ from ratchet.ledger import history, letters, steps
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, slices, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import move, newest_revision, read_transaction
+from ratchet.ledger.transactions import move, newest_revision, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run, clause, counted
 from ratchet.protocol import claims, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_applied, newest_whole, voted_of
@@ -235,6 +235,7 @@ def check_sent(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
 
     Raises NotRevisable if a committer or destination cannot take its result back, and no sink can be repaired.
     """
+    _check_routes(conn, spec, txid)
     try:
         _check_committers(spec, txid)
         _check_destinations(conn, spec, txid)
@@ -243,6 +244,25 @@ def check_sent(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
             return sinks
         raise NotRevisable(f"{error}{'' if repair.detached_sinks(conn, spec) else repair.advice(spec)}") from None
     return ()
+
+
+def _check_routes(conn: Connection, spec: Pipeline, txid: int) -> None:
+    """Raise NotRevisable if a replay would delete a sink's rows because their topic has lost its route."""
+    line = read_line(conn, spec.name) if spec.routes else None
+    if line is None or set(line.topics.names) <= set(spec.source.names):
+        return
+    applied = newest_whole(conn, spec.name, txid, State.COMMITTED)
+    parts = cut_of(conn, applied, applied.epoch) if applied else ()
+    topics = {each.topic for part in parts for each in read_ranges(line.topics, part) if len(each)}
+    if not (unrouted := topics - set(spec.source.names)):
+        return
+    emptied = {sink.name for route in spec.routes if route.source.title not in topics for sink in route.sinks}
+    for sink in (each for each in sinks_of(spec) if each.name in emptied):
+        if (before := voted_of(conn, spec.name, sink, txid)) and before.rows:
+            raise NotRevisable(
+                f"{spec.name}: transaction {txid}: the spec has no route for {', '.join(map(repr, sorted(unrouted)))}, "
+                f"so a replay would delete rows of {sink.name}; the previous result remains. Restore the route first"
+            )
 
 
 def _check_committers(spec: Pipeline, txid: int, advice: str = "") -> None:
