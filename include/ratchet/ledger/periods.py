@@ -1,6 +1,6 @@
 """The progress of closing periods, and the log of closings and restatements.
 
-A pipeline's row in `periods` is locked after all other locks, and orders its events.
+A pipeline's row in `periods` is locked after its row in `pipelines`, and orders its events.
 """
 
 from __future__ import annotations

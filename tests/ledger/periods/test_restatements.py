@@ -2,10 +2,11 @@
 
 import json
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
-from ratchet import Accumulate, Append, First
+from ratchet import Accumulate, Append, DeltaLake, First
 from ratchet.errors import NotMigrated, NotRevisable
 from ratchet.operate import drop, erase, release, replay
 from ratchet.operate.migrate import migrate
@@ -101,6 +102,26 @@ def test_deduplicated_totals_of_a_private_pipeline(postgres):
         for sinks in ([unique], [unique, totals]):
             shop.deploy(pipeline(sinks=sinks, private=True))
         assert restated(shop) == span(None, 10) and shop.verify() == []
+
+
+@pytest.mark.slow
+def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres, tmp_path):
+    unique = First("sales", key="id int", columns="at timestamp not null")
+    totals = partial(
+        Accumulate, "totals", of="sales", key="at timestamp not null", count="n", to=DeltaLake(str(tmp_path))
+    )
+    with Shop(pipeline(sinks=[unique, totals()]), postgres.ledger_url, deliver=True) as shop:
+        shop.commit([sale(1, 9)])
+        shop.close_periods(at(10.25))
+        shop.deploy(pipeline(sinks=[unique, totals(sum="id int")]))
+        assert restated(shop) == span(None, 10)
+        with patch("ratchet.protocol.commit.deliver_pending", return_value=[]):
+            shop.commit([sale(2, 11)])
+        assert restated(shop) is None
+        shop.maintain()
+        assert restated(shop) == span(None, 10)
+        shop.commit([sale(3, 11)])
+        assert restated(shop) is None
 
 
 @pytest.mark.slow

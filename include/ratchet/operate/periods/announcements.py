@@ -22,7 +22,7 @@ def pending(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
             return None
         query = select(schema.period_events).where(c.pipeline == pipeline, c.id > state.announced)
         events = conn.execute(query.order_by(c.id)).mappings().all()
-        if not events or not is_delivered(conn, pipeline, 0):
+        if not events or not is_delivered(conn, pipeline, max(each["txid"] or 0 for each in events)):
             return None
     # Reopening revokes the closings before it.
     reopened = max((each["id"] for each in events if each["kind"] == "reopen"), default=0)
