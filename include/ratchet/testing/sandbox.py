@@ -120,9 +120,7 @@ class Sandbox:
 
         A transaction that has failed is retried first, so call this without records after correcting the cause.
         """
-        records = _listed(records)
-        self._partitions += [self._partition_of(record) for record in records]
-        self._records += records
+        self._append(_listed(records))
         self._run_all()
         return max(self._offsets, default=0)
 
@@ -195,6 +193,10 @@ class Sandbox:
                 settle(self._ledger, self.spec, run, succeeded=False, reason="the test's call failed")
                 raise
             settle(self._ledger, self.spec, run, succeeded=True)
+
+    def _append(self, records: list[object]) -> None:
+        self._partitions += [self._partition_of(record) for record in records]
+        self._records += records
 
     def _job(self, work: SliceWork) -> Vote:
         offsets = sorted(

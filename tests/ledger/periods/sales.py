@@ -39,7 +39,7 @@ class Shop(Sandbox):
         return replace(super()._topic(), **self.log)
 
     def produce(self, *records):
-        self._records += records
+        self._append(records)
 
     def begin(self, run: str, clear_number: int = 0, **options):
         return begin(self._ledger, self.spec, Run("sales", run, clear_number), self._topic, lambda *_: True, **options)

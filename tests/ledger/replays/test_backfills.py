@@ -88,7 +88,7 @@ def loaded(postgres):
 
 def test_backfill_replays_and_loads_its_period(loaded):
     box = loaded([1], [2, 3], [3], [4, 2], [5])
-    box._records += records(2)
+    box._append(records(2))
     succeeded, summary = box.complete(box.backfill(2))
     assert succeeded and box.values() == [-1, 2, 3, -3, 4, 2, -5, 2]
     assert "transactions 2, 4." in summary and "sales 4 → 4" in summary and "Loaded transaction 6" in summary
@@ -121,7 +121,7 @@ def test_waiting_run_adopts_a_failed_runs_replay(loaded):
 def test_incomplete_backfill_fails(loaded, tmp_path, cause):
     to = [Files(str(tmp_path / "files"))] if cause == "is detached" else []
     box = loaded([1], to=to)
-    box._records += records(1) if cause == "is paused" else []
+    box._append(records(1) if cause == "is paused" else [])
     runner = box.backfill(1)
     match cause:
         case "was cancelled":
@@ -141,7 +141,7 @@ def test_incomplete_backfill_fails(loaded, tmp_path, cause):
 
 def test_earlier_prepared_transaction_is_replayed(loaded):
     box = loaded([1])
-    box._records += records(2)
+    box._append(records(2))
     box.process(live := box.runner("live").begin())
     runner = box.backfill(2)
     assert box.work(runner).run_id == "live"
@@ -183,7 +183,7 @@ def test_cleared_runs_need_no_other_run(loaded, count):
 
 def test_replay_batch_precedes_new_records(loaded):
     box = loaded([1], [2], [3])
-    box._records += records(4)
+    box._append(records(4))
     box.query("""update ratchet.pipelines set due = '{"0": 4}'""")
     replay.ask(box._ledger, box.spec, 1, 3, *AUDIT)
     runner = box.runner("replay_1")

@@ -64,6 +64,7 @@ class SharedSandbox(Sandbox):
     def __enter__(self):
         if self._saved.exists():
             self._records, self._offsets, run = pickle.loads(self._saved.read_bytes())
+            self._partitions = [0] * len(self._records)
             self._runs = count(run)
         self._ledger = self._stack.enter_context(Ledger(self.url))
         self.deploy(self._declared)
