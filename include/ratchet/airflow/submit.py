@@ -108,7 +108,7 @@ class SubmitJob:
                 raise self._reason() or _final(error) or error from error
         with self._ledger.begin() as conn:
             row = read_slice(conn, token.pipeline, token.txid, token.epoch, token.slice)
-        # spark-submit also exits with 0 when a driver's pod is deleted.
+        # A pod can succeed without running the driver, for example with the wrong entry point.
         if row.voted_at is None:
             raise self._reason() or EngineLost(
                 f"{token.pipeline}: {token}: the Spark driver ended without a result. See its log in the cluster."

@@ -82,11 +82,13 @@ def next_pod(api):
 
 
 def finish(api, pod):
-    status = {"status": {"phase": "Succeeded"}}
+    times = dict.fromkeys(("startedAt", "finishedAt"), pod["metadata"]["creationTimestamp"])
+    container = {"name": "driver", "state": {"terminated": {"exitCode": 0, "reason": "Completed", **times}}}
+    status = {"status": {"phase": "Succeeded", "containerStatuses": [container]}}
     api.patch(f"/pods/{pod['metadata']['name']}/status", json=status, headers=MERGE).raise_for_status()
 
 
-def test_a_deleted_pod_is_retried_and_the_next_commits(
+def test_a_pod_without_a_result_is_retried_and_the_next_commits(
     api, whole, archive, bare_path, add_connection, pipeline, tmp_path
 ):
     stack, holds = whole
@@ -101,6 +103,7 @@ def test_a_deleted_pod_is_retried_and_the_next_commits(
 
     first = next_pod(api)
     until("the pod is watched", lambda: "Waiting for application" in pipeline.log(dag_run, "process", 0), 120)
+    finish(api, first)
     api.delete(f"/pods/{first['metadata']['name']}").raise_for_status()
     pod = next_pod(api)
     assert "ended without a result" in pipeline.log(dag_run, "process", 0)

@@ -1,4 +1,7 @@
-"""Cluster deploy mode on Hadoop's mini cluster, whose machines have Python but no packages."""
+"""Cluster deploy mode on Hadoop's mini cluster, whose machines have Python but no packages.
+
+The node manager needs minutes to unpack the archive for each application.
+"""
 
 import json
 from pathlib import Path
