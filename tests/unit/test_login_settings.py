@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from requests import Request
 
 from ratchet import Files, Iceberg, extras
 from ratchet.airflow import connections
@@ -43,8 +44,7 @@ def read(monkeypatch):
         ("http", {"Authorization": "canary"}, "'Authorization'"),
         ("http", {"X-Api-Key": "canary"}, "'X-Api-Key'"),
         ("http", {"cert": "/a.pem"}, "'cert'"),
-        ("http", {"verify": False}, "'verify'"),
-        ("http", {"token": "canary"}, "both a login or password and 'token'"),
+        ("http", {"verify": "/ca.pem"}, "'verify'"),
         ("aws", {"role_arn": "canary"}, "'role_arn' in its extra needs the aws extra"),
         ("aws", {"profile_name": "canary"}, "'profile_name' in its extra needs the aws extra"),
         ("aws", {"config_kwargs": {"signature_version": "unsigned"}}, "'signature_version'"),
@@ -81,3 +81,27 @@ def test_a_sql_catalog_uses_the_login(read):
 def test_a_url_cannot_have_iam_and_a_password():
     with pytest.raises(SettingsError, match="both a password and iam=true"):
         iam.libpq_url("postgresql://ann:canary@db/d?iam=true")
+
+
+@pytest.mark.parametrize("login", ["ann", None])
+def test_a_registry_prefers_its_token_and_always_verifies(read, login):
+    registry = read("http", {"token": "t", "verify": False}, login=login)
+    request = registry._session.prepare_request(Request("GET", "http://127.0.0.1"))
+    assert (request.headers["Authorization"], registry._verify) == ("Bearer t", True)
+
+
+def test_ordinary_words_and_disabled_settings_are_harmless(read):
+    notes = dict.fromkeys(["authors", "author_email", "certified_by", "lossless", "tokenized", "profiler"], "x")
+    assert read("postgres", notes | {"use_proxy": False, "kerberos": "False"}) == read("postgres", {})
+
+
+@pytest.mark.parametrize(
+    "extra",
+    [
+        {"adls.anon": "false"},
+        {"adls.tenant-id": "t", "adls.account-key": "k"},
+        {"adls.read.block-size-bytes": "1024", "gcs.channel.read.chunk-size-bytes": "1024"},
+    ],
+)
+def test_iceberg_storage_properties_are_kept(read, extra):
+    assert read("iceberg", extra).items() >= extra.items()

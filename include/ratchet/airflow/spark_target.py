@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ratchet.errors import SettingsError
+from ratchet.values.login_settings import reject_unused
 
 _NOT_PARAMETERS = frozenset(
     "ui archive conf jars py-files secrets-file deploy-mode spark-binary queue namespace principal keytab".split()
@@ -15,6 +16,8 @@ _NOT_PARAMETERS = frozenset(
 """Keys of the extra that belong to ratchet or to spark-submit."""
 _CLIENT_PARAMETERS = ("user_id", "token", "use_ssl", "user_agent")
 """Spark's client sends all other parameters as gRPC headers."""
+_SENT = re.compile("|".join(("x-.*", "grpc_.*", "authorization", *_CLIENT_PARAMETERS)), re.IGNORECASE)
+"""The keys of the extra that are parameters. Other tools keep their own notes there."""
 
 
 @dataclass(frozen=True)
@@ -53,6 +56,10 @@ class SparkTarget:
 def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget:
     """Return the target of an Airflow connection that has a host."""
     if found.conn_type != "spark_connect":
+        if found.login or found.password:
+            raise SettingsError(
+                f"connection {connection!r}: spark-submit cannot use a login or password. Remove them from it."
+            )
         return SparkTarget(connection, connect=False, url=found.host, extra=extra)
     host, _, inline = found.host.removeprefix("sc://").partition(";")
     host = host.rstrip("/")
@@ -63,11 +70,14 @@ def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget
     pairs = [pair.partition("=") for pair in inline.split(";") if pair]
     if not all(equals for _, equals, _ in pairs):
         raise SettingsError(f"connection {connection!r}: a parameter in its host has no value. Write ;NAME=VALUE.")
+    sent = {name: value for name, value in extra.items() if _SENT.fullmatch(name)}
+    remedy = "Remove it, or send it as a header by appending ;NAME=VALUE to the host."
+    reject_unused(f"connection {connection!r}", extra, {*sent, *_NOT_PARAMETERS}, remedy)
     given = [
         *((name, unquote(value)) for name, _, value in pairs),
         ("user_id", found.login),
         ("token", found.password),
-        *extra.items(),
+        *sent.items(),
     ]
     text = "".join(f";{name}={quote(value, safe='')}" for name, value in _parameters(connection, given).items())
     return SparkTarget(connection, connect=True, url=f"sc://{host}" + (f"/{text}" if text else ""), extra=extra)
@@ -78,18 +88,13 @@ def _parameters(connection: str, given: list[tuple[str, Any]]) -> dict[str, str]
     parameters: dict[str, str] = {}
     for key, value in given:
         name, text = key.lower(), str(value)
-        # Airflow's form stores use_ssl=false when its box is left alone.
-        if name in _NOT_PARAMETERS or value in (None, "") or (name == "use_ssl" and not value):
+        # ratchet chooses its sessions. Airflow's form stores use_ssl=false when its box is left alone.
+        if name == "session_id" or value in (None, "") or (name == "use_ssl" and not value):
             continue
         label = f"connection {connection!r}: Spark Connect parameter {key!r}"
-        if name == "session_id":
-            raise SettingsError(f"{label} is not supported, because ratchet chooses its sessions. Remove it.")
         is_header = re.fullmatch(r"[a-z0-9_.-]+(?<!-bin)", name) and text.isascii() and text.isprintable()
         if isinstance(value, dict | list) or not (is_header or name in _CLIENT_PARAMETERS):
-            if name.startswith("x-") or name in ("authorization", *_CLIENT_PARAMETERS):
-                raise SettingsError(f"{label} cannot be sent as a header. Give it a name and a value in plain ASCII.")
-            # Other tools keep their own notes in the extra.
-            continue
+            raise SettingsError(f"{label} cannot be sent as a header. Give it a name and a value in plain ASCII.")
         if name == "use_ssl":
             text = text.capitalize()
         elif isinstance(value, bool):

@@ -87,9 +87,7 @@ def _options(fields: ConnectionFields) -> dict[str, Any]:
             'Use only {"ssl": {"ca": "FILE"}} in the '
             "extra, with cert and key if the server needs them."
         )
-    # Airflow's MySQL provider ignores "iam": false, and uses aws_conn_id only with IAM.
-    used = ["ssl", "iam"] if fields.extra.get("iam") is False else ["ssl"]
-    reject_unused(fields.label, fields.extra, used, "Remove it, and log in with a password or a client certificate.")
+    reject_unused(fields.label, fields.extra, ["ssl"], "Remove it, and log in with a password or a client certificate.")
     return options
 
 

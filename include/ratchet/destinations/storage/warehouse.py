@@ -14,7 +14,7 @@ _PRINCIPAL = "client-secret", "client-id", "tenant-id"
 _AZURE = "account-name", "account-key", "sas-token", *_PRINCIPAL
 _GCS = "oauth2.token", "oauth2.token-expires-at", "service.host", "default-bucket-location", "project-id"
 _SUPPORTED = {
-    ("adls", _FSSPEC): (*_AZURE, "connection-string", "credential", "token", "account-host"),
+    ("adls", _FSSPEC): (*_AZURE, "connection-string", "credential", "token", "account-host", "anon"),
     ("adls", _ARROW): (
         *_AZURE,
         *(f"{service}-storage-{part}" for service in ("blob", "dfs") for part in ("authority", "scheme")),
@@ -31,6 +31,8 @@ _SUPPORTED = {
     ("gcs", _ARROW): _GCS,
 }
 """The properties by prefix and FileIO class. pyiceberg ignores all others, and may then use the machine's identity."""
+_TUNING = "-size-bytes", ".batch-size"
+"""The endings of the Java library's performance settings, which are safe to ignore."""
 _DEFAULT_IO = {"adls": _FSSPEC, "gcs": _ARROW}
 _AZURE_LOGINS = "connection-string", "account-key", "sas-token", "credential", "token", "client-secret"
 
@@ -42,7 +44,7 @@ def check_properties(where: str, properties: Mapping[str, Any]) -> None:
         file_io = properties.get("py-io-impl") or _DEFAULT_IO.get(prefix, "")
         supported = _SUPPORTED.get((prefix, file_io))
         is_account_token = file_io == _FSSPEC and name.startswith("adls.sas-token.")
-        if supported and setting not in supported and not is_account_token:
+        if supported and setting not in supported and not is_account_token and not name.endswith(_TUNING):
             raise SettingsError(
                 f"{where}: {name!r} in its extra is not supported with {file_io.rpartition('.')[2]}. Use only "
                 f"{', '.join(f'{prefix}.{each}' for each in supported)}."
@@ -51,7 +53,7 @@ def check_properties(where: str, properties: Mapping[str, Any]) -> None:
     if len(logins) > 1:
         raise SettingsError(f"{where} has two logins, {logins[0]!r} and {logins[1]!r}. Remove one of them.")
     missing = [f"adls.{name}" for name in _PRINCIPAL if not properties.get(f"adls.{name}")]
-    if 0 < len(missing) < len(_PRINCIPAL):
+    if 0 < len(missing) < len(_PRINCIPAL) and logins in ([], ["adls.client-secret"]):
         raise SettingsError(f"{where}: its service principal is incomplete. Set {missing[0]!r} in its extra.")
     check_location(where, properties.get("warehouse", ""), properties)
 

@@ -378,9 +378,7 @@ def _cause(error: BaseException) -> str:
 def _check_login(where: str, endpoint: Endpoint) -> None:
     used = ["token", "ca", *(["verify"] if str(endpoint.extra.get("verify")).lower() == "true" else [])]
     reject_unused(where, endpoint.extra, used, "Use the login and password, or 'token' and 'ca' in the extra.")
-    if endpoint.extra.get("token") and (endpoint.login or endpoint.password):
-        raise SettingsError(f"{where} has both a login or password and 'token' in its extra. Remove one of them.")
-    if endpoint.password and endpoint.login is None:
+    if endpoint.password and endpoint.login is None and not endpoint.extra.get("token"):
         raise SettingsError(f"{where} has a password but no login. Set the login, or use 'token' in the extra.")
 
 
