@@ -13,7 +13,7 @@ from .readers import tuples
 
 @pytest.mark.parametrize("key", ["id string", "tenant int, region string, id binary"])
 def test_empty_ids_are_counted_in_the_log(sandbox, key):
-    source = Topic("t", value=Json(f"{key}, n int"))
+    source = Topic("t", value=Json(f"{key}, n int"), ignored_fields=["tenant", "region"])
     box = sandbox(Pipeline(name="ids", source=source, sinks=[First("events", key=key, columns="n int")]))
     with capture_logs() as logs:
         for ids in (["", "AAAA", ""], ["AAAA"]):
