@@ -95,7 +95,7 @@ def test_the_command_uses_the_source_of_the_installation(source, installer, comm
     assert extras.install_command(["delta"]) == command
 
 
-def test_only_the_lake_backends_import_an_extra(tmp_path, monkeypatch):
+def test_only_the_lake_backends_and_the_demo_import_an_extra(tmp_path, monkeypatch):
     package = Path(extras.__file__).parent
     modules = [
         ".".join(path.relative_to(package.parent).with_suffix("").parts)
@@ -129,5 +129,5 @@ for module in {modules}:
     )
     delta = ("client", "compaction", "files", "log", "publisher", "reader", "relocation", "statistics", "vacuum")
     backends = [f"iceberg.{name}" for name in iceberg] + [f"delta_lake.{name}" for name in delta]
-    assert failed == {f"ratchet.destinations.{name}" for name in backends}, output
+    assert failed == {f"ratchet.destinations.{name}" for name in backends} | {"ratchet.dev.demo.publisher"}, output
     assert "iceberg.catalog An Iceberg destination needs the iceberg extra" in output
