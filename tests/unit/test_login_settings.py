@@ -43,8 +43,10 @@ def read(monkeypatch):
         ("postgres", {"sqlalchemy_query": {"sslmode": "require"}}, "'sqlalchemy_query.sslmode'"),
         ("http", {"Authorization": "canary"}, "'Authorization'"),
         ("http", {"X-Api-Key": "canary"}, "'X-Api-Key'"),
-        ("http", {"cert": "/a.pem"}, "'cert'"),
-        ("http", {"verify": "/ca.pem"}, "'verify'"),
+        ("http", {"cert": ["/a.pem"]}, "'cert'"),
+        ("http", {"verify": "/ca.pem", "ca": "/other.pem"}, "'verify'"),
+        ("http", {"proxies": "canary"}, "'proxies'"),
+        ("http", {"token": "canary\n"}, "line break"),
         ("aws", {"role_arn": "canary"}, "'role_arn' in its extra needs the aws extra"),
         ("aws", {"profile_name": "canary"}, "'profile_name' in its extra needs the aws extra"),
         ("aws", {"config_kwargs": {"signature_version": "unsigned"}}, "'signature_version'"),
@@ -86,12 +88,13 @@ def test_a_url_cannot_have_iam_and_a_password():
 @pytest.mark.parametrize("login", ["ann", None])
 def test_a_registry_prefers_its_token_and_always_verifies(read, login):
     registry = read("http", {"token": "t", "verify": False}, login=login)
-    request = registry._session.prepare_request(Request("GET", "http://127.0.0.1"))
-    assert (request.headers["Authorization"], registry._verify) == ("Bearer t", True)
+    request = Request("GET", "http://127.0.0.1", auth=registry._options["auth"]).prepare()
+    assert (request.headers["Authorization"], registry._options["verify"]) == ("Bearer t", True)
 
 
 def test_ordinary_words_and_disabled_settings_are_harmless(read):
     notes = dict.fromkeys(["authors", "author_email", "certified_by", "lossless", "tokenized", "profiler"], "x")
+    notes |= dict.fromkeys(["secret_owner", "password_rotated_at", "cert-expiry", "auth.notes"], "x")
     assert read("postgres", notes | {"use_proxy": False, "kerberos": "False"}) == read("postgres", {})
 
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 import ssl
-from base64 import b64encode
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from typing import Any, cast
@@ -20,8 +19,8 @@ from tenacity import RetryCallState, Retrying, retry_if_exception, stop_after_de
 
 from ratchet.errors import NotGranted, RatchetError, RegistryUnreachable, SettingsError
 from ratchet.formats.port import NoRow, Use
+from ratchet.formats.registry.login import extra_string, request_options
 from ratchet.values.endpoint import Endpoint
-from ratchet.values.login_settings import reject_unused
 from ratchet.values.unfit import excerpt
 
 CONNECT_SECONDS = 5
@@ -90,16 +89,8 @@ class Registry:
         self._where = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
         self._session = requests.Session()
         self._session.headers["Accept"] = _ACCEPTED
-        token, authority = self._extra_string(endpoint, "token"), self._extra_string(endpoint, "ca")
-        _check_login(f"connection {connection!r}", endpoint)
-        if token is not None:
-            self._session.auth = _Authorization(f"Bearer {token}")
-        elif endpoint.login is not None:
-            pair = f"{endpoint.login}:{endpoint.password or ''}"
-            self._session.auth = _Authorization(f"Basic {b64encode(pair.encode()).decode()}")
-        # Passed with each request, because requests lets environment variables override `Session.verify`.
-        self._verify = True if authority is None else authority
-        context = self._extra_string(endpoint, "context")
+        self._options = request_options(f"connection {connection!r}", endpoint)
+        context = extra_string(f"connection {connection!r}", endpoint, "context")
         self._context = f":.{context.strip(':').removeprefix('.')}:" if context else ""
         self._subject = self._context + subject
         self._unknown_ids: list[int] = endpoint.extra.get("unknown_ids", [])
@@ -227,15 +218,15 @@ class Registry:
 
     def _request(self, path: str, payload: dict[str, str] | None = None) -> requests.Response:
         """Send a GET, or a POST if there is a body, retrying transient failures."""
-        limits, authority = (CONNECT_SECONDS, ANSWER_SECONDS), self._verify
+        limits = (CONNECT_SECONDS, ANSWER_SECONDS)
 
         def answer() -> requests.Response:
             if payload is None:
-                response = self._session.get(self._url + path, timeout=limits, verify=authority)
+                response = self._session.get(self._url + path, timeout=limits, **self._options)
             else:
                 # Following a redirect could drop the body.
                 response = self._session.post(
-                    self._url + path, json=payload, timeout=limits, verify=authority, allow_redirects=False
+                    self._url + path, json=payload, timeout=limits, allow_redirects=False, **self._options
                 )
             if response.status_code == 429 or response.status_code >= 500:
                 raise _TransientResponse(response)
@@ -300,23 +291,6 @@ class Registry:
             f"registry: {reason}. Check the URL, which for Apicurio ends with /apis/ccompat/v7"
         )
 
-    def _extra_string(self, endpoint: Endpoint, name: str) -> str | None:
-        value = endpoint.extra.get(name)
-        if value is not None and not isinstance(value, str):
-            raise SettingsError(f"connection {self._connection!r}: {name!r} in its extra must be a string")
-        return value
-
-
-class _Authorization:
-    """Sets the Authorization header. As the session's `auth`, it takes precedence over .netrc."""
-
-    def __init__(self, value: str):
-        self._header = value
-
-    def __call__(self, request: requests.PreparedRequest) -> requests.PreparedRequest:
-        request.headers["Authorization"] = self._header
-        return request
-
 
 class _TransientResponse(Exception):
     """The registry responded with 429 or a server error."""
@@ -373,13 +347,6 @@ def _cause(error: BaseException) -> str:
     while error.__context__ is not None:
         error = error.__context__
     return excerpt(re.sub(r"<[^>]* at 0x[0-9a-f]+>[,:]? ?", "", str(error))) or type(error).__name__
-
-
-def _check_login(where: str, endpoint: Endpoint) -> None:
-    used = ["token", "ca", *(["verify"] if str(endpoint.extra.get("verify")).lower() == "true" else [])]
-    reject_unused(where, endpoint.extra, used, "Use the login and password, or 'token' and 'ca' in the extra.")
-    if endpoint.password and endpoint.login is None and not endpoint.extra.get("token"):
-        raise SettingsError(f"{where} has a password but no login. Set the login, or use 'token' in the extra.")
 
 
 def _hint(number: SchemaId) -> str:
