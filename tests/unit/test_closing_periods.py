@@ -18,6 +18,7 @@ LATE = "late for a closed period: column at is before 2024-03-31 10:00:00 UTC"
     [
         ({"source": Topic("t", value=Json("id int, at timestamp"))}, "at timestamp not null"),
         ({"close": Periods("id", every=HOUR, lateness=HOUR)}, "id timestamp not null"),
+        ({"close": Periods("_timestamp", every=HOUR, lateness=HOUR)}, "at timestamp not null from _timestamp"),
         ({"close": Periods("typo", every=HOUR, lateness=HOUR)}, "typo timestamp not null"),
         ({"source": Topic("t", key="k int", value=Json(COLUMNS), tombstones="delete")}, "immutable events"),
         ({"sinks": [Upsert("u", key="id int", columns="at timestamp", order="at")]}, "Use First"),

@@ -35,6 +35,7 @@ def status(
     ] = None,
 ) -> None:
     """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
+    from ratchet.operate import undelivered_totals
     from ratchet.operate.periods.progress import period_progress
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
@@ -45,13 +46,19 @@ def status(
     listed = (_LISTED if name else 0) if last is None else last
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
         periods = period_progress(conn, [spec.name for spec in specs])
+        undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
         by_name = statuses(conn, [spec.name for spec in specs])
         results = [
             _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
             for spec in specs
         ]
     results = [
-        replace(each, excessive_runs=find_excessive_runs(spec, each.rate), periods=periods.get(spec.name))
+        replace(
+            each,
+            excessive_runs=find_excessive_runs(spec, each.rate),
+            periods=periods.get(spec.name),
+            undelivered_totals=undelivered[spec.name],
+        )
         for spec, each in zip(specs, results, strict=True)
     ]
     if as_json:

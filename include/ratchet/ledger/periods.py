@@ -49,6 +49,12 @@ def record(
     conn.execute(insert(period_events).values(pipeline=pipeline, **values))
 
 
+def reopen(conn: Connection, pipeline: str) -> PeriodState:
+    """Revoke all closings with a restatement. The cutoff stays, so that no late record is loaded yet."""
+    restate(conn, pipeline, "reopen")
+    return change(conn, pipeline, closed_until=None, **NOT_CLOSING)
+
+
 def restate(conn: Connection, pipeline: str, kind: str, start: datetime | None = None, txid: int | None = None) -> None:
     """Record that the closed periods from `start` on, if there are any, may change in this database transaction."""
     state = read(conn, pipeline, lock=True)

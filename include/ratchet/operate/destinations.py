@@ -10,14 +10,14 @@ from sqlalchemy import Connection, func, update
 
 from ratchet.destinations.port import Mark, Presence, missing_table
 from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, RatchetError, StageMismatch
-from ratchet.ledger import history, steps
+from ratchet.ledger import history, periods, steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, utc
-from ratchet.operate import direct_sinks
+from ratchet.operate import direct_sinks, undelivered_totals
 from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, exclude_deliveries, open_destination
@@ -140,6 +140,7 @@ def attach(
         lost: dict[str, object] = {}
         surplus: list[int] = []
         deleted: int | None = 0
+        recomputation: int | None = None
         with ledger.begin() as conn:
             destination = known_destination(conn, spec.name, address)
         # Read the marker first, then the rows and the last sequence number in one snapshot. Otherwise a later commit's
@@ -176,6 +177,7 @@ def attach(
                     if how is How.ANEW:
                         content = all_rows(conn, sink, since, () if with_skipped else destination.skips)
                         notes += _omitted(conn, spec.name, sink, since, content.skipped)
+                        recomputation = undelivered_totals.missing_event(conn, destination)
                     else:
                         warnings, surplus = check_kept_rows(conn, store, kept, sink, since)
                         notes += warnings + _never_delivered(conn, destination, marker, last)
@@ -228,7 +230,10 @@ def attach(
                 "attach",
                 f"{how}{', with skipped rows' if cancels else ''}: {reason}",
                 **lost,
+                **({undelivered_totals.REBUILT_AFTER: recomputation} if recomputation else {}),
             )
+            if recomputation:
+                periods.restate(conn, spec.name, "migrate")
             direct_sinks.record_surplus(conn, destination, surplus, who)
         try:
             sent = [] if dry_run else deliver_pending(ledger, spec, opens)

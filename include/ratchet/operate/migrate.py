@@ -23,7 +23,7 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import direct_schemas, missing_history, source_scales, table_widths
+from ratchet.operate import direct_schemas, missing_history, source_scales, table_widths, undelivered_totals
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
@@ -67,6 +67,8 @@ class Migrated:
     dry_run: bool = False
     incomplete: tuple[tuple[str, str], ...] = ()
     """(pipeline, sink) for each new sink, or sink with new columns, that earlier transactions have not filled."""
+    undelivered_totals: tuple[tuple[str, str], ...] = ()
+    """(pipeline, address) for each destination that lacks recomputed totals."""
 
     @property
     def indexes(self) -> list[tuple[str, str]]:
@@ -103,6 +105,7 @@ def lines_of(done: Migrated) -> list[str]:
         f"`{stale_command(pipeline)}`"
         for pipeline in dict.fromkeys(made.pipeline for made in done.sinks if made.widened)
     ]
+    said += [f"{name}: {undelivered_totals.describe(name, address)}" for name, address in done.undelivered_totals]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
@@ -207,7 +210,9 @@ def _migrate(
     for pipeline, table in format1_sinks.pending(conn):
         say(f"{pipeline}: {table} stays readable in format 1 until you migrate a spec that declares it")
     granted = grant(conn, specs, pipeline_role, reader_role)
-    return Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused), incomplete=tuple(incomplete))
+    undelivered = tuple((spec.name, address) for spec in specs for address in undelivered_totals.addresses(conn, spec))
+    done = Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
+    return replace(done, incomplete=tuple(incomplete), undelivered_totals=undelivered)
 
 
 def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:
@@ -282,7 +287,7 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
     ]
     for each in made:
         source_scales.check(spec.source_of(each.sink), each)
-    made = migrate_totals(conn, spec, rules, made)
+    made = migrate_totals(conn, spec, rules, made, who)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}
     if changed:

@@ -8,6 +8,7 @@ from sqlalchemy import DDL, Connection, tuple_, update
 
 from ratchet.ledger.schema import targets
 from ratchet.ledger.transactions import lock_pipeline
+from ratchet.operate import undelivered_totals
 from ratchet.sinks.exchanged import sinks_with_destinations
 from ratchet.sinks.lookup import all_sinks_of, totals_of
 from ratchet.sinks.tables import Made
@@ -17,7 +18,7 @@ from ratchet.sinks.totals.update import recompute
 from ratchet.spec.pipeline import Pipeline
 
 
-def migrate_totals(conn: Connection, spec: Pipeline, rules: Rules, changes: list[Made]) -> list[Made]:
+def migrate_totals(conn: Connection, spec: Pipeline, rules: Rules, changes: list[Made], who: str) -> list[Made]:
     """Return the changes with the recomputed totals marked. `rules` were read before those changes."""
     changed = set(changed_tables(rules, spec))
     for table in changed - {sink.table for sink in all_sinks_of(spec)}:
@@ -28,10 +29,12 @@ def migrate_totals(conn: Connection, spec: Pipeline, rules: Rules, changes: list
     for totals in totals_of(spec):
         own, parent = by_sink[totals.name], by_sink[totals.parent.name]
         if totals.table in changed or own.tables or own.columns or parent.tables or parent.renamed:
-            if lock_pipeline(conn, spec.name) is None:
+            if (line := lock_pipeline(conn, spec.name)) is None:
                 # There is no row to lock before the first run, which must not commit rows during this migration.
                 conn.execute(DDL("lock table %(fullname)s in share mode").against(totals.parent.delta))
-                lock_pipeline(conn, spec.name)
-            recompute(conn, totals, log=totals.name in sinks_with_destinations(conn, spec.name))
+                line = lock_pipeline(conn, spec.name)
+            log = totals.name in sinks_with_destinations(conn, spec.name)
+            if recompute(conn, totals, log=log) and log and line:
+                undelivered_totals.record(conn, line, totals.name, who)
             by_sink[totals.name] = replace(own, computed_from=totals.parent.name)
     return list(by_sink.values())

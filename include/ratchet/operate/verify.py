@@ -8,7 +8,7 @@ from itertools import groupby
 
 from sqlalchemy import Connection, exists, literal_column, select
 
-from ratchet.errors import RecordsLost, SettingsError, TopicChanged
+from ratchet.errors import BadRow, RecordsLost, SettingsError, TopicChanged
 from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
@@ -24,13 +24,14 @@ from ratchet.operate.prune import newest as newest_prune
 from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verify_direct import verify_direct
+from ratchet.operate.verify_limits import changed_checks
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Check, Sink, Stretch
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DECODER_VERSION
 
 Say = Callable[[str], None]
@@ -163,11 +164,21 @@ def recompute(
                 say(f"{where} was committed with code version {other}, not {spec.code_hash}: not recomputed")
                 omitted["the code has changed"].add(parts[0].txid)
                 continue
+            changed = changed_checks(spec, parts)
             try:
                 given = run(work)
+            except BadRow:
+                if not changed:
+                    raise
+                omitted[changed].add(parts[0].txid)
+                continue
             except (RecordsLost, TopicChanged) as error:
                 say(f"not recomputed: {error}")
                 omitted["Kafka no longer has the records"].add(parts[0].txid)
+                continue
+            # Row checks cannot explain a difference if the dead letters are the same.
+            if changed and given.get(DEAD_LETTERS, NOTHING) != kept.get(DEAD_LETTERS):
+                omitted[changed].add(parts[0].txid)
                 continue
             checked += 1
             decoder = min(part.decoder_version for part in parts)

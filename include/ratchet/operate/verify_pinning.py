@@ -17,10 +17,10 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
+from ratchet.operate import undelivered_totals
 from ratchet.operate.verify_reading import UNREADABLE, changed_after
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink
-from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.sink import Totals
 
 WAIT_SECONDS = 10.0
@@ -98,7 +98,7 @@ def _sink_rows(
 ) -> sql.Composable | None:
     if not isinstance(sink, Keyed):
         return sql.Identifier(*sink.home)
-    if isinstance(sink, Totals) and key_log.awaits_commit(conn, sink):
+    if isinstance(sink, Totals) and undelivered_totals.missing_event(conn, destination):
         raise NotComparable("a migration has recomputed the totals, which the next commit delivers")
     if not undelivered:
         return sql.Identifier(*sink.table)

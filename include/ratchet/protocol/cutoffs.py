@@ -9,6 +9,7 @@ from ratchet.ledger import periods
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
+from ratchet.spec.periods import PERIODS_DAG
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -22,12 +23,21 @@ def is_respected(spec: Pipeline, line: Line) -> bool:
     return applicable(spec, line.cutoff) == line.cutoff
 
 
+def removal_advice(pipeline: str) -> str:
+    """Explain how to stop closing periods."""
+    return (
+        f"To remove close=, deploy it with Periods(…, reopen=True) until the DAG {PERIODS_DAG} has announced the "
+        f"reopening, and then run `ratchet migrate {pipeline}` without it."
+    )
+
+
 def check(spec: Pipeline, line: Line) -> None:
     """Raise NotMigrated if the spec would load late records into closed periods."""
     if line.cutoff and not is_respected(spec, line):
+        migrate = f"To reopen all periods instead, run `ratchet migrate {spec.name}`."
         raise NotMigrated(
             f"{spec.name}: the ledger closes periods by column {line.cutoff.column}, but this spec does not; nothing "
-            f"was changed. Restore close= in the spec, or run `ratchet migrate {spec.name}` to reopen all periods."
+            f"was changed. Restore close= in the spec. {migrate if spec.close else removal_advice(spec.name)}"
         )
 
 

@@ -22,7 +22,7 @@ _PIPELINE_FIELDS = {"name", "source", "transform", "sinks", "gates", "private", 
 _IGNORED_FIELDS = {
     "Topic": "begin name pattern join limits ignored_fields",
     "DeclaredSink": "indexes keep renamed to",
-    "Periods": "every lateness",
+    "Periods": "every lateness reopen",
     "Lake": "upkeep",
     "Committer": "timeout revisable",
     "UserClassConfig": "timeout revisable",

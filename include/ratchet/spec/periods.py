@@ -27,6 +27,8 @@ class Periods(Declaration, frozen=True):
     """The length of a period, in whole minutes that divide a day. Periods are aligned with midnight UTC."""
     lateness: Annotated[timedelta, Field(ge=timedelta(0), le=timedelta(days=3650))]
     """The minimum time after its end for which a period accepts records, by the ledger's clock."""
+    reopen: bool = False
+    """Stops closing, and announces that no period is final any longer, after which `close` can be removed."""
 
     @field_validator("every")
     @classmethod
@@ -44,7 +46,9 @@ class Periods(Declaration, frozen=True):
     def problems(self, source: Topic, sinks: Sequence[DeclaredSink], plan: str) -> Iterator[str]:
         """Yield the reasons why a pipeline with these parts cannot close periods."""
         column = next((each for each in source.columns if each.name == self.column), None)
-        if column is None or column.type != TIMESTAMP or column.nullable:
+        if self.column == "_timestamp":
+            yield 'the time must be a declared column. Declare "at timestamp not null from _timestamp", and use "at"'
+        elif column is None or column.type != TIMESTAMP or column.nullable:
             yield f'every record needs a time. Declare "{self.column} timestamp not null" in the source'
         if source.deletes:
             yield "the source has deletions, which could change a closed period. Read a topic of immutable events"

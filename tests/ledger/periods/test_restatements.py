@@ -6,17 +6,20 @@ from unittest.mock import patch
 
 import pytest
 
-from ratchet import Accumulate, Append, DeltaLake, First
+from ratchet import Accumulate, Append, DeltaLake, First, Json, Topic
 from ratchet.errors import NotMigrated, NotRevisable
 from ratchet.operate import drop, erase, release, replay
+from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
+from ratchet.operate.periods.closing import advance
 from ratchet.protocol import replays
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
+from tests.ledger.recomputing import recomputed
 from tests.ledger.running import here
 
-from .sales import AUDIT, COLUMNS, Shop, at, pipeline, sale, span
+from .sales import AUDIT, COLUMNS, HOURLY, Shop, at, pipeline, sale, span
 
 
 def restated(shop):
@@ -115,6 +118,8 @@ def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres
         shop.close_periods(at(10.25))
         shop.deploy(pipeline(sinks=[unique, totals(sum="id int")]))
         assert restated(shop) == span(None, 10)
+        attach(shop._ledger, shop.spec, DeltaLake(str(tmp_path)).address, How.ANEW, *AUDIT, shop._open)
+        assert restated(shop) == span(None, 10)
         with patch("ratchet.protocol.commit.deliver_pending", return_value=[]):
             shop.commit([sale(2, 11)])
         assert restated(shop) is None
@@ -140,19 +145,38 @@ def test_erase_and_migrate_restate_only_if_they_change_a_sink(shop):
 
 
 @pytest.mark.slow
-def test_spec_without_close_is_refused_until_migrate_reopens_the_periods(shop):
+def test_spec_without_close_is_refused_until_the_reopening_is_announced(shop):
     shop.commit([sale(3, 8)])
-    closing, shop.spec = shop.spec, shop.spec.model_copy(update={"close": None})
-    with pytest.raises(NotMigrated, match="ratchet migrate sales"):
-        shop.commit([sale(4, 8)])
-    messages = []
-    migrate(shop.url, [shop.spec], say=messages.append)
-    assert "reopens those before 2024-03-31 10:00:00 UTC" in messages[0]
+    closing, without = shop.spec, shop.spec.model_copy(update={"close": None})
+    reopening = closing.model_copy(update={"close": HOURLY.model_copy(update={"reopen": True})})
+    assert reopening.code_hash == closing.code_hash
+    shop.produce(sale(4, 8))
+    for _ in range(2):
+        shop.spec = without
+        for attempt in (partial(shop.deploy, without), shop.commit):
+            with pytest.raises(NotMigrated, match="reopen=True"):
+                attempt()
+        advance(shop._ledger, reopening, shop._topic)
+    shop.spec = reopening
+    event = shop.close_periods(at(23))
+    assert (event["restated"], event["closed"], event["closed_until"]) == (span(None, 10), None, None)
+    assert shop.close_periods(at(23)) is None and shop.ids() == [1, 2]
+    shop.deploy(without)
     shop.replay(2)
     shop.deploy(closing)
     shop.replay(2)
     event = shop.close_periods(at(11.25))
-    assert (shop.ids(), event["restated"], event["closed"]) == ([1, 2, 3, 4], span(None, 10), span(None, 11))
+    assert (shop.ids(), event["restated"], event["closed"]) == ([1, 2, 3, 4], None, span(None, 11))
+
+
+@pytest.mark.slow
+def test_another_column_reopens_the_periods(shop):
+    source = Topic("sales", value=Json(f"{COLUMNS}, paid timestamp not null"))
+    spec, messages = pipeline(source=source, close=HOURLY.model_copy(update={"column": "paid"})), []
+    migrate(shop.url, [spec], say=messages.append)
+    assert "reopens those before 2024-03-31 10:00:00 UTC" in messages[0]
+    shop.deploy(spec)
+    assert restated(shop) == span(None, 10)
 
 
 @pytest.mark.slow
@@ -185,3 +209,25 @@ def test_commands(shop, monkeypatch):
     assert json.loads(ratchet("status sales --json")[1])[0]["periods"]["closed_until"].startswith("2024-03-31T10:00")
     shop.query("update ratchet.periods set checked_at = now() - interval '1 hour'")
     assert "closed until 2024-03-31 10:00:00 UTC; the DAG ratchet-periods has not" in ratchet("status sales")[1]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_relaxed", [True, False])
+def test_recompute_if_limits_change_before_a_late_release(postgres, is_relaxed):
+    spec = pipeline(sinks=pipeline().sinks[:1], on_bad_row="dead_letter")
+    alter = 'alter table ratchet_delta."public.sales" '
+    add, drop = alter + "add constraint small check (id < 9)", alter + "drop constraint small"
+    with Shop(spec, postgres.ledger_url) as shop:
+        shop.commit([sale(1, 9)])
+        shop.close_periods(at(10.25))
+        if is_relaxed:
+            shop.query(add)
+        shop.commit([sale(2, 8), sale(9, 8)])
+        shop.query(drop if is_relaxed else add)
+        shop.release(2, late=True)
+        assert (9 in shop.ids()) == is_relaxed
+        shop.release(shop.commit([sale(3, 8)]), late=True)
+        check = recomputed(shop)
+        assert (check.checked, check.faults) == (2, ()) and "transaction 2, because" in check.unchecked[0]
+        shop._records[3] = "bad"
+        assert recomputed(shop).faults[0].startswith("transaction 3")

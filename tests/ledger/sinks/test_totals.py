@@ -1,7 +1,9 @@
 """Accumulate(of=…) through commits, revisions, migrations and operator commands."""
 
+import re
 from collections import Counter
 from contextlib import ExitStack
+from dataclasses import astuple
 from datetime import timedelta
 from decimal import Decimal
 from random import Random
@@ -9,10 +11,12 @@ from random import Random
 import pytest
 
 from ratchet import Accumulate, Committer, First, Json, Pipeline, Table, Topic, Upsert
-from ratchet.errors import NotMigrated, OtherCode, RatchetError, SettingsError
+from ratchet.errors import DestinationRefused, NotMigrated, OtherCode, RatchetError, SettingsError
+from ratchet.operate.destinations import How, attach
 from ratchet.operate.drop import drop
 from ratchet.operate.erase import erase
 from ratchet.operate.migrate import lines_of, migrate
+from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import origins
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.operate.verify import verify
@@ -21,6 +25,8 @@ from ratchet.protocol.compact import compact
 from ratchet.sinks import bulk_merge
 from ratchet.sinks.totals import update
 from ratchet.testing import Endpoint, Record, Sandbox
+from tests.ledger.recomputing import recomputed
+from tests.ledger.running import here
 from tests.participants.readers import tuples
 
 SHOP, AMOUNT = "shop string not null", "amount bigint"
@@ -255,3 +261,91 @@ def test_committers_and_commands(sandbox):
     with pytest.raises(SettingsError, match="totals is computed from sales"):
         erase(box._ledger, box.spec, "totals", {"shop": "x"}, "a test", "me")
     assert {"public.totals", "ratchet_delta.public.totals"} < set(drop(box._ledger, "sales", "a test", "me").relations)
+
+
+@slow
+def test_recompute_with_removed_totals(sandbox):
+    box = sandbox(spec(totals(), on_bad_row="dead_letter"))
+    box.commit([sale("a", Random(1).randbytes(5000).hex(), 1), sale("b", "x", 2)])
+    box.commit([sale("c", "x", 3), "bad"])
+    assert astuple(recomputed(box))[1:] == (2, (), ())
+    box.deploy(spec(on_bad_row="dead_letter"))
+    check = recomputed(box)
+    assert (check.checked, check.faults) == (1, ())
+    assert "transaction 1, because" in check.unchecked[0] and "totals" in check.unchecked[0]
+    box._records[2] = sale("c", "x", 4)
+    (fault,) = recomputed(box).faults
+    assert fault.startswith("transaction 2: sales")
+    for txid in (1, 2):
+        box.replay(txid)
+    assert astuple(recomputed(box))[1:] == (2, (), ())
+
+
+@pytest.mark.parametrize("order", [1, -1])
+@slow
+def test_recompute_with_added_or_removed_sum(sandbox, order):
+    old, new = [totals(to=COPY), totals(to=COPY, sum=f"{AMOUNT}, fee decimal(9,2)")][::order]
+    box = sandbox(spec(old))
+    box.commit([sale("a", "x" * 9000, 1, fee=0.5)])
+    box.query("alter table totals drop if exists fee_sum, drop if exists _fee_n")
+    box.query("alter table copied drop if exists fee_sum")
+    box.deploy(spec(new))
+    assert astuple(recomputed(box))[1:] == (1, (), ())
+    box.replay(1, [sale("a", "x", 2)])
+    assert rows(box, "copied") == [("x", 2, 1)]
+
+
+@slow
+def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox, monkeypatch):
+    copies = [COPY, Table("second", database="other")]
+    first, second = (copy.address for copy in copies)
+    box = sandbox(spec(totals(to=copies, sum=None)))
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: box.spec)
+
+    def remedies(output):
+        return re.findall(r"`ratchet attach sales (\S+) --anew", str(output))
+
+    def reported():
+        status, check = (here([name, "sales"], {"RATCHET_LEDGER_URL": box.url})[1] for name in ("status", "verify"))
+        assert remedies(status) == remedies(check) == remedies(lines_of(migrate(box.url, [box.spec])))
+        return remedies(status)
+
+    box.commit([sale("a", "x", 1, fee=0.5)])
+    assert reported() == []
+    for sums in (AMOUNT, f"{AMOUNT}, fee decimal(9,2)"):
+        box.deploy(spec(totals(to=copies, sum=sums)))
+        assert reported() == [first, second]
+        attach(box._ledger, box.spec, first, How.ANEW, "a test", "me", box._open)
+        attach(box._ledger, box.spec, second, How.ON, "a test", "me", box._open)
+        assert reported() == [second] and rows(box, "copied") == [("x", 1, 1)]
+        rebuilt, stale = tally(box._ledger, box.spec, box._open, contents=True)
+        assert astuple(rebuilt)[1:] == (1, (), ()) and stale.unchecked
+    box.replay(1)
+    assert reported() == [] and rows(box, "second", "fee_sum") == [(Decimal("0.5"),)]
+
+
+@slow
+@pytest.mark.parametrize("selector", [None, {"shop": "x"}])
+@pytest.mark.parametrize("is_deletion", [False, True])
+def test_skipped_group_is_delivered_with_its_next_change(sandbox, selector, is_deletion):
+    box = sandbox(spec(totals(to=COPY)))
+    box.commit([sale("a", "x", 6)])
+    box.query("alter table copied add check (n < 2 or amount_sum < 10)")
+    box.query("create table notes (shop text references copied (shop)); insert into notes values ('x')")
+    with pytest.raises(DestinationRefused):
+        box.commit([Record(None, key="a") if is_deletion else sale("b", "x", 6), sale("c", "y", 1)])
+    assert len(skip_row(box._ledger, box.spec, COPY.address, selector, "a test", "me", box._open).rows) == 1
+
+    def faults():
+        checks = tally(box._ledger, box.spec, box._open, contents=True)
+        return box.verify() + [fault for check in checks for fault in check.faults]
+
+    box.maintain()
+    assert rows(box, "copied") == [("x", 6, 1), ("y", 1, 1)] != rows(box) and not faults()
+    box.replay(2)
+    box.commit([sale("d", "y", 1)])
+    assert rows(box, "copied") == [("x", 6, 1), ("y", 2, 2)] and not faults()
+    box.replay(2, [sale("b", "x", 2), sale("c", "y", 1)])
+    assert rows(box, "copied") == [("x", 8, 2), ("y", 2, 2)] and not faults()
+    box.query("update copied set amount_sum = 0 where shop = 'x'")
+    assert faults()

@@ -43,6 +43,8 @@ def advance(
                 f"Run `ratchet migrate {spec.name}`."
             )
         state = periods.change(conn, spec.name, checked_at=func.clock_timestamp())
+        if spec.close.reopen:
+            return periods.reopen(conn, spec.name)
     until = state.closing_until or spec.close.due_until(now or state.checked_at)
     if state.closed_until and until <= state.closed_until:
         return state

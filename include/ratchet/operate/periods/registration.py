@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 
-from sqlalchemy import Connection, insert
+from sqlalchemy import Connection, exists, insert, select
 
+from ratchet.errors import NotMigrated
 from ratchet.ledger import periods, schema
 from ratchet.ledger.transactions import lock_pipeline
 from ratchet.ledger.work import utc
+from ratchet.protocol.cutoffs import removal_advice
 from ratchet.sinks.tables import Made
 from ratchet.spec.pipeline import Pipeline
 
@@ -22,9 +24,14 @@ def register_periods(conn: Connection, spec: Pipeline, changes: Sequence[Made], 
             conn.execute(insert(schema.periods).values(pipeline=spec.name, time_column=column))
     elif state.time_column != column:
         lock_pipeline(conn, spec.name)
-        periods.restate(conn, spec.name, "reopen")
+        announced, c = periods.reopen(conn, spec.name).announced, schema.period_events.c
+        # Nothing announces the events of a spec without close. The refusal rolls the reopening back.
+        if column is None and conn.scalar(select(exists().where(c.pipeline == spec.name, c.id > announced))):
+            raise NotMigrated(
+                f"the spec has no close=, but other DAGs still take its periods as final. {removal_advice(spec.name)}"
+            )
         periods.set_cutoff(conn, spec.name, None)
-        periods.change(conn, spec.name, time_column=column, closed_until=None, **periods.NOT_CLOSING)
+        periods.change(conn, spec.name, time_column=column)
         if state.closed_until:
             say(
                 f"{spec.name}: the spec no longer closes periods by column {state.time_column}, so this migration "

@@ -191,6 +191,8 @@ class Status:
     """The topics with undeclared or vanished fields in the newest transactions."""
     periods: PeriodProgress | None = None
     """Set by `ratchet status` if the spec closes periods."""
+    undelivered_totals: tuple[str, ...] = ()
+    """The destinations that lack totals which a migration has recomputed. Set by `ratchet status`."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:

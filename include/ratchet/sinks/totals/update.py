@@ -93,11 +93,11 @@ class TotalsUpdate:
         return table
 
 
-def recompute(conn: Connection, totals: Totals, *, log: bool) -> None:
-    """Correct the totals from all rows of the parent, outside a commit."""
+def recompute(conn: Connection, totals: Totals, *, log: bool) -> int:
+    """Correct the totals from all rows of the parent, outside a commit, and return the number of changed groups."""
     make_room(conn)
     txid = conn.execute(select(func.max(totals.parent.target.c._txid))).scalar() or 0
-    _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
+    return _store(conn, totals, totals.corrections(), txid, key_log.MIGRATION if log else None)
 
 
 def _key_conditions(table: Table, keys: FromClause, names: list[str]) -> list[sa.ColumnElement[bool]]:

@@ -1,0 +1,54 @@
+"""Finds the destinations that lack totals which a migration has recomputed.
+
+This reads the history, because the reader role, which may run `status`, cannot read the log of changed keys.
+"""
+
+from __future__ import annotations
+
+from sqlalchemy import Connection, exists, select
+
+from ratchet.ledger import history, steps
+from ratchet.ledger.rows import DestinationRow, Line
+from ratchet.ledger.schema import events
+from ratchet.ledger.states import State
+from ratchet.protocol.halt_report import command_for
+from ratchet.spec.pipeline import Pipeline
+
+REBUILT_AFTER = "recomputation"
+"""The field of an attach event that names the migration event whose totals it has sent."""
+
+
+def record(conn: Connection, line: Line, sink: str, who: str) -> None:
+    """Record that a migration has changed groups of this sink. The caller holds the pipeline lock."""
+    detail: dict[str, object] = {"why": f"{sink}: recomputed", "tables": {}, "recomputed": sink, "head": line.head}
+    history.record_migration(conn, line.pipeline, who=who, detail=detail)
+
+
+def missing_event(conn: Connection, destination: DestinationRow) -> int | None:
+    """Return the id of the last recomputation's event, unless a commit or a rebuild has taken over its groups."""
+    c, sink = events.c, destination.sink
+    mine = c.pipeline == destination.pipeline
+    query = select(c.id, c.detail).where(mine, c.txid == 0, c.detail["recomputed"].astext == sink)
+    last = conn.execute(query.order_by(c.seq.desc()).limit(1)).first()
+    if last is None:
+        return None
+    committed = exists().where(mine, c.move == State.COMMITTED.value, c.id > last.id, c.detail["applied"].has_key(sink))
+    attachment = {"destination": destination.destination, REBUILT_AFTER: last.id}
+    rebuilt = exists().where(mine, c.txid >= last.detail["head"], c.detail.contains(attachment))
+    return None if conn.scalar(select(committed | rebuilt)) else last.id
+
+
+def addresses(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
+    """Return the spec's attached destinations that lack recomputed totals."""
+    declared = {each.address for sink in spec.sinks if sink.derived_from for each in sink.destinations}
+    known = steps.destinations_of(conn, spec.name) if declared else []
+    attached = (each for each in known if each.is_attached and each.destination in declared)
+    return tuple(each.destination for each in attached if missing_event(conn, each))
+
+
+def describe(pipeline: str, address: str) -> str:
+    """State the problem and its remedies."""
+    return (
+        f"{address} lacks the totals that a migration has recomputed, which the next commit delivers. To send them "
+        f"now, replay any transaction or run `{command_for('attach', pipeline, address, '--anew')}`"
+    )
