@@ -35,6 +35,7 @@ NO_END = "no end within the time limit"
 _AS_SPARK_READS = "spark/test_source.py::TestColumnar::test_it_is_as_spark_reads_it"
 _OF_CODE = "unit/test_code.py"
 _SPARK = ([_OF_CODE, "kafka/test_kafka.py", *map("spark/test_{}.py".format, _OF_SPARK), _AS_SPARK_READS], "tests/{}")
+_TOTALS = (["sinks/test_totals", "periods/test_closing", "periods/test_restatements"], "tests/ledger/{}.py")
 _PARTICIPANTS = (
     "keyed_sinks committers two_phase custom kafka_topics interrupts shared_stores".split(),
     "tests/participants/test_{}.py",
@@ -89,7 +90,7 @@ def run_controls(copy: Copy, controls: set[str]) -> str | None:
     return failure
 
 
-LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS}
+LAYERS = {"schedules": None, "ledger": _LEDGER, "spark": _SPARK, "participants": _PARTICIPANTS, "totals": _TOTALS}
 
 
 def by_schedules(copy: Copy, seed: int, *many: str, seconds: float = SECONDS) -> str | None:
