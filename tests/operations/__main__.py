@@ -31,6 +31,7 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     available = {name: kind for name, kind in DESTINATIONS.items() if getattr(servers, kind.store.server)}
     uses = sorted({label(sink, name) for name, kind in available.items() for sink in kind.sinks})
     stores = [*(kind for kind in SINKS if kind != DIRECT), "dead letters", *COMMITTERS, *uses]
+    stores += ["documents and lookups", "undeclared fields", "vanished fields"]
     print(f"\n{'sink or destination':26}comparisons with rows")
     for store in stores:
         print(f"{store:34}{compared[store]:13,}")

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from contextlib import ExitStack, suppress
+from dataclasses import astuple
 from datetime import datetime, timedelta
 from functools import partial
 from itertools import count
@@ -29,6 +30,7 @@ from ratchet.ledger.work import Claim, Run, SliceWork
 from ratchet.operate.migrate import migrate
 from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
+from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.verify import verify
 from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.begin_result import Begun
@@ -44,6 +46,7 @@ from tests.mariadb import PASSWORD
 from tests.proof.timestamps import midnight
 
 from . import specs, user_code
+from .drift import Report, expected_drift
 from .job import run_job
 from .oracle import KEYED, Oracle
 from .records import Row
@@ -275,6 +278,17 @@ class Deployment(ExitStack):
         for name, store in self.oracle.stores.items():
             self._compare(self._label(name), name, self.stores[name].rows(), map(self.stores[name].shown, store.rows))
 
+    def compare_drift(self) -> None:
+        with self.ledger.snapshot() as conn:
+            reports = [
+                Report(d.sampled, d.undeclared_count, [*map(astuple, d.undeclared)], [*map(astuple, d.vanished)])
+                for d in recent_drift(conn, [NAME]).get(NAME, ())
+            ]
+        expected = expected_drift(self.oracle.db, self.progress.head, self.progress.pruned)
+        assert reports == expected, f"status reports the drift {reports} instead of {expected}"
+        self.compared["undeclared fields"] += any(each.undeclared_count for each in expected)
+        self.compared["vanished fields"] += any(each.vanished for each in expected)
+
     def _label(self, store: str) -> str:
         if store not in self.oracle.db.links:
             return "abandoned store"
@@ -286,6 +300,7 @@ class Deployment(ExitStack):
         differences += [f"  unexpected {row}" for row in (stored - expected).elements()]
         assert not differences, "\n".join([f"{name} ({kind}) differs from the oracle:", *differences])
         self.compared[kind] += any(row.customer != "owner" for row in expected)
+        self.compared["documents and lookups"] += any(row.raw for row in expected)
 
     def verify(self, excused: Iterable[str]) -> list[str]:
         """Return the faults that `verify --contents` reports, apart from those of the `excused` stores."""

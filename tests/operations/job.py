@@ -13,14 +13,16 @@ from ratchet.protocol import direct
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
+from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS
 from ratchet.testing.records import Record
 from ratchet.testing.run import outputs_of
+from ratchet.values.endpoint import Endpoint
 from tests.ledger.staging import records_of
 from tests.proof.timestamps import time_range
 
 from .oracle import Oracle
-from .records import Position, Row, is_deletion
+from .records import Position, Row, is_deletion, optional_fields
 from .stores import Site, route
 
 
@@ -33,7 +35,8 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
     messages = [_message(row, site) for row in rows]
     if spec.close:
         messages = [replace(each, timestamp=oracle.time_of(at)) for each, at in zip(messages, positions, strict=True)]
-    outputs = outputs_of(spec, messages, work.txn_time, None, {}, None, work)
+    tally, endpoints = Tally(), {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
+    outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)
     stagings, sinks = direct.stagings(ledger, spec, opens), sinks_of(spec)
     into = Into(ledger.url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
     with Writer(into, Tag(0, 0), sinks) as writer:
@@ -41,16 +44,15 @@ def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: 
             if sink.name in outputs:
                 writer.write(sink, _with_metadata(outputs[sink.name], positions, rows))
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
-    return Vote(
-        len(rows), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {}, **time_range(positions)
-    )
+    vote = Vote(len(rows), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
+    return replace(vote, drift=tally.stored_drift, **time_range(positions))
 
 
 def _message(row: Row | None, site: Site) -> Record:
     if row is None:
-        return Record({"amount": "zwölf"}, key="nobody")
-    value = {"city": row.city, "amount": row.amount, "note": row.note, "route": route(site, row.city)}
-    return Record(value, key=row.customer)
+        return Record({"amount": "zwölf", "unseen": 1}, key="nobody")
+    value = {"city": row.city, "amount": row.amount, "route": route(site, row.city), **optional_fields(row)}
+    return Record(row.raw or value, key=row.customer)
 
 
 def _with_metadata(table: pa.Table, positions: list[Position], rows: list[Row | None]) -> pa.Table:

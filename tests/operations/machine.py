@@ -52,6 +52,7 @@ def perform(operator: Operator, step: str, *arguments: object) -> str:
         operator.trace.append(f"#   {error.code}: {error}")
     operator.observe()
     operator.compare()
+    operator.compare_drift()
     return outcome
 
 
@@ -109,6 +110,9 @@ def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str]
     kind = {0: ClosingOperator, 4: RoutedOperator}.get(seed % 5, Operator)
     with capture_logs(), kind(servers, seed, dry_runs) as operator:
         operator.trace.append(f"operator = {kind.__name__}(servers, {seed}, {dry_runs})")
+        enriched, private = seed % 3 == 0, seed % 7 in (3, 5)
+        operator.configure(enriched, private)
+        operator.trace.append(f"operator.configure({enriched=}, {private=})")
         result = Result(seed, operator.trace, compared=operator.compared)
         options = settings(
             stateful_step_count=steps + 1, deadline=None, database=None, suppress_health_check=list(HealthCheck)

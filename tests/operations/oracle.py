@@ -11,7 +11,7 @@ from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field
 
-from .records import CUSTOMERS, Position, Row, is_deletion, record
+from .records import CUSTOMERS, Position, Row, canonical, coded_value, is_deletion, record
 
 
 def _unless_deleted(row: Row) -> Row | None:
@@ -108,6 +108,23 @@ class Store:
     """The ledger may have forgotten why the store differs from its sink."""
 
 
+@dataclass(frozen=True)
+class Variant:
+    """The options of the spec that no step changes."""
+
+    enriched: bool = False
+    """Whether a transform looks up the city, and the sinks keep the whole document."""
+    private: bool = False
+
+
+@dataclass
+class Decoded:
+    """The records that the jobs of one revision decoded, and whether the format had been widened."""
+
+    is_wide: bool = False
+    rows: dict[Position, Row | None] = field(default_factory=dict)
+
+
 @dataclass
 class Database:
     """Everything that a backup of the ledger's database contains."""
@@ -131,6 +148,9 @@ class Database:
     pause: int | None = None
     committer: str | None = None
     balances: Counter[str] = field(default_factory=Counter)
+    variant: Variant = field(default_factory=Variant)
+    decoded: dict[tuple[int, int], Decoded] = field(default_factory=dict)
+    """By txid and revision, without releases."""
 
     def totals_of(self, parent: str) -> list[str]:
         return [name for name, sink in self.sinks.items() if sink.parent == parent]
@@ -236,7 +256,14 @@ class Oracle:
         """Return a record's values for a job. A repair uses the code that was committed."""
         is_repair = not is_release and self.repairs(txid)
         row = self.db.committed[position] if is_repair else record(self.db.salt, revision, position)
+        if row and self.db.variant.enriched:
+            row = row._replace(raw=canonical(coded_value(row)))
         self.db.processed[revision, position] = row
+        if is_release:
+            self.db.decoded.pop((txid, revision), None)
+        else:
+            decoded = self.db.decoded.setdefault((txid, revision), Decoded())
+            decoded.is_wide, decoded.rows[position] = any(sink.is_wide for sink in self.db.sinks.values()), row
         return row
 
     def commit(self, txid: int, revision: int, is_release: bool) -> None:
@@ -347,7 +374,7 @@ class Oracle:
             for name, sink in self.declared_sinks().items()
         }
         links = {name: Link(link.sink, 0, link.revisable) for name, link in self.db.links.items() if link.sink in sinks}
-        self.restore(Database(self.db.salt + 1, sinks, links, committer=self.db.committer))
+        self.restore(Database(self.db.salt + 1, sinks, links, committer=self.db.committer, variant=self.db.variant))
 
     def restore(self, backup: Database) -> None:
         self.db = deepcopy(backup)

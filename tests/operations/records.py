@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from decimal import Decimal
 from random import Random
@@ -26,6 +27,7 @@ class Row(NamedTuple):
     amount: Decimal | None = None
     note: str | None = None
     n: int | None = None
+    raw: str | None = None
 
     @classmethod
     def of(cls, stored: Mapping[str, Any]) -> Row:
@@ -39,6 +41,10 @@ class Row(NamedTuple):
         )
 
 
+def canonical(document: str | Mapping[str, Any]) -> str:
+    return json.dumps(json.loads(document) if isinstance(document, str) else document, sort_keys=True)
+
+
 _COLUMNS = {
     "_txid": ("txid", int),
     "_partition": ("partition", int),
@@ -50,6 +56,7 @@ _COLUMNS = {
     "amount_sum": ("amount", Decimal),
     "note": ("note", str),
     "n": ("n", int),
+    "raw": ("raw", canonical),
 }
 
 
@@ -64,6 +71,23 @@ def record(salt: int, revision: int, position: Position) -> Row | None:
     customer, city = random.choice(CUSTOMERS[position[0]]), random.choice(CITIES)
     amount = Decimal(random.randint(-999, 999)).scaleb(-2)
     return Row(None, *position, customer, city, amount, random.choice((None, 'é, "x"', "ü\nß")))
+
+
+def optional_fields(row: Row) -> dict[str, Any]:
+    """Return the fields that only some records have. The spec declares `note`, and ignores `trace`."""
+    cents = int(row.amount * 100)
+    fields = {
+        "note": row.note,
+        "coupon": 'été "5"' if cents % 4 == 0 else None,
+        "points": 2**53 + cents if cents % 7 == 0 else None,
+        "trace": {"hops": [cents, None]} if cents % 3 == 0 else None,
+    }
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def coded_value(row: Row) -> dict[str, Any]:
+    """Return a record's value for a pipeline that looks up the city."""
+    return {"city_id": CITIES.index(row.city), "amount": str(row.amount), **optional_fields(row)}
 
 
 def is_deletion(row: Row) -> bool:

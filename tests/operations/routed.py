@@ -66,8 +66,8 @@ class RoutedOperator(Operator):
 
 def _pipeline(*arguments: Any) -> Pipeline:
     spec = pipeline(*arguments)
-    settings = {name: getattr(spec, name) for name in spec.model_fields_set - {"source", "sinks"}}
-    return Pipeline(routes=[ROUTE, Route(spec.source, sinks=spec.sinks)], **settings)
+    settings = {name: getattr(spec, name) for name in spec.model_fields_set - {"source", "sinks", "transform"}}
+    return Pipeline(routes=[ROUTE, Route(spec.source, sinks=spec.sinks, transform=spec.transform)], **settings)
 
 
 def _first_topic_outputs(spec: Pipeline, records: list[Record], *arguments: Any) -> Any:

@@ -18,7 +18,7 @@ CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "am
 COLUMNS = f"customer string, city string, {AMOUNT}"
 WIDENING = "(12,2)", "(20,4)"
 EXISTING_TABLE = (
-    "create table {} (customer text, city text, amount numeric(12,2), note text, route text, "
+    "create table {} (customer text, city text, amount numeric(12,2), note text, route text, raw jsonb, "
     "_topic text, _partition integer, _offset bigint, _n integer, _txid bigint)"
 )
 
@@ -107,6 +107,7 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
         if sink.declared:
             to = [destinations[store] for store, link in db.links.items() if link.sink == name]
             more = ", route string" * (sink.kind in APPENDS) + ", note string" * sink.has_note
+            more += ", raw json" * db.variant.enriched
             sinks.append(SINKS[sink.kind](name, more, to))
             if sink.parent:
                 sinks[-1] = sinks[-1].model_copy(update={"of": sink.parent})
@@ -115,11 +116,15 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
     function = f"{user_code.__name__}:update_balances"
     value = Json(f"city string, {AMOUNT}, note string, route string")
+    options = {}
+    if db.variant.enriched:
+        value = Json(f"city_id int, {AMOUNT}, note string", document="raw")
+        options = {"transform": f"{user_code.__name__}:look_up_cities", "lookups": ["warehouse"]}
     if is_wide(db):
         value, sinks = _widened(value), [*map(_widened, sinks)]
     return Pipeline(
         name=NAME,
-        source=Topic(NAME, key="customer string", value=value),
+        source=Topic(NAME, key="customer string", value=value, ignored_fields=["trace*"]),
         sinks=sinks,
         committers=[Committer(function, revisable=COMMITTERS[db.committer])] if db.committer else [],
         on_bad_row="dead_letter",
@@ -127,4 +132,6 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
         max_records=1000,
         slice_records=4,
         max_in_flight=8,
+        private=db.variant.private,
+        **options,
     )

@@ -44,11 +44,11 @@ from tests.proof.timestamps import spans_day
 
 from .advice import follow_advice
 from .deployment import Deployment
-from .oracle import AUDITED, KEYED, TOTALS, Database, Sink
-from .records import Row
+from .oracle import AUDITED, KEYED, TOTALS, Database, Sink, Variant
+from .records import CITIES, Row
 from .servers import Servers
 from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME, WIDENING, is_wide
-from .stores import FOREIGN, PostgresTable
+from .stores import FOREIGN, PostgresTable, route
 
 AUDIT = ("a test", "operator")
 """The reason and the user of every command."""
@@ -455,6 +455,14 @@ class Operator(Deployment):
         if sink == AUDITED:
             self.db.committer = None
 
+    def configure(self, enriched: bool, private: bool) -> None:
+        """Choose the variant of the spec, before `deploy`."""
+        self.db.variant = Variant(enriched, private)
+        if enriched:
+            self.site.warehouse.execute("create table cities (id integer, city text, route text)")
+            rows = [(number, city, route(self.site, city)) for number, city in enumerate(CITIES)]
+            self.site.warehouse.cursor().executemany("insert into cities values (%s, %s, %s)", rows)
+
     def deploy(self, sinks: list[tuple[str, str | None]], committer: str | None = None) -> None:
         """Create the pipeline from pairs of a sink kind and a destination kind."""
         with self._migration():
@@ -504,7 +512,7 @@ class Operator(Deployment):
             self.widen_store(store)
 
     def widen_sinks(self) -> None:
-        with self._migration(any(link.attached for link in self.db.links.values())):
+        with self._migration(any(link.attached or link.skipped for link in self.db.links.values())):
             for sink in self.db.sinks.values():
                 sink.is_wide = True
         # `recover` cannot narrow the stores for a restored spec.

@@ -1,11 +1,25 @@
-"""The pipeline's committer and custom destination."""
+"""The pipeline's transform, committer and custom destination."""
 
 import json
 from pathlib import Path
 
+import psycopg
+import pyarrow as pa
+
+from ratchet import lookup
 from ratchet.participants import Batch, Context, Delivery, Mark
 
 SETUP = "create table balances (city text primary key, amount numeric not null)"
+
+
+def look_up_cities(orders: pa.Table) -> dict[str, pa.Table]:
+    """The connection's extra names the sinks, which change during a sequence."""
+    warehouse = lookup("warehouse")
+    with psycopg.connect(warehouse.url) as conn:
+        cities = conn.execute("select city, route from cities order by id").fetchall()
+    for name, values in zip(("city", "route"), zip(*cities, strict=True), strict=True):
+        orders = orders.append_column(name, pa.array(values).take(orders["city_id"]))
+    return dict.fromkeys(warehouse.extra["sinks"], orders)
 
 
 def update_balances(batch: Batch) -> None:
