@@ -318,6 +318,7 @@ class Oracle:
             if replaces and name in changes and changes[name].txid == txid:
                 # A destination that is behind never receives the replaced rows.
                 changes[name].rows = []
+                changes[name].replaces &= sink.kind != DIRECT
         return Change(txid, replaces, new, None)
 
     def deliver(self, name: str, step: int) -> None:

@@ -70,6 +70,16 @@ def test_upkeep_and_pruning_spare_pending_work(postgres, tmp_path, lake):
         operator.check_verify()
 
 
+@pytest.mark.slow
+def test_replay_of_a_file_from_which_delta_rs_deleted_rows(postgres, tmp_path):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        perform(operator, "deploy", [(DIRECT, "DeltaLake")])
+        commit = "commit_records", (2, 2, 2)
+        for step in (commit, commit, commit, ("optimize",), ("erase_deleted", "store_00", 2), ("replay", 1)):
+            assert perform(operator, *step) == APPLIED, step
+        operator.check_verify()
+
+
 def test_erasure_in_a_removed_and_pruned_sink_names_a_remedy(postgres, tmp_path):
     with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
         perform(operator, "deploy", [("Append", None)])

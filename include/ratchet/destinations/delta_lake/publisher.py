@@ -196,8 +196,9 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             with ExitStack() as stack:
                 stack.callback(target.abandon)
                 for batch in file.iter_batches(1 << 17):
-                    others = batch.filter(pc.fill_null(pc.not_equal(batch.column(TXID.name), txid), True))
-                    target.write(pa.Table.from_batches([others]).select(stored.names).cast(stored))
+                    # Cast first, because delta-rs writes string views, which Arrow cannot filter.
+                    rows = pa.Table.from_batches([batch]).select(stored.names).cast(stored)
+                    target.write(rows.filter(pc.fill_null(pc.not_equal(batch.column(TXID.name), txid), True)))
                 return True, [target.finish()]
 
 
