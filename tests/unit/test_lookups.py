@@ -1,6 +1,7 @@
 """Connections that a transform reads with `lookup`."""
 
 import json
+from functools import cache
 from traceback import format_exception
 
 import pyarrow as pa
@@ -26,6 +27,13 @@ def transform(rows: pa.Table) -> dict[str, pa.Table]:
         case "cause":
             raise ValueError("no") from KeyError(rates.password)
     return {"rows": rows.append_column("host", pa.array([rates.host] * len(rows)))}
+
+
+cached_lookup = cache(lookup)
+
+
+def caching(rows: pa.Table) -> dict[str, pa.Table]:
+    raise ValueError(f"no answer from {cached_lookup('rates').url} for {cached_lookup('rates').password}")
 
 
 def spec_of(**changes) -> Pipeline:
@@ -66,6 +74,23 @@ def test_errors_hide_secrets(monkeypatch, where, private):
         run(spec_of(private=private), [{"a": where}], endpoints=endpoints)
     assert "canary" not in "".join(format_exception(caught.value))
     assert private or "ValueError: no" in str(caught.value)
+
+
+@pytest.mark.parametrize(
+    "endpoint",
+    [
+        Endpoint("db", "ann", PASSWORD),
+        Endpoint("postgresql://ann:canary!%2f@db/rates"),
+        Endpoint("postgresql://ann@db/rates?sslmode=require&password=canary"),
+        Endpoint("https://db/rates?api_key=canary+1"),
+    ],
+)
+def test_later_batches_hide_the_secrets_of_a_cached_lookup(endpoint):
+    cached_lookup.cache_clear()
+    for _ in range(2):
+        with pytest.raises(TransformError, match="no answer from .*db") as caught:
+            run(spec_of(transform=f"{__name__}:caching"), [{"a": "x"}], endpoints={"rates": endpoint})
+        assert "canary" not in "".join(format_exception(caught.value))
 
 
 def test_mistakes_are_explained():

@@ -65,7 +65,7 @@ class Sandbox:
         setup: SQL that creates your own tables.
         deliver: Whether to write to the spec's destinations. Otherwise every sink keeps its rows in PostgreSQL only,
             so no destination refuses a replay, and committers can read direct sinks.
-        endpoints: The connections of formats and destinations, by ID.
+        endpoints: The connections of formats, lookups and destinations, by ID.
     """
 
     def __init__(

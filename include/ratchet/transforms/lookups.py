@@ -45,8 +45,13 @@ class _Scope:
     endpoints: Mapping[str, Endpoint]
     secrets: set[str] = field(default_factory=set[str])
 
+    def endpoint(self, connection: str) -> Endpoint | None:
+        return self.endpoints.get(PREFIX + connection) or self.endpoints.get(connection)
+
 
 _SCOPE: ContextVar[_Scope] = ContextVar("lookups")
+_USED: set[str] = set()
+"""The connections that this process has looked up. A transform may cache one, and fail with it in a later batch."""
 
 
 def lookup(connection: str) -> Lookup:
@@ -59,25 +64,29 @@ def lookup(connection: str) -> Lookup:
         )
     if connection not in scope.spec.lookups:
         raise SettingsError(f"{scope.spec.name}: connection {connection!r} is not in the spec's lookups. Add it there.")
-    endpoint = scope.endpoints.get(PREFIX + connection) or scope.endpoints.get(connection)
+    endpoint = scope.endpoint(connection)
     if endpoint is None:
         raise SettingsError(
             f"{scope.spec.name}: lookup connection {connection!r} was not provided. Add it to endpoints in a test, or "
             "under connections in the Spark driver's secrets file."
         )
     result = _lookup_of(endpoint)
-    scope.secrets.update([result.password or "", *_secrets_in(result.extra)])
+    # An IAM token is not in the endpoint.
+    scope.secrets.add(result.password or "")
+    _USED.add(connection)
     return result
 
 
 @contextmanager
 def provided(spec: Pipeline, endpoints: Mapping[str, Endpoint]) -> Generator[None]:
-    """Make `lookup` work in the block, and mask the secrets that it returned in the block's error."""
+    """Make `lookup` work in the block, and mask the secrets that it has returned in the block's error."""
     scope = _Scope(spec, endpoints)
     previous = _SCOPE.set(scope)
     try:
         yield
     except Exception as error:
+        for endpoint in filter(None, map(scope.endpoint, _USED.intersection(spec.lookups))):
+            scope.secrets.update(_secrets_of(endpoint))
         text = "".join(format_exception(error)) if scope.secrets else ""
         if _masked(text, scope.secrets) == text:
             raise
@@ -105,6 +114,17 @@ def _lookup_of(endpoint: Endpoint) -> Lookup:
             host = parts.hostname or ""
             port = port or parts.port
     return Lookup(url, host, port, login, password, schema, endpoint.extra)
+
+
+def _secrets_of(endpoint: Endpoint) -> Iterator[str]:
+    """Yield the secrets in the fields, and those in the URL both as written and decoded."""
+    yield endpoint.password or ""
+    yield from _secrets_in(endpoint.extra)
+    with suppress(ValueError):
+        parts = urlsplit(endpoint.url)
+        parameters = dict(each.partition("=")[::2] for each in parts.query.split("&"))
+        for secret in (parts.password or "", *_secrets_in(parameters)):
+            yield from (secret, unquote(secret))
 
 
 def _secrets_in(value: object, is_secret: bool = False) -> Iterator[str]:
