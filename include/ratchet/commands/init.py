@@ -220,7 +220,8 @@ def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoi
     from ratchet.operate.project.sampling import suggest
     from ratchet.operate.project.scaffold import printable
 
-    summary, sample = _sample(topic)
+    # An unreadable topic, such as a compacted one, would stop every route.
+    summary, sample = _sample(topic, required=True)
     keys, values = (sample.column(part).drop_null().to_pylist() for part in ("_key", "_value"))
     if registry is not None:
         inferred = suggest_from_registry(registry, Use("value", endpoints, topic), f"{topic}-value", None, None, sample)
@@ -236,8 +237,11 @@ def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoi
     return replace(draft, notes=notes)
 
 
-def _sample(topic: str) -> tuple[str, pa.RecordBatch]:
-    """Return a line about the topic, and its first records if it can be read."""
+def _sample(topic: str, *, required: bool = False) -> tuple[str, pa.RecordBatch]:
+    """Return a line about the topic, and its first records if it can be read.
+
+    Raises SettingsError if the topic is `required` and its offsets cannot be read.
+    """
     import pyarrow as pa
 
     from ratchet.ledger.work import OffsetRange
@@ -252,6 +256,8 @@ def _sample(topic: str) -> tuple[str, pa.RecordBatch]:
         with Kafka(kafka) as brokers:
             offsets = brokers.offsets(topic)
     except RatchetError as error:
+        if required:
+            raise SettingsError(str(error)) from error
         return f"could not read topic {topic}: {error}", batches[0]
     summary = f"topic {topic} has {counted(len(offsets.stable), 'partition')}"
     ranges = [
