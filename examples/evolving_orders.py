@@ -11,7 +11,7 @@ COLUMNS = f"id bigint not null, customer string, {AMOUNTS}"
 
 PIPELINE = Pipeline(
     name="evolving_orders",
-    source=Topic("evolving_orders", value=Json(COLUMNS, document="raw"), ignored_fields=("trace_id",)),
+    source=Topic("evolving_orders", value=Json(COLUMNS, document="raw"), ignored_fields=["trace_id"]),
     sinks=[
         Append("evolving_orders", columns=f"{COLUMNS}, raw json"),
         Accumulate("evolving_totals", key="customer string", sum=AMOUNTS, count="orders"),

@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Literal, cast
+from typing import TYPE_CHECKING, Literal, cast
 
 from pydantic import Field, InstanceOf, SerializeAsAny, field_validator, model_validator
 
@@ -16,6 +16,12 @@ from ratchet.spec.declaration import Declaration, column_list
 from ratchet.spec.limits import Limits
 from ratchet.spec.subscription import Subscription
 from ratchet.spec.unwrap import DEFAULT_LIMIT, check_steps
+
+if TYPE_CHECKING:
+    # Type checkers derive the constructor from the fields, and do not know that pydantic converts a list.
+    _FieldNames = list[str] | tuple[str, ...]
+else:
+    _FieldNames = tuple[str, ...]
 
 Offsets = dict[int, int] | dict[str, dict[int, int]]
 """{partition: offset} of a topic; of several {topic: {partition: offset}}."""
@@ -162,10 +168,10 @@ class Topic(Declaration, frozen=True):
     """
     limits: Limits = Limits()
     """The largest batches and records that a new transaction reads."""
-    ignored_key_fields: tuple[str, ...] = ()
+    ignored_key_fields: _FieldNames = ()
     """The fields of the Kafka key that are not needed to identify a row, such as `["shard"]` or `["meta.trace"]`. Where
     [the whole key must be declared](../guides/formats.md#kafka-keys), other undeclared fields make a dead letter."""
-    ignored_fields: tuple[str, ...] = ()
+    ignored_fields: _FieldNames = ()
     """The fields of the value that are not reported as [schema drift](../guides/schema-changes.md#detect-schema-drift),
     such as `["trace_id", "meta.*"]`. `*` matches any text."""
 
