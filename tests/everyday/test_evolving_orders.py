@@ -3,6 +3,7 @@
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
+import psycopg
 import pytest
 
 from ratchet.ledger.connection import Ledger
@@ -52,6 +53,9 @@ def test_new_field_and_wider_types_are_exact_after_a_kill_and_a_backfill(deploy)
     check(job, old + new)
     assert suggestions(job) == ["coupon string"]
 
+    with psycopg.connect(job.stack.ledger_url) as conn:
+        conn.execute("create table public.discounts (coupon, discount) as values ('SPRING', 5), ('BULK', 20)")
+
     # Only the second day is replayed, so the first keeps the checksums of the narrow types.
     (job.stack.home / "airflow" / MARKER).touch()
     job.spec = EVOLVED
@@ -59,6 +63,6 @@ def test_new_field_and_wider_types_are_exact_after_a_kill_and_a_backfill(deploy)
     check(job, old + new)
     job.reprocess(day, day)
     check(job, old + new + large)
-    coupons = job.query("select coupon from evolving_orders order by id")
-    assert coupons == [(each.get("coupon"),) for each in old + new + large]
+    coupons = job.query("select coupon, discount from evolving_orders order by id")
+    assert coupons == [(None, None)] * len(old) + [("SPRING", 5)] * len(new) + [("BULK", 20)] * len(large)
     assert suggestions(job) == []

@@ -12,8 +12,10 @@ COLUMNS = f"id bigint not null, customer string, {AMOUNTS}, coupon string"
 EVOLVED = ORIGINAL.model_copy(
     update={
         "source": ORIGINAL.source.model_copy(update={"value": Json(COLUMNS, document="raw")}),
+        "transform": "tests.everyday.discounts:add_discounts",
+        "lookups": ["ratchet_ledger"],
         "sinks": [
-            Append("evolving_orders", columns=f"{COLUMNS}, raw json"),
+            Append("evolving_orders", columns=f"{COLUMNS}, discount int, raw json"),
             Accumulate("evolving_totals", key="customer string", sum=AMOUNTS, count="orders"),
         ],
     }
