@@ -141,6 +141,7 @@ class ClosingOperator(Operator):
 
 
 def _with_periods(spec: Pipeline) -> Pipeline:
-    value = type(spec.source.value)(f"{spec.source.value.columns}, at timestamp not null from _timestamp")
+    columns = f"{spec.source.value.columns}, at timestamp not null from _timestamp"
+    value = spec.source.value.model_copy(update={"columns": columns})
     source = spec.source.model_copy(update={"value": value})
     return spec.model_copy(update={"source": source, "close": Periods("at", every=HOUR, lateness=timedelta(0))})

@@ -79,7 +79,8 @@ def optional_fields(row: Row) -> dict[str, Any]:
     fields = {
         "note": row.note,
         "coupon": 'été "5"' if cents % 4 == 0 else None,
-        "points": 2**53 + cents if cents % 7 == 0 else None,
+        # Only with a coupon, because a private pipeline cannot tell the fields of different slices apart.
+        "points": 2**53 + cents if cents % 8 == 0 else None,
         "trace": {"hops": [cents, None]} if cents % 3 == 0 else None,
     }
     return {name: value for name, value in fields.items() if value is not None}
