@@ -145,6 +145,12 @@ def test_later_batches_are_sampled():
     assert counts(tally.drift[0]) == {"a": 112, "b": 6} and tally.drift[0].columns == "a bigint, b boolean"
 
 
+def test_failed_sample_keeps_the_rows(monkeypatch):
+    monkeypatch.setattr("ratchet.formats.json.guard.GuardedJson.all_fields", lambda *_: 1 / 0)
+    result = opened(Json("id int"), [{"id": 1, "new": 2}])
+    assert result.rows["id"].to_pylist() == [1] and result.drift.sampled == 0
+
+
 def test_hostile_fields_are_bounded_and_printable():
     odd = b'{"id": 1, "a\\u0000\\n": 1, "b": 1e9999999999999999999999, "c": %b}' % (b"9" * 5000)
     many = {"id": 2, "d" * 1000: 1, "": 1} | {f"user_{n}": n for n in range(300)}
@@ -161,8 +167,8 @@ def test_hostile_fields_are_bounded_and_printable():
 )
 def test_tasks_are_combined(first, second, kind):
     tallies = Tally(), Tally()
-    for tally, record in zip(tallies, ({"a": 1, "x y": first}, {"x y": second}), strict=True):
-        tally.opened(opened(Json("a int, b int"), [record]))
+    for tally, record in zip(tallies, ({"a": 1, "x y": first}, {"c": 1, "x y": second}), strict=True):
+        tally.opened(opened(Json("a int, b int, c int"), [record]))
     (drift,) = Tally.sum(tally.to_json() for tally in tallies).drift
     assert drift.columns == f'x_y {kind} from "x y"' and counts(drift) == {'"x y"': 2}
     assert [(each.column, each.rows) for each in drift.vanished] == [("b", 2)]

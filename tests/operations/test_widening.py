@@ -3,11 +3,10 @@
 import pytest
 
 from .machine import APPLIED, REFUSED, perform
-from .servers import started
+from .servers import Servers, started
 from .specs import DESTINATIONS
 from .steps import Operator
 
-pytestmark = pytest.mark.all
 STORE, COMMIT = "store_00", ("commit_records", (2, 2, 2))
 CASES = [
     (sink, name) for name, kind in DESTINATIONS.items() for sink in ("Append", "Upsert by order") if sink in kind.sinks
@@ -20,6 +19,21 @@ def servers():
         yield running
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("skips", [False, True])
+def test_widening_waits_for_a_detached_table_without_skips(postgres, tmp_path, skips):
+    with Operator(Servers(tmp_path, postgres.ledger_url)) as operator:
+        for step in (("deploy", [("Append", "Table")]), COMMIT, ("die_before_delivery", (2, 2, 2), 0)):
+            assert perform(operator, *step) == APPLIED
+        assert perform(operator, "widen_sinks") == REFUSED and "ratchet detach" in operator.trace[-1]
+        if skips:
+            assert perform(operator, "skip_row", STORE) == APPLIED, operator.trace[-1]
+        operator.detach(STORE)
+        assert perform(operator, "widen_sinks") == (REFUSED if skips else APPLIED)
+        assert "--with-skipped" in operator.trace[-1] if skips else perform(operator, "widen_store", STORE) == APPLIED
+
+
+@pytest.mark.all
 @pytest.mark.parametrize(("sink", "destination"), CASES)
 def test_destination_follows_a_widened_column(servers, sink, destination):
     with Operator(servers) as operator:

@@ -63,8 +63,31 @@ def test_private_pipeline_only_counts_undeclared_fields(sandbox, log):
     box = sandbox(PIPELINE.model_copy(update={"private": True}))
     box.commit([OLD | {"ana@example.com": 1, "li@example.com": 2}])
     lines, metrics = reported(box)
-    assert metrics == [2, 0] and all("2 undeclared fields, not named" in line for line in (lines[0], log[0]))
+    assert metrics == [2, 0] and all("at least 2 undeclared fields, not named" in line for line in (lines[0], log[0]))
     assert "example" not in str([lines, log, box.query("table ratchet.slices"), box.query("table ratchet.events")])
+
+
+@pytest.mark.slow
+def test_report_outlasts_a_release_but_not_a_change_to_private(sandbox):
+    box = sandbox(PIPELINE)
+    box.commit([NEW, b"invalid"])
+    box.release(1)
+    assert [field.field for each in box.drift() for field in each.undeclared] == ["couponCode"]
+    box.deploy(PIPELINE.model_copy(update={"private": True}))
+    box.commit([NEW])
+    assert [(each.undeclared_count, each.undeclared) for each in box.drift()] == [(1, ())]
+
+
+@pytest.mark.slow
+def test_release_reports_no_vanished_field(sandbox, log):
+    def spec(columns):
+        return Pipeline(name="p", source=Topic("t", value=Json(columns)), sinks=[Append("tips", columns="tip int")])
+
+    box = sandbox(spec("tip int not null"))
+    box.commit([{"tip": 4}, {}])
+    box.deploy(spec("tip int"))
+    box.release(1)
+    assert len(box.query("table tips")) == 2 and not log and not box.drift()
 
 
 @pytest.mark.slow

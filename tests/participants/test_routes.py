@@ -1,6 +1,7 @@
 """Pipelines with routes: validation, hashes, ratchet.testing and real commits."""
 
 import pickle
+from dataclasses import replace
 from datetime import timedelta
 from decimal import Decimal
 
@@ -8,13 +9,17 @@ import pyarrow as pa
 import pytest
 
 from examples.mirror import PIPELINE as MIRROR
-from ratchet import Accumulate, Append, Avro, Csv, Json, Pipeline, Route, Sql, Topic, Upsert
-from ratchet.errors import NotRevisable, SpecError, TransformError
+from ratchet import Accumulate, Append, Avro, Csv, Json, Limits, Pipeline, Route, Sql, Topic, Upsert, lookup
+from ratchet.errors import NotRevisable, RatchetError, SpecError, TransformError
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.topics import Topics
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.spark.intake import Intake
 from ratchet.spark.routing import NO_ROUTE
+from ratchet.spark.servers import Servers
 from ratchet.spec.periods import Periods
-from ratchet.testing import Record, check, run
+from ratchet.testing import Endpoint, Record, check, run
+from ratchet.testing.records import batch_of
 from ratchet.transforms.kinds import kind_of
 from tests.shop import HISTORY_VIEW, at, event
 
@@ -34,6 +39,10 @@ def frames(df):
 
 def leaking(rows: pa.Table):
     raise ValueError(rows["n"][0].as_py())
+
+
+def looking_up(rows: pa.Table):
+    return {"a": rows.drop_columns("n").append_column("n", pa.array([lookup("rates").port] * len(rows), pa.int32()))}
 
 
 PRICES = Route(
@@ -119,6 +128,33 @@ def test_private_applies_to_routes(private):
     with pytest.raises(TransformError) as error:
         run(spec, [Record({"n": "hunter2"}, topic="a")])
     assert ("hunter2" in str(error.value)) != private
+
+
+def test_transform_of_a_route_has_lookups():
+    spec = routed(PRICES, route("a", transform=f"{__name__}:looking_up"), lookups=["rates"])
+    assert run(spec, [Record({}, topic="a")], endpoints={"rates": Endpoint("db", port=7)})["a"] == [{"n": 7}]
+
+
+def test_topic_names_are_not_patterns():
+    source = routed(route("a.b", sink="a"), route("c")).source
+    assert [*filter(source.wants, ["a.b", "a-b", "a.bc", "c", "cc"])] == ["a.b", "c"]
+
+
+def test_only_keyed_routes_need_a_whole_key():
+    keyed = Route(route("b", key="id int").source, sinks=[Upsert("b", key="id int", columns="n int")])
+    records = [Record({"n": 1}, topic=topic) for topic in "ab"]
+    assert run(routed(route("a", key="id int"), keyed), records).dead_letters == {1: "no key"}
+    order = replace(event("orders", "c", 1, 10), key={"id": 1, "region": "eu"})
+    assert "region" in run(MIRROR, [order]).dead_letters[0]
+
+
+def test_limits_of_a_route_do_not_block_a_replay():
+    topics = Topics.one("a")
+    intake = Intake.of(routed(route("a", limits=Limits(record_bytes=2048))), topics, Servers({}, {}), None)
+    batch = batch_of([Record({"n": 1, "padding": "x" * 3000}, topic="a")], None, topics)
+    with pytest.raises(RatchetError, match="record_bytes"):
+        next(intake.decode(iter([batch])))
+    assert next(replace(intake, was_committed=True).decode(iter([batch]))).rows["n"].to_pylist() == [1]
 
 
 def test_table_joins_later(sandbox):

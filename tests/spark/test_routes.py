@@ -12,6 +12,7 @@ from ratchet.operate import release
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.migrate import migrate
 from ratchet.operate.repartition import repartitioned
+from ratchet.operate.snapshot.status import status
 from tests.until import until
 
 from .routed import drain, faults, query
@@ -43,10 +44,11 @@ def grow(rig, topic, partitions):
 def test_one_commit_and_its_release(rig, reader):
     prices, events = rig.topic(2), rig.topic(3)
     rig.send(prices, b"1", b"2", None, b"bad", keys=[b"a", b"b", b"a", b"c"], partition=1)
-    rig.send(events, b'{"n": "x"}', b"{}", partition=2)
+    rig.send(events, b'{"n": "x", "added": 1}', b"{}", partition=2)
     spec = deploy(rig, keyed(prices, reader=reader), appended(events, "n string not null", reader=reader))
     drain(rig, spec)
     assert faults(rig, spec, recomputed=True) == []
+    assert [(each.topic, each.columns) for each in status(rig.ledger, "p").drift] == [(events, "added bigint")]
     spec = deploy(rig, appended(events, reader=reader), keyed(prices, reader=reader))
     release.ask(rig.ledger, spec, 1, 1, "", "n is optional", "a test")
     drain(rig, spec)

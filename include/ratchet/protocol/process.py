@@ -53,12 +53,13 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
         reported = {each.column for drift in reports for each in drift.vanished}
         reported |= {column.name for column in spec.source.key_columns}
         vote = replace(vote, absent=tuple(each for each in vote.absent if each.column in reported))
-    for absent in vote.absent or ():
-        get_logger().warning(f"{work.token}: {absent}")
-    for drift in reports:
-        # `absent` has covered the vanished fields, unless the pipeline has routes.
-        for message in (*drift.describe_undeclared(), *(() if vote.absent else drift.describe_vanished())):
-            get_logger().warning(f"{work.token}: {message}")
+    messages = [message for drift in reports for message in drift.describe_undeclared()]
+    # A release reads only dead letters, which do not show that a field has vanished.
+    if work.releases is None:
+        # `absent` covers the vanished fields, unless the pipeline has routes.
+        messages += map(str, vote.absent or (message for drift in reports for message in drift.describe_vanished()))
+    for message in messages:
+        get_logger().warning(f"{work.token}: {message}")
     for name, written in vote.sinks.items():
         if written.empty_ids:
             get_logger().warning(

@@ -64,7 +64,9 @@ class Drift:
     def describe_undeclared(self) -> Iterator[str]:
         if not self.undeclared_count:
             return
-        problem = f"topic {self.topic} has {self.undeclared_count} undeclared field{'s' * (self.undeclared_count != 1)}"
+        # Unnamed fields of different batches cannot be told apart, so only the largest count is kept.
+        count = f"{'at least ' * (self.undeclared_count > len(self.undeclared))}{self.undeclared_count}"
+        problem = f"topic {self.topic} has {count} undeclared field{'s' * (self.undeclared_count != 1)}"
         if self.undeclared:
             problem += ": " + ", ".join(f"{each.field} (in {each.rows:,})" for each in self.undeclared)
             problem += f", of {self.sampled:,} sampled row{'s' * (self.sampled != 1)}"

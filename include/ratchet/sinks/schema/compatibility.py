@@ -33,9 +33,9 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
                 f"declare that type, or run ALTER TABLE … ALTER COLUMN {column.name} TYPE {expected}"
                 if sink.brings_table
                 else (
-                    "`ratchet migrate` only widens integers and decimals, so for any other change restore the old type "
-                    "and cast in the transform, give the new column another name, or give the sink a new table and "
-                    "fill it with `ratchet replay`"
+                    "`ratchet migrate` only widens an integer to an integer and a decimal to a decimal, so for any "
+                    "other change restore the old type and cast in the transform, give the new column another name, or "
+                    "give the sink a new table and fill it with `ratchet replay`"
                 )
             )
             return f"{where} is {actual.type}, but the spec declares {expected}; {remedy}"
