@@ -5,7 +5,7 @@ import json
 import pytest
 from requests import Request
 
-from ratchet import Files, Iceberg, extras
+from ratchet import Files, Iceberg, SqlTable, extras
 from ratchet.airflow import connections
 from ratchet.errors import SettingsError
 from ratchet.formats.registry.client import Registry
@@ -15,6 +15,8 @@ READERS = {
     "postgres": lambda: connections.ledger_url("c"),
     "http": lambda: Registry("c", connections.endpoint("c")),
     "aws": lambda: connections.connection_of(None, Files("s3://lake/a", store="c")),
+    "wasb": lambda: connections.connection_of(None, Files("abfss://lake@ann.dfs.core.windows.net/a", store="c")),
+    "mysql": lambda: connections.connection_of(None, SqlTable("a", database="c")),
     "iceberg": lambda: json.loads(connections.connection_of(None, Iceberg("a.b", catalog="c"))),
 }
 
@@ -72,6 +74,17 @@ def test_other_settings_need_no_provider(read):
     assert read("postgres", extra) == "postgresql://ann:canary@db/d"
     assert read("aws", {"role_arn": "", "config_kwargs": {"retries": {"mode": "standard"}}}) == read("aws", {})
     assert read("http", {"verify": True, "timeout": 5, "Content-Type": "application/json"})
+
+
+@pytest.mark.parametrize("kind", sorted(READERS.keys() - {"http"}))
+def test_a_generic_connection_is_read_as_the_expected_type(read, kind):
+    fields = {"wasb": {"host": None, "password": "a2V5"}, "mysql": {"schema": "shop"}}.get(kind, {})
+    assert read(kind, {}, conn_type="generic", **fields) == read(kind, {}, **fields)
+
+
+def test_a_generic_connection_does_not_drop_its_role(read):
+    with pytest.raises(SettingsError, match="'role_arn' in its extra needs the aws extra"):
+        read("aws", {"role_arn": "a"}, conn_type="generic")
 
 
 def test_a_sql_catalog_uses_the_login(read):

@@ -16,7 +16,7 @@ from airflow.sdk.exceptions import AirflowNotFoundException
 from ratchet.airflow import aws, postgres
 from ratchet.airflow.kafka_callbacks import check_callback
 from ratchet.airflow.spark_target import SparkTarget, target_of
-from ratchet.destinations.connections import ConnectionFields, ConnectionType
+from ratchet.destinations.connections import GENERIC, ConnectionFields, ConnectionType
 from ratchet.errors import SettingsError
 from ratchet.source.config import configured
 from ratchet.spark.servers import Servers
@@ -127,7 +127,7 @@ def lookups(spec: Pipeline) -> dict[str, Endpoint]:
 
 
 def _lookup(connection: str) -> Endpoint:
-    stored = _get(connection, "lookup", f"airflow connections add {connection} --conn-type TYPE --conn-host HOST")
+    stored = _get(connection, "lookup", f"airflow connections add {connection} --conn-uri TYPE://HOST")
     fields = _fields(stored)
     if stored.conn_type in ("postgres", "postgresql"):
         return Endpoint(_libpq_url(stored), extra=fields.extra)
@@ -163,16 +163,16 @@ class _AirflowConnections:
         label = f"connection {connection!r}"
         command = f"airflow connections add {connection} --conn-type {expected.name} {expected.airflow_example}"
         stored = _get(connection, expected.role, command)
-        if stored.conn_type != expected.name and not expected.any_type:
+        if stored.conn_type not in (expected.name, GENERIC) and not expected.any_type:
             raise SettingsError(
                 f"{label} is of type {stored.conn_type!r}; {expected.subject} needs {expected.name}: {command}"
             )
         if stored.host and expected.instead_of_host:
             raise SettingsError(f"{label}: its host is not used; {expected.instead_of_host}")
         fields = _fields(stored, connection)
-        if stored.conn_type == expected.name == "aws":
+        if expected.name == "aws" and stored.conn_type in ("aws", GENERIC):
             fields = aws.exchange(connection, fields)
-        elif stored.conn_type == "aws" and connection in self.endpoints:
+        elif stored.conn_type in ("aws", GENERIC) and connection in self.endpoints:
             # A custom sink must not replace the credentials of a store that shares its connection.
             return fields
         self.endpoints[connection] = _as_endpoint(fields)
@@ -260,7 +260,7 @@ def _libpq_url(found: Any) -> str:
 
 
 def _postgres_fields(found: Any) -> ConnectionFields:
-    if found.conn_type not in ("postgres", "postgresql"):
+    if found.conn_type not in ("postgres", "postgresql", GENERIC):
         raise SettingsError(
             f"connection {found.conn_id!r} is of type {found.conn_type!r}; the ledger needs postgres: "
             + _HOW["ledger"].format(id=found.conn_id)
@@ -272,7 +272,7 @@ def _signer(database: ConnectionFields, name: str, stored: Any) -> tuple[str, Co
     """Return the connection that signs IAM tokens. The provider would use the environment for any missing one."""
     if stored is None and name in ("", postgres.DEFAULT_AWS):
         return name, ConnectionFields(database.label, "")
-    if stored is None or stored.conn_type != "aws":
+    if stored is None or stored.conn_type not in ("aws", GENERIC):
         raise SettingsError(
             f"{database.label}: 'aws_conn_id' in its extra is {name!r}, which is not a connection of type aws. "
             f"Create it: airflow connections add {name} --conn-type aws"

@@ -6,6 +6,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+GENERIC = "generic"
+"""The type that `airflow connections add` stores in place of one whose provider is not installed."""
+
 
 @dataclass(frozen=True, kw_only=True)
 class ConnectionType:

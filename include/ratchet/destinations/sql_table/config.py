@@ -13,7 +13,7 @@ from urllib.parse import unquote, urlsplit
 from pydantic import Field, field_validator
 
 from ratchet.destinations.compatibility import unfit_for_json
-from ratchet.destinations.connections import ConnectionFields, Connections, ConnectionType
+from ratchet.destinations.connections import GENERIC, ConnectionFields, Connections, ConnectionType
 from ratchet.destinations.port import Destination
 from ratchet.destinations.sql_table.row_size import table_problem
 from ratchet.errors import SettingsError
@@ -57,7 +57,7 @@ class Server:
             port = url.port or fields.port or 3306
         except ValueError:
             raise SettingsError(f"{fields.label} has an invalid URL. Write mysql://HOST:3306/DATABASE.") from None
-        dialect = url.scheme.partition("+")[0] or fields.kind or "mysql"
+        dialect = url.scheme.partition("+")[0] or (fields.kind if fields.kind != GENERIC else None) or "mysql"
         if dialect not in _DIALECTS:
             instead = "Use Table for PostgreSQL" if dialect.startswith("postgres") else "Use Custom for other databases"
             raise SettingsError(

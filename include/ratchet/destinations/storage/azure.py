@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 from urllib.parse import urlsplit
 
-from ratchet.destinations.connections import ConnectionFields, Connections, ConnectionType
+from ratchet.destinations.connections import GENERIC, ConnectionFields, Connections, ConnectionType
 from ratchet.destinations.storage.locations import Location
 from ratchet.destinations.storage.settings import (
     endpoint_url,
@@ -72,7 +72,7 @@ def options_of(fields: ConnectionFields) -> dict[str, str]:
     Raises SettingsError for settings that are unsupported or contradict each other.
     """
     where = fields.label
-    if fields.kind not in (None, "wasb", "adls"):
+    if fields.kind not in (None, GENERIC, "wasb", "adls"):
         raise SettingsError(
             f"{where} is of type {fields.kind!r}; Azure Storage needs wasb or adls. Recreate it with --conn-type wasb "
             f"{_CONNECTION.airflow_example}"
