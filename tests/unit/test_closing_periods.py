@@ -6,6 +6,7 @@ import pytest
 
 from ratchet import Append, Json, Periods, Pipeline, Route, Topic, Upsert
 from ratchet.errors import SpecError
+from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.testing import run
 from tests.ledger.periods.sales import COLUMNS, at, pipeline, sale
 
@@ -29,6 +30,15 @@ LATE = "late for a closed period: column at is before 2024-03-31 10:00:00 UTC"
 def test_refusal_names_the_alternative(changes, remedy):
     with pytest.raises(SpecError, match=f"close: .*{remedy}"):
         pipeline(**changes)
+
+
+@pytest.mark.parametrize(
+    ("zone", "hours", "warns"),
+    [("UTC", 24, False), ("Europe/Oslo", 1, False), ("Europe/London", 24, True), ("Asia/Kolkata", 1, True)],
+)
+def test_warning_for_periods_that_span_local_midnight(zone, hours, warns):
+    spec = pipeline(timezone=zone, close=Periods("at", every=hours * HOUR, lateness=HOUR))
+    assert any("midnight UTC" in warning for warning in warnings_of(spec)) == warns
 
 
 @pytest.mark.parametrize("hours", [0, -1, 7, 168, 1 / 120])

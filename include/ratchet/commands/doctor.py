@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -13,6 +13,7 @@ from ratchet.commands.context import (
     FAULTS,
     JSON,
     NAME,
+    endpoints,
     kafka_properties,
     ledger_url,
     opener,
@@ -60,6 +61,7 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
 
     specs, spec_errors = ([load_pipeline(name)], []) if name else _specs_and_errors(read_specs())
     yield from environment.checks(spec_errors, specs)
+    yield from (_connections(spec) for spec in specs if spec.lookups or spec.connections)
     ledger = None
     try:
         ledger = stack.enter_context(Ledger(ledger_url(), name="ratchet doctor", waits=False, lock_seconds=5))
@@ -95,6 +97,17 @@ def _not_configured(code: str, error: SettingsError) -> Check:
     from ratchet.operate.doctor.finding import Check, warning
 
     return Check(code, lambda: [warning(code, f"not checked: {error}", "Configure it and run `ratchet doctor` again.")])
+
+
+def _connections(spec: Pipeline) -> Check:
+    from ratchet.operate.doctor.finding import Check, ok
+
+    try:
+        endpoints(spec)
+    except SettingsError as error:
+        return replace(_not_configured("endpoints", error), pipeline=spec.name)
+    message = f"found {', '.join(sorted({*spec.connections, *spec.lookups}))}, but did not connect"
+    return Check("endpoints", lambda: [ok("endpoints", message)], spec.name)
 
 
 def _spark(url: str) -> Check:

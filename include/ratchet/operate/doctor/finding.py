@@ -30,6 +30,7 @@ CODES = {
     "clock": "This machine's clock agrees with the ledger database's",
     "connections": "The database has free connections under `max_connections`",
     "dag": "The pipeline's DAG exists and is not paused",
+    "endpoints": "The connections of registries and lookups exist",
     "destination": "Each destination is reachable, has a valid commit marker and is not minutes behind",
     "halt": "The pipeline is not halted",
     "imports": "Airflow has no DAG import errors",

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from datetime import timedelta
+from datetime import datetime, timedelta
+from zoneinfo import ZoneInfo
 
 from ratchet.destinations.kafka.config import KafkaTopicConfig
 from ratchet.formats.debezium import Debezium
@@ -57,9 +58,20 @@ def _duplicate_warnings(spec: Pipeline) -> Iterator[str]:
                 )
 
 
+def _period_warnings(spec: Pipeline) -> Iterator[str]:
+    now = datetime.now(ZoneInfo(spec.timezone))
+    offsets = [now.replace(month=month, day=1).utcoffset() for month in (1, 7)]
+    if spec.close and any(offset % spec.close.every for offset in offsets if offset):
+        yield (
+            f"{spec.name}: periods are aligned with midnight UTC, not with midnight in {spec.timezone}. "
+            "To close local days, choose a shorter period that divides the zone's offset from UTC."
+        )
+
+
 def warnings_of(spec: Pipeline) -> Iterator[str]:
-    """Warn of totals that count duplicates, Upserts ordered by change metadata, and sinks that get tiny files."""
+    """Warn of counted duplicates, misaligned periods, Upserts ordered by change metadata, and tiny files."""
     yield from _duplicate_warnings(spec)
+    yield from _period_warnings(spec)
     value = spec.source.value
     envelope = value.enveloping if isinstance(value, Debezium) else ()
     metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
