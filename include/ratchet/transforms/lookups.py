@@ -122,7 +122,7 @@ def _secrets_of(endpoint: Endpoint) -> Iterator[str]:
     yield from _secrets_in(endpoint.extra)
     with suppress(ValueError):
         parts = urlsplit(endpoint.url)
-        parameters = dict(each.partition("=")[::2] for each in parts.query.split("&"))
+        parameters = dict(re.findall("([^&=]+)=([^&]*)", parts.query))
         for secret in (parts.password or "", *_secrets_in(parameters)):
             yield from (secret, unquote(secret))
 
