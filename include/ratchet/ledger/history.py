@@ -94,7 +94,11 @@ def first_commit(conn: Connection, pipeline: str, since: int) -> Event | None:
     mine = (c.pipeline == pipeline, IS_COMMIT, c.txid >= since)
     # Transactions commit in order, so nothing of a later one is committed before it; looked for by id, all that came
     # before `since` would be passed.
-    first = select(c.txid).where(*mine, c.revision == 0).order_by(c.txid).limit(1)
+    # A voided transaction is the exception: a replay can commit it after its successors.
+    other = events.alias().c
+    voided = select(other.id).where(other.pipeline == pipeline, other.txid == c.txid, other.move == "VOIDED")
+    in_order = voided.where(other.revision == 0).limit(1).scalar_subquery().is_(None)
+    first = select(c.txid).where(*mine, c.revision == 0, in_order).order_by(c.txid).limit(1)
     last = conn.execute(first).scalar_one_or_none()
     found = Event.all(conn.execute(select(events).where(*mine, c.txid <= last if last is not None else true())))
     return min(found, key=lambda event: event.id, default=None)

@@ -165,7 +165,9 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
         raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
     before = newest(conn, spec.name)
     if before is not None and before.finished_at is None:
-        return before
+        # Earlier releases could choose a border at which the prune never finished.
+        resumed = update(prunes).where(prunes.c.id == before.id).values(_border(conn, spec.name, before.last_txid))
+        return Prune.one(conn.execute(resumed.returning(prunes)))
     until = last_prunable(conn, spec, line, batches)
     if until <= line.pruned:
         setting = "keep_deltas" if spec.keep_history is None else "keep_history"
@@ -179,17 +181,13 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
         # Compaction never runs for this pipeline, so pruning sets the replay horizon.
         values |= {"compacted": max(line.compacted, until), "merged": max(line.merged, until)}
     conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(values))
-    border = history.first_commit(conn, spec.name, until + 1)
-    assert border is not None, "the newest committed transaction stays"
     inserted = conn.execute(
         insert(prunes)
         .values(
             pipeline=spec.name,
             first_txid=line.pruned + 1,
             last_txid=until,
-            last_commit=border.detail["previous_commit"],
-            border=border.id,
-            committed_before=border.at,
+            **_border(conn, spec.name, until),
             reached=line.pruned,
             rows={},
             who=who,
@@ -198,6 +196,13 @@ def _start_prune(conn: Connection, spec: Pipeline, reason: str, who: str, batche
         .returning(prunes)
     )
     return Prune.one(inserted)
+
+
+def _border(conn: Connection, pipeline: str, until: int) -> dict[str, object]:
+    """Return the columns of `prunes` that anchor the hash chain after a txid."""
+    first = history.first_commit(conn, pipeline, until + 1)
+    assert first is not None, "the newest committed transaction stays"
+    return {"last_commit": first.detail["previous_commit"], "border": first.id, "committed_before": first.at}
 
 
 def last_prunable(conn: Connection, spec: Pipeline, line: Line, batches: int | None) -> int:

@@ -10,10 +10,12 @@ from sqlalchemy.exc import IntegrityError
 
 from ratchet import Append
 from ratchet.errors import Fenced, IllegalMove, NotRevisable
+from ratchet.ledger import history
 from ratchet.ledger.schema import metadata, pipelines, transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.prune import _delete_batch, lines_of, prune
+from ratchet.operate.replay import ask
 from ratchet.operate.verify import verify
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
@@ -102,6 +104,26 @@ def test_verify_finds_altered_state_after_a_prune(aged):
         conn.execute(text("insert into totals (k, a_sum, n, _txid) values ('foreign', 1, 1, 1)"))
     (fault,) = faults(aged)
     assert fault == "1 rows of the table differ from the merged deltas"
+
+
+@pytest.mark.parametrize("was_stuck", [False, True])
+def test_first_kept_transaction_was_voided_and_replayed_after_its_successor(whole, log, monkeypatch, was_stuck):
+    for run in "abc":
+        settle(whole, SPEC, Run("dag", run), succeeded=True)
+    ask(whole, SPEC, 2, 2, "fixed", "me", voided=True)
+    log.stable = dict.fromkeys(log.stable, 30)
+    begun = start(whole, SPEC, log, "replay")
+    assert (begun.claim.txid, begun.claim.revision) == (2, 1)
+    prepare(whole, SPEC, begun)
+    commit(whole, SPEC, begun.claim)
+    age(whole, 1)
+    compact(whole, SPEC)
+    if was_stuck:
+        with monkeypatch.context() as patch, pytest.raises(IntegrityError):
+            patch.setattr(history, "first_commit", lambda conn, name, _: history.last_commit(conn, name))
+            prune(whole, SPEC, "old", "me")
+    assert prune(whole, SPEC, "old", "me").last == 1
+    assert faults(whole) == [] and txids(whole)["events"] == {2, 3}
 
 
 def test_drop_during_a_prune_is_reported(aged):
