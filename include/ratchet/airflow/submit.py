@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import json
 import os
 import re
@@ -147,10 +146,7 @@ class SubmitJob:
                 conf |= {"spark.yarn.submit.waitAppCompletion": "true", "spark.yarn.maxAppAttempts": "1"}
             else:
                 conf |= {"spark.kubernetes.submission.waitAppCompletion": "true"}
-        if "durable" in inspect.signature(SparkSubmitOperator.__init__).parameters:
-            # A saved driver id survives a clear and would answer for another try. Older providers save none.
-            where["durable"] = False
-        return SparkSubmitOperator(
+        operator = SparkSubmitOperator(
             task_id="submit",
             conn_id=self._target.connection,
             application=application,
@@ -161,6 +157,11 @@ class SubmitJob:
             conf=conf,
             **where,
         )
+        # A saved driver id survives a clear and would answer for another try. Providers differ in this setting's
+        # name, and in whether their constructor lists it.
+        for name in ("durable", "reconnect_on_retry"):
+            setattr(operator, name, False)
+        return operator
 
     def _reason(self) -> Exception | None:
         """Why the ledger says that this try is over; the driver's own words come back this way."""
