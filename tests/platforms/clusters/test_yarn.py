@@ -1,7 +1,4 @@
-"""Cluster deploy mode on Hadoop's mini cluster, whose machines have Python but no packages.
-
-The node manager needs minutes to unpack the archive for each application.
-"""
+"""Cluster deploy mode on Hadoop's mini cluster, whose machines have Python but no packages."""
 
 import json
 from pathlib import Path
