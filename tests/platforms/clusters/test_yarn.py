@@ -36,11 +36,14 @@ def yarn(home, supervisor, bare_path):
         file.unlink()
 
 
-def test_a_failed_driver_is_reported_and_the_next_run_commits(yarn, whole, archive, add_connection, pipeline):
+def test_a_failed_driver_is_reported_and_the_next_run_commits(
+    yarn, whole, archive, bare_path, add_connection, pipeline
+):
     stack, holds = whole
     conf = {"spark.yarn.jars": f"local:{spark_home()}/jars/*", "spark.executor.instances": 1, "spark.ui.enabled": False}
     conf |= {f"spark.{side}.extraJavaOptions": " ".join(BRIEF) for side in ("driver", "executor")}
-    conf |= {f"spark.{side}.SPARK_LOCAL_IP": HOST for side in ("yarn.appMasterEnv", "executorEnv")}
+    for side in ("yarn.appMasterEnv", "executorEnv"):
+        conf |= {f"spark.{side}.SPARK_LOCAL_IP": HOST, f"spark.{side}.PATH": bare_path}
     conf |= {f"spark.yarn.appMasterEnv.{HOLDS}": str(holds), "spark.yarn.am.waitTime": "600s"}
     # A common cluster default, with which spark-submit would succeed at once.
     conf["spark.yarn.submit.waitAppCompletion"] = "false"
