@@ -14,11 +14,15 @@ from benchmarks.drain import drained
 from benchmarks.end_to_end.cpu import MACHINE, OTHER, CpuMeter
 from benchmarks.table import check_same, check_sums, renew, spec_of
 from benchmarks.works.upsert import latest
-from ratchet import Accumulate, First
+from ratchet import Accumulate, First, Upsert
 
 PARENTS = {
     "First": First("bench_parent", key="id bigint", columns=COLUMNS.removeprefix("id bigint, ")),
     "Upsert": latest("bench_parent"),
+    # The account scatters a transaction's keys over the index.
+    "Composite Upsert": Upsert(
+        "bench_parent", key="account string, id bigint", columns="amount double, score int, kind string", order="score"
+    ),
 }
 TOTALS = Accumulate("bench_of", of="bench_parent", key="account string", sum="score int", count="n")
 TRANSACTIONS = (2, 40)
@@ -44,7 +48,7 @@ def _run(bench: Bench, parent: str, transactions: int, with_totals: bool, backlo
         seconds, _ = drained(bench.stack, backlog, spec=spec)
         cpu = time.process_time() - started
     cpu += sum(used for group, used in servers.seconds.items() if group not in (MACHINE, OTHER))
-    first = backlog.part if parent == "Upsert" else 0
+    first = 0 if parent == "First" else backlog.part
     check_sums(bench.url, "bench_parent", backlog, slice(first, first + backlog.part))
     if with_totals:
         with psycopg.connect(bench.url) as conn:

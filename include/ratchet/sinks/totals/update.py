@@ -17,6 +17,8 @@ MIN_SCAN_ROWS = 1_000
 """A smaller delta always searches the parent's index."""
 _BYTES_PER_SEARCH = 1_500
 """Scanning this much of the parent costs about as much as searching it for one key."""
+_ARRAY_SPEEDUP = 3
+"""An array of keys takes one index scan, where a join starts one for each key."""
 _MAX_ARRAY_KEYS = 300_000
 """This many keys of the greatest size in an index fit in an array."""
 # Comparing a stored total costs several times as much as aggregating a row.
@@ -48,7 +50,8 @@ class TotalsUpdate:
         totals, parent, txid = self._totals, self._totals.parent, self._delta.txid
         make_room(self._conn)
         overwrites = revised is not None or parent.updates_keys
-        if self._is_scan_cheaper(searches=2 if overwrites else 1):
+        speedup = _ARRAY_SPEEDUP if not revised and self._keys_fit_array() else 1
+        if self._is_scan_cheaper(searches=(2 if overwrites else 1) / speedup):
             return totals.corrections()
         if revised:
             # The refold drops its own table of keys.
@@ -71,14 +74,16 @@ class TotalsUpdate:
         parent = self._totals.parent
         table, names = parent.target, parent.key_names
         keys = select(*parent.delta.c[*names]).where(parent.delta.c._txid == self._delta.txid)
-        if len(names) > 1 or self._delta.rows.count > _MAX_ARRAY_KEYS:
+        if not self._keys_fit_array():
             return _matching(table, keys.distinct().order_by(*keys.selected_columns).subquery(), names)
-        # An array takes one index scan, where a join starts one for each key.
         in_array = table.c[names[0]] == sa.any_(func.array(keys.scalar_subquery()))
         _, *with_nulls = _key_conditions(table, keys.subquery(), names)
         return union_all(*(select(table).where(same) for same in (in_array, *with_nulls))).subquery()
 
-    def _is_scan_cheaper(self, searches: int) -> bool:
+    def _keys_fit_array(self) -> bool:
+        return len(self._totals.parent.key_names) == 1 and self._delta.rows.count <= _MAX_ARRAY_KEYS
+
+    def _is_scan_cheaper(self, searches: float) -> bool:
         if self._delta.rows.count < MIN_SCAN_ROWS:
             return False
         quote = self._conn.dialect.identifier_preparer.format_table
