@@ -6,10 +6,14 @@ from decimal import Decimal
 
 import pytest
 
+from ratchet.errors import NotMigrated
 from ratchet.ledger.connection import Ledger
 from ratchet.operate import release
+from ratchet.operate.migrate import migrate
 from ratchet.spec.periods import PERIODS_DAG
 from tests.until import until
+
+from .pipelines.hourly_totals import MARKER
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1800)]
 
@@ -30,8 +34,8 @@ def check_totals(job, records):
     assert sorted(job.query("select hour, shop, amount_sum, sales from hourly_sales")) == expected
 
 
-def check_report(job, kind, records):
-    """Wait for the downstream run that the newest event of this kind triggers, and check what it read."""
+def wait_for_report(job, kind):
+    """Wait for the downstream run that the newest event of this kind triggers, and return its result."""
     newest = "select id from ratchet.period_events where pipeline = %s and kind = %s order by id desc limit 1"
     ((event_id,),) = until(f"the ledger has a {kind} event", lambda: job.query(newest, NAME, kind), 300)
     reports = until(
@@ -39,7 +43,11 @@ def check_report(job, kind, records):
         lambda: [each for each in job.returned(REPORT, "report") if each["event_id"] >= event_id],
         300,
     )
-    report = min(reports, key=lambda each: each["event_id"])
+    return min(reports, key=lambda each: each["event_id"])
+
+
+def check_report(job, kind, records):
+    report = wait_for_report(job, kind)
     assert report["closed" if kind == "close" else "restated"] and report["incomplete"] == []
     assert Decimal(report["total"]) == sum(Decimal(record["amount"]) for record in records)
 
@@ -81,5 +89,14 @@ def test_closed_hours_change_only_by_announced_restatements(deploy, request):
     job.reprocess(start, start)
     check_totals(job, timely + late + still_open)
     assert job.faults() == []
-    confirmed = "select 1 from ratchet.periods where pipeline = %s and announced > 0"
-    until("an announcement is confirmed", lambda: job.query(confirmed, NAME), 120)
+    confirmed = "select 1 from ratchet.periods where pipeline = %s and announced >= %s"
+    until("an announcement is confirmed", lambda: job.query(confirmed, NAME, 1), 120)
+
+    without_close = [job.spec.model_copy(update={"close": None})]
+    with pytest.raises(NotMigrated, match="reopen=True"):
+        migrate(job.stack.ledger_url, without_close)
+    (job.stack.home / "airflow" / MARKER).touch()
+    report = wait_for_report(job, "reopen")
+    assert report["restated"] and report["closed_until"] is None
+    until("the reopening is confirmed", lambda: job.query(confirmed, NAME, report["event_id"]), 300)
+    migrate(job.stack.ledger_url, without_close)
