@@ -93,7 +93,10 @@ class Operator(Deployment):
     def check_verify(self) -> None:
         """Assert that `verify` reports nothing about correct sinks and stores."""
         excused = self.suspects | {store for store in self.db.links if self.is_behind(store) or self._is_wrong(store)}
-        faults = self.verify(excused)
+        stale = tuple(
+            f"{self.address(store)} lacks" for store in self.db.links if self.oracle.sink_of(store).recomputed
+        )
+        faults = [fault for fault in self.verify(excused) if not any(text in fault for text in stale)]
         assert not faults, f"verify reports faults in correct data: {faults}"
 
     def _is_wrong(self, name: str) -> bool:

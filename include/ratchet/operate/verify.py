@@ -17,7 +17,7 @@ from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
-from ratchet.operate import verify_omissions
+from ratchet.operate import undelivered_totals, verify_omissions
 from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
@@ -94,7 +94,7 @@ def verify(
             say(f"{spec.name}: {totals.name}")
             checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, line.head)]
         # Last, so that a delivery that was in progress has had time to finish.
-        checks[place:place] = _destinations(ledger, conn, line, since)
+        checks[place:place] = _destinations(ledger, conn, spec, line, since)
     direct = (sink for sink in sinks_of(spec) if sink.is_direct)
     return [*checks, *(verify_direct(ledger, spec, sink, opens, since, say) for sink in direct)]
 
@@ -115,7 +115,7 @@ def _scope(conn: Connection, spec: Pipeline, line: Line, since: int, pruned: Pru
     return Check(said, line.last_txid - since + 1, faults, tuple(verify_omissions.by_ledger(conn, spec, line, since)))
 
 
-def _destinations(ledger: Ledger, conn: Connection, line: Line, since: int) -> Iterator[Check]:
+def _destinations(ledger: Ledger, conn: Connection, spec: Pipeline, line: Line, since: int) -> Iterator[Check]:
     """That every commit since there are destinations is a step, and how far each destination has come."""
     known = steps.destinations_of(conn, line.pipeline)
     if not known:
@@ -124,6 +124,8 @@ def _destinations(ledger: Ledger, conn: Connection, line: Line, since: int) -> I
     count, lost = steps.unnumbered(conn, line.pipeline)
     for txid, revision in lost:
         faults.add(f"{name_of(txid, revision)} is committed, but was never queued for delivery")
+    for address in undelivered_totals.addresses(conn, spec):
+        faults.add(undelivered_totals.describe(spec.name, address))
     with ledger.begin() as latest:
         current = steps.destinations_of(latest, line.pipeline)
     for of in current:

@@ -9,7 +9,6 @@ from sqlalchemy import Connection, func, select
 from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
-from ratchet.operate import undelivered_totals
 from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.applied import are_applied
@@ -29,8 +28,6 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
     known = {each.destination for each in steps.destinations_of(conn, spec.name)}
     for address in sorted(known - {each.address for sink in spec.sinks for each in sink.destinations}):
         yield f"{address}: all rows, because the spec no longer declares the destination"
-    for address in undelivered_totals.addresses(conn, spec):
-        yield undelivered_totals.describe(spec.name, address)
     for sink in all_sinks_of(spec):
         if (expired := retention.last_expired_txid(conn, spec.name, [sink.table])) >= since:
             yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"

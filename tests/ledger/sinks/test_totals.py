@@ -165,7 +165,8 @@ def test_damage_is_reported_and_recomputed(sandbox):
     box.commit([sale("f", "a", 1)])
     box.deploy(spec())
     box.deploy(spec(totals(to=COPY)))
-    assert box.verify() == []
+    (fault,) = box.verify()
+    assert fault.startswith(f"{COPY.address} lacks the totals")
     assert "the next commit delivers" in str(list(tally(box._ledger, box.spec, box._open, contents=True)))
     box.commit(["bad"])
     assert rows(box, "copied") == [("a", 3, 2), ("b", 2, 1), ("c", 2, 1), ("d", 2, 1)]
@@ -306,7 +307,9 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
         return re.findall(r"`ratchet attach sales (\S+) --anew", str(output))
 
     def reported():
-        status, check = (here([name, "sales"], {"RATCHET_LEDGER_URL": box.url})[1] for name in ("status", "verify"))
+        env = {"RATCHET_LEDGER_URL": box.url}
+        status, (code, check) = here(["status", "sales"], env)[1], here(["verify", "sales"], env)[:2]
+        assert code == (3 if remedies(check) else 0)
         assert remedies(status) == remedies(check) == remedies(lines_of(migrate(box.url, [box.spec])))
         return remedies(status)
 
