@@ -45,6 +45,14 @@ SEQUENCES = {
         ("retire_sink", "sink_0"),
         ("attach_anew", "store_01"),
     ],
+    "attach after compaction, while another destination fails": [
+        ("deploy", [("Append", "Table"), ("Upsert", "Table")]),
+        ("detach", "store_01"),
+        ("commit_records", (2, 2, 2)),
+        ("compact",),
+        ("die_before_delivery", (2, 2, 2), 0),
+        ("retire_sink", "sink_0"),
+    ],
 }
 
 

@@ -236,7 +236,7 @@ def attach(
                 periods.restate(conn, spec.name, "migrate")
             direct_sinks.record_surplus(conn, destination, surplus, who)
         try:
-            sent = [] if dry_run else deliver_pending(ledger, spec, opens)
+            sent = [] if dry_run else deliver_pending(ledger, spec, opens, first=address)
         except RatchetError as error:
             with ledger.begin() as conn:
                 current, destination = _lock_destination(conn, spec.name, address)

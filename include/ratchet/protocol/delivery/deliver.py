@@ -56,7 +56,7 @@ def no_connections(destination: Destination, owner: Owner) -> Reach:
     )
 
 
-def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
+def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open, *, first: str | None = None) -> list[str]:
     """Deliver all pending commits to the attached destinations, and return a summary for each one that advanced.
 
     1. Store the destination's first commit marker, if it has none.
@@ -69,6 +69,8 @@ def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
     A failing destination does not hold up the others. The first error is raised afterwards: MarkMoved,
     DestinationUnreachable, DestinationRefused, or SettingsError if the spec lacks the destination. The next call
     resumes after the commits that were applied. The ledger keeps a refusal until the delivery succeeds.
+
+    The destination with the address `first` goes first, so that no other error hides its own.
     """
     with ledger.begin() as conn:
         line = read_line(conn, spec.name)
@@ -77,7 +79,7 @@ def deliver_pending(ledger: Ledger, spec: Pipeline, opens: Open) -> list[str]:
         return []
     summaries: list[str] = []
     first_error: RatchetError | None = None
-    for target in attached:
+    for target in sorted(attached, key=lambda target: target.destination != first):
         if target.step < line.step:
             try:
                 summaries += _catch_up(ledger, spec, opens, target)
