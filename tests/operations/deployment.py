@@ -261,7 +261,9 @@ class Deployment(ExitStack):
     def ledger_state(self) -> dict[str, Any]:
         """Return the parts of the ledger that a refused command or a dry run must not change."""
         tables = ("pipelines", "transactions", "destinations", "replays", "erasures", "expired", "prunes", "targets")
-        columns = (f"(select array_agg(t::text order by t::text) from ratchet.{name} t) as {name}" for name in tables)
+        # A failed `optimize` stores its error for `status`.
+        row = "(to_jsonb(t) - 'cleanup_error')::text"
+        columns = (f"(select array_agg({row} order by {row}) from ratchet.{name} t) as {name}" for name in tables)
         return self.query(f"select {', '.join(columns)}")[0]
 
     def compare(self) -> None:

@@ -104,6 +104,8 @@ class Store:
     """It has commits that this ledger does not know."""
     reused: set[Row] = field(default_factory=set)
     """Rows whose txids this ledger gives to other records."""
+    warned: set[Row] = field(default_factory=set)
+    """The reused rows that the operator has kept after a warning. A later restore cannot reveal them again."""
     unaudited: bool = False
     """The ledger may have forgotten why the store differs from its sink."""
 

@@ -399,7 +399,9 @@ class Operator(Deployment):
         expected = self.oracle.stores[store]
         if reused := sorted({row.txid for row in expected.reused.intersection(expected.rows)}):
             assert self.stores[store].opaque, f"--from-here accepted rows of txids {reused}, which the ledger reuses"
-            assert "WARNING" in message, f"--from-here does not warn of reused txids: {message}"
+            is_news = not expected.warned.issuperset(expected.reused.intersection(expected.rows))
+            assert "WARNING" in message or not is_news, f"--from-here does not warn of reused txids: {message}"
+            expected.warned |= expected.reused
             if hasattr(self.stores[store], "delete"):
                 self.delete_rows(store, reused)
         self.oracle.restart(store, rebuild=False)
@@ -432,15 +434,15 @@ class Operator(Deployment):
             self.oracle.db = before
             raise
 
-    def _declare_sink(self, kind: str, destination: str | None, foreign: bool = False) -> None:
-        if kind in TOTALS and not self.oracle.parent_for(kind):
-            self._declare_sink(TOTALS[kind], None)
+    def _declare_sink(self, kind: str, destination: str | None, foreign: bool = False) -> str:
+        parent = (self.oracle.parent_for(kind) or self._declare_sink(TOTALS[kind], None)) if kind in TOTALS else None
         name = f"sink_{next(self._sink_numbers)}"
-        self.db.sinks[name] = Sink(kind, is_wide=is_wide(self.db), parent=self.oracle.parent_for(kind))
+        self.db.sinks[name] = Sink(kind, is_wide=is_wide(self.db), parent=parent)
         if kind == EXISTING:
             self.query((EXISTING_TABLE.replace(*WIDENING) if is_wide(self.db) else EXISTING_TABLE).format(name))
         if destination:
             self._declare_store(name, destination, foreign)
+        return name
 
     def _declare_store(self, sink: str, kind: str, foreign: bool) -> None:
         store = self.create_store(kind)
