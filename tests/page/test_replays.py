@@ -119,4 +119,4 @@ def test_pages_load_without_the_transform_source(as_: As, sales: Sales):
     client = as_("vera")
     for path in ("", "/transactions/1", "/runs?run_id=a"):
         assert client.get(f"/pipelines/sales{path}").status_code == 200
-    assert "no module 'absent.job'" in client.get("/pipelines/sales/staleness").json()["message"]
+    assert "'absent.job' was not found" in client.get("/pipelines/sales/staleness").json()["message"]

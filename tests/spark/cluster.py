@@ -11,14 +11,17 @@ from pathlib import Path
 import pyarrow as pa
 from pyspark import TaskContext
 from pyspark.sql import DataFrame
+from pyspark.sql.functions import lit
+
+from ratchet.sinks.writer import BUFFER_BYTES
 
 HOLDS = "RATCHET_TEST_HOLDS"
 """Names the directory in which a test says which tasks are to wait."""
 
 
 def transform(df: DataFrame) -> dict[str, DataFrame]:
-    """The records as they are, by way of Python on the executors."""
-    return {"cluster_rows": df.mapInArrow(obey, df.schema)}
+    """Pass the records through Python on the executors, and pad them so that a task fills several buffers."""
+    return {"cluster_rows": df.mapInArrow(obey, df.schema).withColumn("padding", lit("x" * (BUFFER_BYTES // 125_000)))}
 
 
 def obey(batches: Iterator[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:

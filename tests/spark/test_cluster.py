@@ -35,7 +35,7 @@ from tests.spark.cluster import HOLDS, Held, held, hold
 from tests.spark.pipelines.cluster import PIPELINE
 from tests.until import until
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 RECORDS = 250_000
 """In each of two partitions: a task for each, which has sent several buffers of rows before its last batch."""
@@ -108,7 +108,7 @@ class Submitted:
             # spark-submit becomes the driver's JVM.
             self.driver = subprocess.Popen(command, env=env, stdout=out, stderr=out, start_new_session=True)
 
-    def ended(self, seconds: float = 180) -> None:
+    def ended(self, seconds: float = 400) -> None:
         """Wait for the driver to have voted."""
         until("the driver has ended", lambda: self.driver.poll() is not None, seconds)
         said = self.log.read_text()
@@ -137,7 +137,7 @@ class Submitted:
                 "select count(*) from pg_stat_activity where datname = current_database() "
                 "and application_name = 'ratchet stage' and state = 'idle in transaction' and query ilike 'copy %'"
             ).fetchone() or (0,)
-        return [task for task, _ in self.written()] == [1] and staging == 1
+        return staging == 1 and [task for task, _ in self.written()] == [1]
 
     def written(self) -> dict[tuple[int, int], Counter[tuple[int, int]]]:
         """{(Spark partition, attempt): the multiset of (partition, offset)} that is in the delta table."""

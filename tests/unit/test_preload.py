@@ -32,7 +32,7 @@ def task():
     return json.loads(os.read(read, 100))
 
 module = Path(package) / "ratchet" / "errors.py"
-broken = Path(package) / "ratchet" / "protocol" / "commit.py"
+broken = Path(package) / "ratchet" / "protocol" / "begin.py"
 before = module.read_text()
 """
 CHANGES = """

@@ -41,6 +41,7 @@ def test_upgrade_needs_no_new_grants(roles, tmp_path):
     assert migrate(owner, [pipeline()]).before == "0009_chunks"
     shop = Shop(pipeline())
     shop.spec, shop.url, shop._runs = pipeline(), roles.url(roles.pipeline), count(10)
+    shop._topics = ["sales"]
     shop.produce(*RECORDS)
     with Ledger(shop.url) as shop._ledger:
         assert shop.close_periods(at(10.25))["closed"] == span(None, 10)

@@ -6,7 +6,7 @@ PIPELINE = Pipeline(
     name="cluster",
     source=Topic("cluster", value=Json("v bigint")),
     transform="tests.spark.cluster:transform",
-    sinks=[Append("cluster_rows", columns="v bigint")],
+    sinks=[Append("cluster_rows", columns="v bigint, padding string")],
     max_records=500_000,
     slice_records=500_000,
 )
