@@ -40,6 +40,7 @@ from ratchet.values.endpoint import Endpoint
 from tests.ledger.destinations.typed import COLUMNS, cells
 from tests.ledger.staging import a_try, always_active, positions, positions_of
 from tests.ledger.test_roles import roles  # noqa: F401
+from tests.source.topics import delete_topic
 from tests.until import until
 
 from .direct import DirectTopic, raw_records, row_at, spec_into
@@ -159,7 +160,7 @@ def test_a_recreated_topic_gets_committed_rows_and_stops_the_next_commit(pipelin
     with without_publishing():
         first = pipeline.run("a", row_at)
     second = pipeline.prepare()
-    client.admin.delete_topics([pipeline.topic])
+    delete_topic(client, pipeline.topic)
     make_topic(2, pipeline.topic)
     with pytest.raises(DestinationRefused, match="deleted and recreated"):
         pipeline.commit(second)

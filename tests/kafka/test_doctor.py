@@ -40,6 +40,7 @@ from tests.answers import answer
 from tests.databases import Databases
 from tests.kafka import driven
 from tests.ledger.pooler import Pooler
+from tests.source.topics import delete_topic
 
 HOUR_MS = 3_600_000
 NOBODY = {"bootstrap.servers": "127.0.0.1:1"}
@@ -296,7 +297,7 @@ def test_topics_that_are_missing_compacted_or_another_one(ledger, begun, client,
     assert found["topic"].error == "RAT-303" and found["topic-id"].what == "the pipeline has not run yet"
     found = of_kafka(kafka_properties, ledger, spec_of(make_topic()))
     assert found["topic-id"].error == "RAT-304" and "the spec's topic is" in found["topic-id"].what
-    client.admin.delete_topics([begun.source.name])
+    delete_topic(client, begun.source.name)
     client.close()
     make_topic(name=begun.source.name, partitions=2)
     found = of_kafka(kafka_properties, ledger, begun)

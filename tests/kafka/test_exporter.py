@@ -41,6 +41,7 @@ from ratchet.telemetry.traces import trace_id
 from tests.kafka.exported import Line
 from tests.kafka.receiver import receiving
 from tests.ledger.staging import a_try, positions, prepare, rows_of, vote_of, write_all
+from tests.source.topics import delete_topic
 from tests.until import until
 
 
@@ -164,7 +165,7 @@ def test_a_server_that_does_not_answer_is_said_and_has_no_values(line: Line, led
 def test_a_topic_that_is_another_one_is_said(line: Line, eye: Poller, client, make_topic):
     line.do("a")
     assert values(eye)["ratchet.topic_told"] == 1
-    client.admin.delete_topics([line.spec.source.name])
+    delete_topic(client, line.spec.source.name)
     until("it is gone", lambda: values(eye)["ratchet.topic_told"] == 0, 30)
     make_topic(2, line.spec.source.name)
     found = values(eye)

@@ -13,6 +13,7 @@ from ratchet.dev.stack import CHECKOUT, prerequisites
 from ratchet.errors import BrokerUnreachable, CompactedTopic, GroupHasMembers, IncompleteRead, UnknownTopic
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.kafka import Kafka
+from tests.source.topics import delete_topic
 from tests.until import until
 
 
@@ -215,16 +216,8 @@ def test_a_compacted_topic_is_refused(client, make_topic):
 def test_a_topic_made_again_has_another_id(client, make_topic):
     topic = make_topic()
     before = client.offsets(topic).topics.ids[topic]
-    client.admin.delete_topics([topic])
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            make_topic(name=topic)
-            break
-        except Exception:
-            # The broker deletes in its own time; until then the name is taken.
-            if time.monotonic() > deadline:
-                raise
+    delete_topic(client, topic)
+    make_topic(name=topic)
     assert client.offsets(topic).topics.ids[topic] != before
 
 

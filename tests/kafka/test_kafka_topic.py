@@ -32,6 +32,7 @@ from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.subscription import MARKS
 from tests.ledger.staging import do, start, state
+from tests.source.topics import delete_topic
 from tests.until import until
 
 from .sent import Sent, read, sending, spec_of
@@ -129,7 +130,7 @@ def test_another_pipelines_undecided_mark_is_waited_for_and_never_read_past(sent
 
 def test_a_topic_that_was_made_anew_is_not_taken_for_the_one_that_was_there(sent, client, make_topic):
     sent.run("a")
-    client.admin.delete_topics([sent.topic])
+    delete_topic(client, sent.topic)
     begun = sent.prepare("b")
     with pytest.raises(DestinationRefused, match="the topic does not exist .* Create it with its final number of"):
         sent.commit(begun)
@@ -168,7 +169,7 @@ def test_a_topic_that_changes_while_rows_are_sent_gets_none_of_them(sent, client
             if change == "partitions":
                 client.admin.create_partitions({sent.topic: NewPartitions(4)})
             else:
-                client.admin.delete_topics([sent.topic])
+                delete_topic(client, sent.topic)
                 make_topic(3, sent.topic)
 
     monkeypatch.setattr(TransactionalProducer, "flush", then)

@@ -10,6 +10,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsE
 from ratchet.ledger.connection import Ledger
 from ratchet.source.kafka import Kafka
 from ratchet.spec.subscription import MARKS
+from tests.source.topics import delete_topic
 
 from .sent import Sent, sending, spec_of
 from .test_rights import granted, made
@@ -46,7 +47,7 @@ def allow(guarded, *rights: str, kind: str, name: str):
 def test_a_right_that_is_lacking_is_named(sent, guarded, lacking, said):
     with Kafka(guarded.kafka) as client:
         if MARKS in client.admin.list_topics():
-            client.admin.delete_topics([MARKS])
+            delete_topic(client, MARKS)
     rights = [
         ({"topic": (), "write": ("DESCRIBE", SENDS[1])}.get(lacking, SENDS), "topic", sent.topic),
         (("WRITE",) if lacking != "id" else (), "transactional_id", f"ratchet-line-{sent.topic}"),

@@ -29,6 +29,7 @@ from ratchet.protocol import due
 from ratchet.protocol.begin import begin
 from ratchet.source.kafka import Kafka
 from tests.kafka.driven import Driven, send
+from tests.source.topics import delete_topic
 
 
 @dataclass
@@ -120,7 +121,7 @@ def test_what_each_of_many_pipelines_needs_is_done_and_what_fails_for_one_holds_
     rig.begin(lost, "away")
     with rig.ledger.begin() as conn:
         conn.execute(text("update ratchet.transactions set lease_until = now() where pipeline = 'lost'"))
-    rig.client.admin.delete_topics([gone.source.name])
+    delete_topic(rig.client, gone.source.name)
     rig.airflow.running, rig.airflow.queued = {"busy"}, {"queued"}
     failed, said = rig.maintain(*specs)
     # Nobody has asked for what came to `dated` and `new`, and what came to `arriving` is the triggerer's to look for.

@@ -20,7 +20,7 @@ from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalPro
 from ratchet.errors import DestinationRefused
 from ratchet.source.kafka import Kafka
 from ratchet.source.wire import ConnectionLost
-from tests.source.topics import make_topic, producer, stable_ranges, witnessed
+from tests.source.topics import delete_topic, make_topic, producer, stable_ranges, witnessed
 from tests.until import until
 
 from .sent import Message, Sent, records_of
@@ -165,8 +165,7 @@ def test_a_topic_that_is_deleted_during_a_delivery_is_refused(
     topic = make_topic(kafka_properties)
     with transaction(kafka_properties, topic) as sender:
         sender.put(topic, b"first", b"key")
-        client.admin.delete_topics([topic])
-        until("the topic is gone", lambda: topic not in client.admin.list_topics(), 10)
+        delete_topic(client, topic)
         monkeypatch.setattr(kafka_producer, "ANSWER_SECONDS", 0.5)
         with pytest.raises(DestinationRefused, match="the topic or one of its partitions no longer exists"):
             sender.put(topic, b"second", b"key")

@@ -22,9 +22,9 @@ from ratchet.protocol.time_ranges import Overlap, overlapping
 from ratchet.source.kafka import Kafka
 from tests.ledger.replays.test_time_ranges import stored
 from tests.ledger.staging import do
+from tests.source.topics import delete_topic
 from tests.spark.compaction import Compacted, clean_often
 from tests.spark.rig import Rig
-from tests.until import until
 
 from .driven import Driven
 
@@ -147,8 +147,7 @@ def test_deleted_records_leave_the_range_unknown(history, client, monkeypatch, r
 @pytest.mark.all
 def test_recreated_topic_is_not_taken_for_the_old_one(history, client, make_topic):
     old = history().load(1)
-    client.admin.delete_topics(old.topics[:1])
-    until("the topic is deleted", lambda: not client.ids(old.topics[:1]))
+    delete_topic(client, old.topics[0])
     assert old.scan() == {}
     make_topic(2, old.topics[0])
     accept_loss(old.ledger, old.spec, partial(client.offsets, old.spec.source), "test", "me")

@@ -13,7 +13,7 @@ from ratchet.protocol import row_limits
 from ratchet.source.kafka import Kafka
 from ratchet.testing import Endpoint
 from tests.kafka.sent import read
-from tests.source.topics import make_topic
+from tests.source.topics import delete_topic, make_topic
 
 from .readers import tuples
 
@@ -53,7 +53,7 @@ def test_a_consumer_gets_all_of_a_transaction_or_none(routed, kafka_properties, 
     with pytest.raises(NotRevisable):
         box.replay(1)
     with Kafka(kafka_properties) as client:
-        client.admin.delete_topics([small])
+        delete_topic(client, small)
     with pytest.raises((DestinationRefused, DestinationUnreachable), match=small):
         box.commit([{"id": 9, "route": large}])
     assert len(read(kafka_properties, large)) == 4

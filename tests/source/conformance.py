@@ -27,6 +27,7 @@ from tests.source.topics import (
     Row,
     append,
     compacted,
+    delete_topic,
     ends,
     make_topic,
     producer,
@@ -171,7 +172,7 @@ class Conformance:
             source = open_source(kafka_properties, {topic: Origin(0, first)})
             ranges = [OffsetRange(topic, 0, 0, 1)]
             assert len(checked(source, ranges)) == 1
-            client.admin.delete_topics([topic])
+            delete_topic(client, topic)
             client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
             append(kafka_properties, topic, Batch(0, [Record(0)]).bytes())
             with pytest.raises(TopicChanged, match=f"{topic}.*{client.topic_id(topic)[0]}, not {first}"):

@@ -11,6 +11,7 @@ from uuid import uuid4
 import pyarrow as pa
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
+from kafka.errors import NotLeaderForPartitionError
 from kafka.protocol.admin import AlterClientQuotasRequest, AlterClientQuotasResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
@@ -39,6 +40,12 @@ def make_topic(properties: dict[str, str], partitions: int = 1, replicas: int = 
         with suppress(CompactedTopic):
             client.offsets(name)
     return name
+
+
+def delete_topic(client: Kafka, topic: str) -> None:
+    """Delete a topic and wait for the broker, which applies the deletion after the controller has confirmed it."""
+    client.admin.delete_topics([topic])
+    until(f"{topic} is deleted", lambda: topic not in client.admin.list_topics(), 30)
 
 
 def librdkafka(properties: dict[str, str], **more: object) -> dict[str, object]:
@@ -130,9 +137,14 @@ def append(properties: dict[str, str], topic: str, batch: bytes, partition: int 
         timeout_ms=10_000,
         topic_data=[ProduceRequest.TopicProduceData(name=topic, partition_data=[data])],
     )
-    answer = connection._exchange(request, 9, ProduceResponse)
-    (said,) = answer.responses[0].partition_responses
-    assert said.error_code == 0, said
+
+    def accepted() -> bool:
+        (result,) = connection._exchange(request, 9, ProduceResponse).responses[0].partition_responses
+        # A broker announces a new partition before it accepts records for it.
+        assert result.error_code in (0, NotLeaderForPartitionError.errno), result
+        return result.error_code == 0
+
+    until(f"the broker leads {topic}", accepted, 30)
     connection.close()
     cluster.close()
 

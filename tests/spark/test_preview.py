@@ -19,6 +19,7 @@ from ratchet.spark.preview import preview
 from ratchet.spec.pipeline import DEAD_LETTERS
 from tests.answers import answer
 from tests.ledger.planning.test_next_plan import everything
+from tests.source.topics import delete_topic
 
 from .rig import SINK, numbered, spec_of
 
@@ -128,7 +129,7 @@ def test_the_next_records_follow_what_is_planned_and_any_others_are_named(rig):
     ):
         with pytest.raises((SettingsError, RecordsLost), match=said):
             records_at(spec, offsets, partition, offset, 1)
-    rig.client.admin.delete_topics([topic])
+    delete_topic(rig.client, topic)
     rig.client.close()
     rig.client.admin.create_topics({topic: {"num_partitions": 2, "replication_factor": 1}}, wait_for_metadata=True)
     with pytest.raises(TopicChanged, match="--partition and --offset"):

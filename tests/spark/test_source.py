@@ -24,6 +24,7 @@ from tests.source.batches import NONE, SNAPPY, ZSTD, Batch, Record
 from tests.source.conformance import Conformance, checked
 from tests.source.topics import (
     append,
+    delete_topic,
     limit,
     make_topic,
     producer,
@@ -235,7 +236,7 @@ def test_a_topic_that_is_deleted_while_it_is_read(kafka_properties, monkeypatch)
     reading = ColumnarSource(kafka_properties, fetch_bytes=1).read([OffsetRange(topic, 0, 0, 50)])
     next(reading)
     with Kafka(kafka_properties) as client:
-        client.admin.delete_topics([topic])
+        delete_topic(client, topic)
     with pytest.raises(UnknownTopic, match=topic):
         list(reading)
 

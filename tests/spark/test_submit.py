@@ -29,8 +29,8 @@ from ratchet.protocol.failures import met_outages_alone
 from ratchet.protocol.votes import take_try
 from ratchet.source.kafka import Kafka
 from ratchet.spec.pipeline import DEAD_LETTERS
+from tests.source.topics import delete_topic
 from tests.spark.pipelines import dropping, failing, peeking, raising, selecting
-from tests.until import until
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -75,8 +75,7 @@ def work(request, ledger_url, kafka_properties):
         work = take_try(ledger, spec, begun.claim, 0)
         assert isinstance(work, SliceWork), work
         yield work
-        client.admin.delete_topics([TOPIC])
-        until("the topic is gone", lambda: TOPIC not in client.admin.list_topics())
+        delete_topic(client, TOPIC)
 
 
 def submit(

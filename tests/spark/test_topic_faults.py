@@ -6,7 +6,6 @@ has not; those during the read are made by the transform itself, on a worker, at
 
 from __future__ import annotations
 
-import time
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,7 +15,6 @@ import psycopg
 import pytest
 from kafka import KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
-from kafka.errors import TopicAlreadyExistsError
 from psycopg import sql
 from pyspark.sql import functions as F
 
@@ -32,6 +30,7 @@ from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.failures import errors_recorded
 from ratchet.source.kafka import Kafka
+from tests.source.topics import delete_topic
 from tests.spark.rig import SINK, Rig, content, every, numbered, positions, spec_of
 
 FAULT: dict[str, object] = {}
@@ -67,23 +66,11 @@ def happen(what: str, kafka: dict[str, str], topic: str) -> None:
             wanted = {"cleanup.policy": "compact"}
             client.admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, topic, wanted)])
             return
-        client.admin.delete_topics([topic])
+        delete_topic(client, topic)
         if what == "made again":
-            make_again(client, topic)
+            client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
             # As many records as before, at the same offsets: only the topic's id tells.
             send(kafka, topic, numbered(range(100, 110)))
-
-
-def make_again(client: Kafka, topic: str) -> None:
-    deadline = time.monotonic() + 30
-    while True:
-        try:
-            client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}}, wait_for_metadata=True)
-            return
-        except TopicAlreadyExistsError:
-            # The broker deletes in its own time; until then the name is taken.
-            if time.monotonic() > deadline:
-                raise
 
 
 def send(kafka: dict[str, str], topic: str, values: list[bytes], partition: int = 0) -> None:
