@@ -68,7 +68,8 @@ def test_columns_come_from_the_newest_schema_and_what_has_changed_is_said(run, a
     given = run("init", "given", "--topic", topic, "--registry", "schemas", "--columns", "big json", "--yes")
     assert given.exit_code == 0 and "left out" not in given.stderr
     text = (run.folder / "given.py").read_text()
-    assert 'Avro("big json", registry="schemas")' in text and "#" not in text
+    assert 'Avro("big json", registry="schemas")' in text
+    assert "# columns:" not in text and "left out" not in text
     done = run("init", "orders", "--topic", topic, "--registry", "schemas", "--yes")
     assert done.exit_code == 0, (done.output, done.exception)
     why = "big is left out: decimal(50,2) is not supported; a column holds up to 38 digits"

@@ -9,6 +9,7 @@ from uuid import uuid4
 
 import pytest
 from kafka import KafkaProducer
+from kafka.errors import KafkaConnectionError
 from pyspark.sql import functions as F
 
 from ratchet import Append, Json, Pipeline, Topic
@@ -69,7 +70,14 @@ def make_topic(client: Kafka, partitions: int = 1) -> str:
 
 def state(client: Kafka, topic: str) -> dict[int, tuple[int, set[int]]]:
     """{partition: (leader, in-sync replicas)}."""
-    (found,) = client.admin.describe_topics([topic])
+
+    def describe() -> list[dict]:
+        try:
+            return client.admin.describe_topics([topic])
+        except KafkaConnectionError:
+            return []  # The request went to a killed broker.
+
+    (found,) = until("a broker answers", describe, 60)
     return {p["partition_index"]: (p["leader_id"], set(p["isr_nodes"])) for p in found["partitions"]}
 
 

@@ -7,13 +7,17 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from math import inf, nan
+from typing import TYPE_CHECKING
 
 from ratchet import Append, Pipeline, Upsert
-from ratchet.protocol.begin_result import Begun
 
 from ..staging import positions_of
 from .direct import DirectPipeline, Transform, rows_of
 from .lake_readers import Filter
+
+if TYPE_CHECKING:
+    # The upgrade test runs this file under a release without this module.
+    from ratchet.protocol.begin_result import Begun
 
 LAST_TIMESTAMP = datetime.max.replace(tzinfo=UTC)
 LONG_DECIMAL = Decimal("1.123456789012345678")

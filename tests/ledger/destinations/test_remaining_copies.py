@@ -9,12 +9,13 @@ from datetime import timedelta
 
 import pyarrow.parquet as pq
 import pytest
-from deltalake import DeltaTable
 
 from ratchet import Append
+from ratchet.destinations.delta_lake import vacuum as delta_vacuum
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
+from ratchet.operate.optimize import optimize
 from ratchet.protocol.expire import expire
 
 from ..staging import SPEC, appended
@@ -56,7 +57,7 @@ def test_verify_reports_erased_rows_until_deleted(ledger, log, elsewhere, ratche
 
 @pytest.mark.all
 @pytest.mark.parametrize("kind", [FilesOf, LakeOf, IcebergOf])
-def test_the_advice_clears_files_and_lakes(bare, log, elsewhere, tmp_path, kind):
+def test_the_advice_clears_files_and_lakes(bare, log, elsewhere, tmp_path, monkeypatch, kind):
     location = on_postgresql(elsewhere.url, tmp_path) if kind is IcebergOf else Where(str(tmp_path / "rows"))
     lake = kind(bare, location, log)
     migrate(bare.url, [lake.spec])
@@ -68,7 +69,10 @@ def test_the_advice_clears_files_and_lakes(bare, log, elsewhere, tmp_path, kind)
     assert lake.rows() == appended(bare) and len(lake.rows()) == 18
     if kind is LakeOf:
         lake.delta().alter.set_table_properties({"delta.deletedFileRetentionDuration": "interval 0 seconds"})
-        eval(re.findall("`(.*?)`", copy.removal)[1], {"DeltaTable": DeltaTable})  # noqa: S307
+        monkeypatch.setattr(delta_vacuum, "MINIMUM", timedelta(0))
+        monkeypatch.setattr(delta_vacuum, "MARGIN", timedelta(0))
+        assert "run `ratchet optimize`" in copy.removal
+        optimize(bare, lake.spec, lake.opens)
     if kind is not IcebergOf:
         stored = [a for path in tmp_path.rglob("*.parquet") for a in pq.ParquetFile(path).read()["a"].to_pylist()]
         assert len(stored) == 18 and -3 not in stored
