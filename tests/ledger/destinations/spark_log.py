@@ -15,8 +15,6 @@ import pyarrow.parquet as pq
 from deltalake import DeltaTable
 from obstore.store import LocalStore, S3Store
 
-from ratchet.destinations.storage.store import ObjectStore
-
 
 def directory_of(partition: dict[str, str | None]) -> str:
     """Hive escapes a few ASCII characters, and nothing else."""
@@ -59,7 +57,12 @@ def compact_like_spark(location: str, options: dict[str, str] | None = None) -> 
 
 
 def _storage(location: str, options: dict[str, str] | None) -> LocalStore | S3Store:
-    return ObjectStore.at(location, json.dumps(options)).connected() if options else LocalStore(location)
+    if not options:
+        return LocalStore(location)
+    # The upgrade test runs this file under a release without this module.
+    from ratchet.destinations.storage.store import ObjectStore
+
+    return ObjectStore.at(location, json.dumps(options)).connected()
 
 
 def _statistics(rows: pa.Table) -> str:
