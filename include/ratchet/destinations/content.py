@@ -148,11 +148,11 @@ class Content:
         self, columns: Sequence[sql.Composable], condition: sql.Composable, limit: int
     ) -> list[tuple[Any, ...]]:
         """Evaluate expressions for up to `limit` rows that meet a condition."""
-        query = sql.SQL("select {} from (select * from {}) offered where {} limit {}")
+        query = sql.SQL("select {} from {} where {} limit {}")
         with self._translating_errors():
             self.conn.execute(UTF8)
             selected = sql.SQL(", ").join(columns)
-            return self.conn.execute(query.format(selected, self._offered, condition, limit)).fetchall()
+            return self.conn.execute(query.format(selected, _aliased(self._offered), condition, limit)).fetchall()
 
     def count(self, ids: Sequence[str] | None = None) -> int:
         """Count all rows, or those that have one of the ids."""
@@ -165,7 +165,7 @@ class Content:
         with self._translating_errors():
             self.conn.execute(UTF8)
             matches = row_ids.among([row_id], self.key, self.fields)
-            row = self.conn.execute(query.format(self._order, matches, self._offered)).fetchone()
+            row = self.conn.execute(query.format(self._order, matches, _aliased(self._offered))).fetchone()
         return row[0] if row else None
 
     def end_trial(self) -> None:
@@ -174,7 +174,7 @@ class Content:
             raise TrialEnded
 
     def _query(self, columns: Sequence[sql.Composable], *, in_order: bool) -> sql.Composed:
-        query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), self._offered)
+        query = sql.SQL("select {} from {}").format(sql.SQL(", ").join(columns), _aliased(self._offered))
         return query + self._order if in_order else query
 
     def _text_query(self, text: sql.Composable) -> tuple[sql.Composed, int]:
@@ -184,8 +184,9 @@ class Content:
 
     @property
     def _order(self) -> sql.Composed:
+        """The ORDER BY clause for `_aliased` rows. A bare name would refer to an output column, such as a cast."""
         by = [column.name for column in self.key] or ["_txid", "_partition", "_offset", "_n"]
-        return sql.SQL(" order by ") + sql.SQL(", ").join(map(sql.Identifier, by))
+        return sql.SQL(" order by ") + sql.SQL(", ").join(sql.Identifier("offered", name) for name in by)
 
     @property
     def _offered(self) -> sql.Composed:
@@ -196,7 +197,7 @@ class Content:
             rows = sql.SQL("(select * from {}) pending where not {}").format(rows, skipped)
         if self.trial is not None:
             window = sql.SQL("(select * from {}{} offset {} limit {}) trial")
-            rows = window.format(rows, self._order, self.trial.start, len(self.trial))
+            rows = window.format(_aliased(rows), self._order, self.trial.start, len(self.trial))
         if self.route is not None:
             routed = sql.SQL("(select * from {}) routed where {} = {}")
             rows = routed.format(rows, sql.Identifier(self.route[0]), self.route[1])
@@ -358,7 +359,8 @@ class Change(Content):
     @property
     def _order(self) -> sql.Composed:
         # PostgreSQL sorts fastest if the first key breaks most ties, so that key holds the partition and the offset.
-        return sql.SQL(" order by _partition * {0} + least(_offset, {0} - 1), _offset, _n").format(1 << 40)
+        order = sql.SQL(" order by _partition * {0} + least(_offset, {0} - 1), offered._offset, offered._n")
+        return order.format(1 << 40)
 
     @property
     def _rows(self) -> sql.Composed:
@@ -375,6 +377,10 @@ class Change(Content):
                 "…` to send the remaining rows, or `ratchet detach NAME DESTINATION --reason …` to continue without "
                 "the destination."
             )
+
+
+def _aliased(rows: sql.Composable) -> sql.Composed:
+    return sql.SQL("(select * from {}) offered").format(rows)
 
 
 def _type_of(column: Column) -> LiteralString:

@@ -12,6 +12,8 @@ from psycopg import sql
 from ratchet.destinations import content as content_module
 from ratchet.destinations import offset_groups, row_ids, sql_encoding
 from ratchet.destinations.content import Change, Content, TrialEnded
+from ratchet.destinations.kafka.avro import AvroSerializer
+from ratchet.destinations.kafka.avro_schema import schema_of
 from ratchet.destinations.kafka.byte_arrays import concatenate, from_list
 from ratchet.destinations.kafka.json_records import JsonSerializer
 from ratchet.destinations.kafka.serializers import Envelope
@@ -126,6 +128,15 @@ def test_rows_and_deletions_of_a_keyed_sink_match(change: Change):
         records = list(assembled(keyed))
         assert records == rendered(keyed)
         assert 0 < sum(value is None for value, _, _ in records) < ROWS
+
+
+def test_avro_records_have_the_same_keys_for_every_key_type(grouped: Change):
+    for column in grouped.fields:
+        keyed = Keyed(grouped.conn, grouped.relation, 1, (column,), key=(column,))
+        serializer = AvroSerializer(keyed.fields, schema_of("row", keyed.fields), 1)
+        batches = serializer.records(keyed, Envelope("orders", 7, None), lambda _, why: DestinationRefused(why))
+        keys = [key for batch in batches for key in batch.keys.to_pylist()]
+        assert keys == [key for _, key, _ in rendered(keyed)], column.name
 
 
 def test_postgres_sorts_groups_instead_of_rows(grouped: Change):
