@@ -11,7 +11,7 @@ from uuid import uuid4
 import pyarrow as pa
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType
-from kafka.errors import NotLeaderForPartitionError
+from kafka.errors import NotLeaderForPartitionError, TopicAlreadyExistsError
 from kafka.protocol.admin import AlterClientQuotasRequest, AlterClientQuotasResponse
 from kafka.protocol.producer import ProduceRequest, ProduceResponse
 
@@ -46,6 +46,15 @@ def delete_topic(client: Kafka, topic: str) -> None:
     """Delete a topic and wait for the broker, which applies the deletion after the controller has confirmed it."""
     client.admin.delete_topics([topic])
     until(f"{topic} is deleted", lambda: topic not in client.admin.list_topics(), 30)
+
+    def is_name_free() -> bool:
+        # With ZooKeeper, the name stays taken after the topic has left the broker's metadata.
+        with suppress(TopicAlreadyExistsError):
+            client.admin.create_topics({topic: {"num_partitions": 1, "replication_factor": 1}}, validate_only=True)
+            return True
+        return False
+
+    until(f"the name {topic} is free", is_name_free, 30)
 
 
 def librdkafka(properties: dict[str, str], **more: object) -> dict[str, object]:
