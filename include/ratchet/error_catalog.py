@@ -457,6 +457,16 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.TotalsUndelivered,
+        "A destination lacks the totals that `ratchet migrate` has recomputed.",
+        "Only a commit delivers them, and the run found no records to commit.",
+        _NOTHING,
+        (
+            "Replay any transaction, or run `ratchet attach NAME DESTINATION --anew --reason …`.",
+            "Otherwise the next run that finds records delivers them.",
+        ),
+    ),
+    Explanation(
         errors.StackError,
         "An embedded server could not be started.",
         "A server fails during startup, or a program that it needs is missing.",

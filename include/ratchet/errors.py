@@ -101,6 +101,12 @@ class MarkMoved(RatchetError):
     code = "RAT-603"
 
 
+class TotalsUndelivered(RatchetError):
+    """A destination lacks the totals that a migration has recomputed; replay a transaction or rebuild it."""
+
+    code = "RAT-605"
+
+
 class UnknownTopic(RatchetError):
     """The topic does not exist; create it or correct the spec's topic."""
 

@@ -42,21 +42,24 @@ class Job(Line):
         return [tuple(row) for row in self._ledger.execute(statement, parameters or None)]
 
     def start(self):
-        """Unpause the DAG and maintenance, and start a run."""
+        """Unpause the DAG and maintenance, start a run and return its id."""
         for dag in (self.name, MAINTENANCE):
             self.find_dag(dag)
             self.pause(False, dag)
         now = datetime.now(UTC)
-        self.make(f"load_{now.timestamp()}", logical_date=now)
+        run_id = f"load_{now.timestamp()}"
+        self.make(run_id, logical_date=now)
+        return run_id
 
     def wait(self):
         """Wait until all runs and transactions have finished."""
         until("the pipeline is idle", lambda: not self.active() and not self.unfinished(), 420)
 
     def load(self):
-        """Load the records produced so far."""
-        self.start()
+        """Load the records produced so far, and return the state of the run."""
+        run_id = self.start()
         self.wait()
+        return self._ok(self._http.get(f"/dags/{self.name}/dagRuns/{run_id}")).json()["state"]
 
     @contextmanager
     def killed_while_writing(self, table):

@@ -3,6 +3,10 @@ from decimal import Decimal
 
 import pytest
 
+from ratchet.operate.migrate import migrate
+
+from .pipelines import refunds
+
 pytestmark = [pytest.mark.all, pytest.mark.timeout(1200)]
 
 DAY = datetime(2025, 3, 5, tzinfo=UTC)
@@ -37,3 +41,21 @@ def test_totals_are_exact_after_a_kill_and_a_backfill(deploy):
     check(job, 4000)
     job.reprocess(DAY, DAY + timedelta(days=1))
     check(job, 4000)
+
+
+def test_idle_run_fails_until_the_destination_has_recomputed_totals(deploy):
+    job = deploy("refunds")
+    job.produce("refunds", [{"id": n, "shop": n % 2, "cents": n} for n in range(4)])
+    assert [job.load(), job.load()] == ["success", "success"]
+
+    (job.stack.home / "airflow" / refunds.MARKER).touch()
+    job.spec = refunds.SUMMED
+    migrate(job.stack.ledger_url, [job.spec])
+    assert job.load() == "failed"
+    logs = "".join(path.read_text() for path in job.stack.home.glob("**/dag_id=refunds/*/task_id=begin/*.log"))
+    assert "refund_report --anew" in logs and "RAT-605" in logs
+
+    job.produce("refunds", [{"id": 4, "shop": 2, "cents": 9}])
+    assert [job.load(), job.load()] == ["success", "success"]
+    assert job.query("select shop, cents_sum, n from refund_report order by 1") == [(0, 2, 2), (1, 4, 2), (2, 9, 1)]
+    assert job.faults() == []

@@ -36,8 +36,9 @@ class BeginOperator(PipelineOperator):
 
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger
+        from ratchet.operate import undelivered_totals
         from ratchet.protocol import row_limits
-        from ratchet.protocol.begin_result import Begun, Skipped
+        from ratchet.protocol.begin_result import Begun, Skip, Skipped
         from ratchet.source.kafka import Kafka
         from ratchet.spark.intake import spark_source_reason
 
@@ -79,6 +80,8 @@ class BeginOperator(PipelineOperator):
                 # Also where it is skipped: others have left it to this run.
                 txid, last = (begun.claim.txid, len(begun.slices) - 1) if isinstance(begun, Begun) else (0, 0)
                 start_another(context, ledger, spec, None if last > 0 else runner.kafka_offsets, txid, besides=1)
+                if isinstance(begun, Skipped) and begun.reason in (Skip.NO_RECORDS, Skip.NO_INTERVAL):
+                    undelivered_totals.check_idle(ledger, spec)
             if isinstance(begun, Skipped):
                 raise AirflowSkipException(begun.message)
             if not isinstance(begun, Begun):

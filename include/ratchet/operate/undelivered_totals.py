@@ -7,10 +7,13 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, exists, select
 
+from ratchet.errors import TotalsUndelivered
 from ratchet.ledger import history, steps
+from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import events
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import read_line
 from ratchet.protocol.halt_report import command_for
 from ratchet.spec.pipeline import Pipeline
 
@@ -44,6 +47,17 @@ def addresses(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
     known = steps.destinations_of(conn, spec.name) if declared else []
     attached = (each for each in known if each.is_attached and each.destination in declared)
     return tuple(each.destination for each in attached if missing_event(conn, each))
+
+
+def check_idle(ledger: Ledger, spec: Pipeline) -> None:
+    """Raise TotalsUndelivered if a destination lacks totals and no unfinished transaction will deliver them."""
+    if not any(sink.derived_from and sink.destinations for sink in spec.sinks):
+        return
+    with ledger.snapshot() as conn:
+        line, stale = read_line(conn, spec.name), addresses(conn, spec)
+    if stale and line and not line.in_flight:
+        problems = ". ".join(describe(spec.name, address) for address in stale)
+        raise TotalsUndelivered(f"{spec.name}: there are no records to commit. {problems}.")
 
 
 def describe(pipeline: str, address: str) -> str:

@@ -11,7 +11,7 @@ from random import Random
 import pytest
 
 from ratchet import Accumulate, Committer, First, Json, Pipeline, Table, Topic, Upsert
-from ratchet.errors import DestinationRefused, NotMigrated, OtherCode, RatchetError, SettingsError
+from ratchet.errors import DestinationRefused, NotMigrated, OtherCode, RatchetError, SettingsError, TotalsUndelivered
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.drop import drop
 from ratchet.operate.erase import erase
@@ -19,6 +19,7 @@ from ratchet.operate.migrate import lines_of, migrate
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import origins
 from ratchet.operate.snapshot.versions import summaries
+from ratchet.operate.undelivered_totals import check_idle
 from ratchet.operate.verify import verify
 from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.compact import compact
@@ -306,11 +307,18 @@ def test_recomputed_totals_are_reported_until_each_destination_has_them(sandbox,
     def remedies(output):
         return re.findall(r"`ratchet attach sales (\S+) --anew", str(output))
 
+    def idle_run_error():
+        try:
+            check_idle(box._ledger, box.spec)
+        except TotalsUndelivered as error:
+            return error
+
     def reported():
         env = {"RATCHET_LEDGER_URL": box.url}
         status, (code, check) = here(["status", "sales"], env)[1], here(["verify", "sales"], env)[:2]
         assert code == (3 if remedies(check) else 0)
         assert remedies(status) == remedies(check) == remedies(lines_of(migrate(box.url, [box.spec])))
+        assert remedies(idle_run_error()) == remedies(status)
         return remedies(status)
 
     box.commit([sale("a", "x", 1, fee=0.5)])
