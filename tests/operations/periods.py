@@ -72,8 +72,8 @@ class ClosingOperator(Operator):
         self.oracle, self._random, build = ClosingOracle(salt), Random(salt), specs.pipeline
         self.enter_context(patch.object(specs, "pipeline", lambda *arguments: _with_periods(build(*arguments))))
 
-    def _declare_sink(self, kind: str, *arguments: Any, **options: Any) -> None:
-        super()._declare_sink(SUBSTITUTES.get(kind, kind), *arguments, **options)
+    def _declare_sink(self, kind: str, *arguments: Any, **options: Any) -> str:
+        return super()._declare_sink(SUBSTITUTES.get(kind, kind), *arguments, **options)
 
     def _produce(self, counts: tuple[int, ...]) -> None:
         self._close()
