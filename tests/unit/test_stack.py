@@ -147,6 +147,39 @@ def test_a_server_that_is_not_ready_in_time_shows_the_end_of_its_log(tmp_path, s
         supervisor.start([server(tmp_path, "echo still thinking; exec sleep 60", seconds_to_start=1)])
 
 
+def test_working_server_outlasts_its_timeout(tmp_path, lines, monkeypatch):
+    monkeypatch.setattr("ratchet.dev.stack.supervisor.REPORT_EVERY", 0.3)
+    # As in a JVM, the main thread sleeps while another one works.
+    program = tmp_path / "slow.py"
+    program.write_text(
+        "import threading, time\n"
+        "def work(until=time.monotonic() + 1.5):\n"
+        "    while time.monotonic() < until: pass\n"
+        "threading.Thread(target=work).start()\n"
+    )
+    supervisor = Supervisor(tmp_path / "processes.json", print, lines.append)
+    try:
+        supervisor.start([server(tmp_path, f"{sys.executable} {program} && echo up; sleep 60", seconds_to_start=1)])
+    finally:
+        supervisor.stop()
+    assert lines[0] == "waiting for script to start"
+    assert lines[1].startswith("script is still starting after ")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("script", "symptom"),
+    [
+        ("while :; do :; done", "1.5 s of CPU time"),
+        ("while :; do echo retrying; sleep 0.2; done", "0.5 s without activity"),
+        ("kill -STOP $$", "0.5 s without activity"),
+    ],
+)
+def test_hung_server_fails(tmp_path, supervisor, script, symptom):
+    with pytest.raises(StackError, match=f"script is not ready after {symptom} and appears to be hung"):
+        supervisor.start([server(tmp_path, script, seconds_to_start=0.5)])
+
+
 def test_a_server_that_cannot_be_executed_is_said(tmp_path, supervisor):
     broken = Server("broken", [str(tmp_path / "nothing")], tmp_path / "log", lambda: False)
     with pytest.raises(StackError, match="broken cannot be started.*No such file"):

@@ -13,6 +13,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from threading import Event
 
+import psutil
 from rich.console import Console
 
 from ratchet.dev.demo import content, project, report, watch
@@ -22,8 +23,10 @@ from ratchet.dev.demo.publisher import make_topic, publish
 from ratchet.dev.demo.warm import warm
 from ratchet.dev.stack import CORES, Stack
 from ratchet.dev.stack.addresses import DEMO
+from ratchet.dev.stack.airflow import BUSY_MACHINE
 from ratchet.dev.stack.checkout import CHECKOUT, IS_CHECKOUT
 from ratchet.dev.stack.jars import fetch
+from ratchet.dev.stack.watchdog import Watchdog
 from ratchet.errors import RatchetError, StackError
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.migrate import migrate
@@ -32,7 +35,7 @@ from ratchet.spec.loading import load_pipelines
 from ratchet.spec.pipeline import Pipeline
 
 PATIENCE_SECONDS = 300
-"""How long nothing at all may move before the demo gives up."""
+"""How long the servers may be idle without processing a record before the demo gives up."""
 EXAMPLES = {"flights": content.flights, "aircraft": content.planes}
 SECONDS = {"flights": 35.0, "aircraft": 0.0}
 """How long publishing takes, from before Airflow starts until the pipelines have worked for a while.
@@ -87,14 +90,15 @@ class Demo:
     def drain(self) -> None:
         """Return when all that is published is committed, and all is published.
 
-        Raises StackError, with what the ledger knows, when nothing moves for five minutes.
+        Raises StackError, with what the ledger knows, when nothing moves and the servers appear to be hung.
         """
         bars = report.Bars(self.console, sum(map(len, self.contents.values())))
         with bars.shown():
             self._watch(bars, self.counts, self._publishing)
 
     def _watch(self, bars: report.Bars, counts: dict[str, int], publishing: list[Future]) -> None:
-        seen, moved_at = None, time.monotonic()
+        servers = partial(psutil.Process().children, recursive=True)
+        seen, watchdog = None, Watchdog(servers, PATIENCE_SECONDS)
         wanted = {name: of.ends for name, of in self.contents.items()}
         while True:
             for future in publishing:
@@ -105,10 +109,10 @@ class Demo:
             if now.until == wanted:
                 return
             if (now, dict(counts)) != seen:
-                seen, moved_at = (now, dict(counts)), time.monotonic()
-            if time.monotonic() > moved_at + PATIENCE_SECONDS:
+                seen, watchdog = (now, dict(counts)), Watchdog(servers, PATIENCE_SECONDS)
+            if symptom := watchdog.check():
                 raise StackError(
-                    f"no progress for {PATIENCE_SECONDS} s: {now.committed:,} records are committed; "
+                    f"no progress after {symptom}: {now.committed:,} records are committed; "
                     f"{now.trouble or 'no transaction was aborted'}. Check the runs and task logs in Airflow."
                 )
             time.sleep(0.5)
@@ -150,9 +154,18 @@ def main() -> int:
             demos[0].prepare()
 
         def meanwhile(stack: Stack) -> None:
+            say("warming up Spark")
             demos[0].warm(stack.spark)
 
-        with Stack(DEMO, say=say, before_airflow=prepare, meanwhile=meanwhile, slices_at_once=CORES) as stack:
+        with Stack(
+            DEMO,
+            env=BUSY_MACHINE,
+            say=say,
+            progress=say,
+            before_airflow=prepare,
+            meanwhile=meanwhile,
+            slices_at_once=CORES,
+        ) as stack:
             equal = _show(console, stack, demos[0])
             if os.environ.get("CI") != "true":
                 console.print("press Ctrl-C to stop the servers, or run `ratchet stack down` in another terminal")

@@ -16,7 +16,7 @@ from ratchet.source.kafka import Kafka
 
 BATCH = 1000
 """Records that are acknowledged before the next are sent."""
-SECONDS_TO_SEND = 60
+SECONDS_TO_SEND = 300
 """How long a batch may take to be acknowledged."""
 AT_ONCE = 0.4
 """The part that waits already when the pipeline first looks; the rest comes evenly."""

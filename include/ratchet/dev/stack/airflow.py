@@ -30,6 +30,14 @@ PROCESSES = {
 """Each process, and its name in Airflow's health report."""
 POOL = "slices"
 """The pool of process tasks, where their number is bounded."""
+BUSY_MACHINE = {
+    "AIRFLOW__SCHEDULER__TASK_INSTANCE_HEARTBEAT_TIMEOUT": "240",
+    "AIRFLOW__SCHEDULER__TASK_QUEUED_TIMEOUT": "1800",
+    "AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT": "120",
+    "AIRFLOW__CORE__TASK_SUCCESS_OVERTIME": "300",
+    "AIRFLOW__TRIGGERER__RUNNER_HEALTH_CHECK_THRESHOLD": "300",
+}
+"""Settings of the demo and `stack up`. They tolerate slow tasks, at the cost of noticing a lost one later."""
 
 
 class Airflow:
@@ -114,7 +122,7 @@ class Airflow:
 
     def _is_healthy(self, reported: str) -> bool:
         try:
-            with urlopen(f"{self.url}/api/v2/monitor/health", timeout=2) as answer:
+            with urlopen(f"{self.url}/api/v2/monitor/health", timeout=20) as answer:
                 health = json.load(answer)
         except (URLError, OSError, ValueError):
             return False
@@ -159,6 +167,12 @@ class Airflow:
             # Tasks outlive the half minute in which the api-server is started again, and then notice soon.
             "WORKERS__EXECUTION_API_RETRIES": 20,
             "WORKERS__EXECUTION_API_RETRY_WAIT_MAX": 3,
+            # Imports can take minutes on a busy machine, in the DAG processor and in every task.
+            "CORE__DAGBAG_IMPORT_TIMEOUT": 600,
+            "DAG_PROCESSOR__DAG_FILE_PROCESSOR_TIMEOUT": 900,
+            "API__WORKER_TIMEOUT": 900,
+            "EXECUTION_API__JWT_EXPIRATION_TIME": 3600,
+            "WORKERS__EXECUTION_API_TIMEOUT": 20,
             "DAG_PROCESSOR__PARSING_PROCESSES": 1,
             "DAG_PROCESSOR__REFRESH_INTERVAL": 15,
             "DAG_PROCESSOR__MIN_FILE_PROCESS_INTERVAL": 15,
@@ -192,7 +206,7 @@ class Airflow:
         return json.loads(file.read_text())
 
 
-def _answers(url: str, patience: float = 2) -> bool:
+def _answers(url: str, patience: float = 20) -> bool:
     try:
         urlopen(url, timeout=patience).close()
     except (URLError, OSError, ValueError):

@@ -17,6 +17,7 @@ def stack_up() -> None:
     """Start the servers and stay until Ctrl-C or `ratchet stack down`."""
     from ratchet.dev.stack import CHECKOUT, CORES, Stack
     from ratchet.dev.stack.addresses import DEMO
+    from ratchet.dev.stack.airflow import BUSY_MACHINE
     from ratchet.dev.stack.jars import fetch
     from ratchet.extras import require
 
@@ -28,7 +29,7 @@ def stack_up() -> None:
     console = Console()
     console.print("starting PostgreSQL, Kafka, Spark Connect and Airflow …")
     try:
-        with Stack(DEMO, slices_at_once=CORES) as stack:
+        with Stack(DEMO, env=BUSY_MACHINE, slices_at_once=CORES, progress=typer.echo) as stack:
             console.print(f"Airflow: {stack.airflow_url} (no password)", soft_wrap=True, highlight=False)
             console.print("ratchet commands in this project use these servers automatically")
             console.print("for other tools: ratchet stack env")

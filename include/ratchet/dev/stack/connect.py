@@ -59,6 +59,9 @@ class SparkConnect:
             "spark.kafka.consumer.cache.evictorThreadRunInterval": "5s",
             "spark.kafka.consumer.fetchedData.cache.timeout": "10s",
             "spark.kafka.consumer.fetchedData.cache.evictorThreadRunInterval": "5s",
+            # A busy machine delays Python workers and heartbeats, and the only executor cannot be replaced.
+            "spark.python.authenticate.socketTimeout": "600s",
+            "spark.network.timeout": "900s",
             "spark.ui.enabled": "false",
             "spark.ui.showConsoleProgress": "false",
             "spark.sql.session.timeZone": "UTC",

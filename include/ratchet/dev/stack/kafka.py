@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import socket
 import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -148,6 +149,8 @@ class KafkaBroker:
             "share.coordinator.state.topic.replication.factor": copies,
             "share.coordinator.state.topic.min.isr": enough,
             "group.initial.rebalance.delay.ms": 0,
+            # The supervisor decides when a startup has taken too long.
+            "initial.broker.registration.timeout.ms": 3_600_000,
             # How soon another broker takes over from one that was killed, and lets it in again.
             **({} if copies == 1 else {"broker.session.timeout.ms": 4000, "broker.heartbeat.interval.ms": 500}),
             **(self.security.settings() if self.security else {}),
@@ -165,8 +168,10 @@ class KafkaBroker:
         own = f"{HOST}:{self.ports[self.number - 1][0]}"
         settings = client_settings({**self.properties, "bootstrap.servers": own})
         try:
+            # Fails at once while the port is closed, so the client below can afford a long timeout.
+            socket.create_connection((HOST, self.ports[self.number - 1][0]), timeout=10).close()
             # Pyright's stubs are of an older kafka-python.
-            admin = KafkaAdminClient(**settings, bootstrap_timeout_ms=1000)  # pyright: ignore[reportCallIssue]
+            admin = KafkaAdminClient(**settings, bootstrap_timeout_ms=10_000)  # pyright: ignore[reportCallIssue]
         except (KafkaError, OSError, ValueError):
             return False
         try:

@@ -78,7 +78,7 @@ class Postgres:
     def is_ready(self) -> bool:
         """Whether it answers a query."""
         try:
-            psycopg.connect(self.url("postgres"), connect_timeout=2).close()
+            psycopg.connect(self.url("postgres"), connect_timeout=10).close()
         except psycopg.OperationalError:
             return False
         return True

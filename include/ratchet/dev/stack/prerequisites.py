@@ -26,7 +26,7 @@ def java() -> Path:
             f"Kafka and Spark need Java, which was not found in {'JAVA_HOME' if home else 'PATH'}; {wanted}"
         )
     try:
-        done = subprocess.run([found, "-XshowSettings:properties", "-version"], capture_output=True, timeout=60)
+        done = subprocess.run([found, "-XshowSettings:properties", "-version"], capture_output=True, timeout=300)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise StackError(f"{found} cannot be run: {error}; {wanted}") from error
     said = done.stderr.decode(errors="replace")

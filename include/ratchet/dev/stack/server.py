@@ -36,6 +36,7 @@ class Server:
     cwd: Path | None = None
     stop_signal: signal.Signals = signal.SIGTERM
     seconds_to_start: float = 90
+    """How long it may be idle before it is ready; see `Watchdog`."""
     seconds_to_stop: float = 5
     """How long it may take to end by itself; a task that is cut off is finished by the next run."""
     process: subprocess.Popen | None = None

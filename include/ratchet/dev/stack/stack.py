@@ -50,6 +50,7 @@ class Stack:
     `advertise` is given the name and port of PostgreSQL, the first Kafka broker, Spark Connect and the api-server, and
     returns the port at which the servers are told to reach it, where something stands between them. `alter` is given
     each server before it is started, and may change its command and its environment.
+    `progress` is given a line for each step of the startup.
     """
 
     def __init__(
@@ -68,8 +69,9 @@ class Stack:
         security: Security | None = None,
         advertise: Callable[[str, int], int] = lambda name, port: port,
         alter: Callable[[Server], None] = lambda server: None,
+        progress: Callable[[str], None] = lambda line: None,
     ):
-        self._advertise, self._alter = advertise, alter
+        self._advertise, self._alter, self._progress = advertise, alter, progress
         self.home, self.servers = Path(home).resolve(), frozenset(servers)
         self._env, self._to_user = dict(env or {}), say or (lambda line: print(line, file=sys.stderr))
         self._before_airflow, self._meanwhile, self._schedulers = before_airflow, meanwhile, schedulers
@@ -79,7 +81,7 @@ class Stack:
         self._lock: TextIO | None = None
         self.guests = ExitStack()
         """What uses the servers from this process: it is left before they are ended, whatever they have come to."""
-        self.supervisor = Supervisor(self.home / "processes.json", self._say)
+        self.supervisor = Supervisor(self.home / "processes.json", self._say, progress)
 
     def __enter__(self) -> Stack:
         try:
@@ -127,6 +129,7 @@ class Stack:
         if "airflow" in self.servers:
             home = {"JAVA_HOME": str(java.parent.parent)} if needs_java else {}
             self._airflow = self._airflow_of(ports, env | home)
+            self._progress("preparing Airflow's database")
             self._airflow.initialize(self._postgres)
             airflow = self._airflow.servers(logs)
         self._launch(airflow[:1])

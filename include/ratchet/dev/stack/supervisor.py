@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 
 from ratchet.dev.stack.server import Server, end, family
+from ratchet.dev.stack.watchdog import Watchdog
 from ratchet.errors import StackError
 
 PAUSES = (1, 2, 4, 8, 16, 30)
@@ -19,6 +20,7 @@ PAUSES = (1, 2, 4, 8, 16, 30)
 STEADY = 60
 """After so many seconds a server counts as well again, and its next pause is the first one."""
 LOOK_EVERY = 0.5
+REPORT_EVERY = 30
 MEASURE_EVERY = 10
 """The kernel goes through all pages of a process for it."""
 SERVES_OTHERS = ("postgres", "kafka", "kafka-2", "kafka-3", "connect", "api-server")
@@ -28,8 +30,8 @@ SERVES_OTHERS = ("postgres", "kafka", "kafka-2", "kafka-3", "connect", "api-serv
 class Supervisor:
     """Watches the servers of one stack; its record of processes, by id and start time, is in `record`."""
 
-    def __init__(self, record: Path, say: Callable[[str], None]):
-        self._record, self._say = record, say
+    def __init__(self, record: Path, say: Callable[[str], None], progress: Callable[[str], None] = lambda line: None):
+        self._record, self._say, self._progress = record, say, progress
         self._launched: list[Server] = []
         self._watched: list[Server] = []
         self._wanted: list[Server] = []
@@ -65,7 +67,7 @@ class Supervisor:
     def wait(self, servers: list[Server]) -> None:
         """Return when all of these, which were launched, are ready.
 
-        Raises StackError with the end of a server's log when it ends or is not ready in its time, counted from here.
+        Raises StackError with the end of a server's log when it exits or hangs; a slow server is waited for.
         """
         for server in servers:
             self._await(server)
@@ -97,8 +99,12 @@ class Supervisor:
             return dict(self._peak)
 
     def _await(self, server: Server) -> None:
-        deadline = time.monotonic() + server.seconds_to_start
+        watchdog = Watchdog(server.family, server.seconds_to_start)
+        reported = time.monotonic()
+        self._progress(f"waiting for {server.name} to start")
         while True:
+            # Before the readiness probe, which itself wakes the server.
+            symptom = watchdog.check()
             if server.name in self._refused:
                 raise StackError(f"{server.name} cannot be started: {self._refused[server.name]}")
             if server.process is not None:
@@ -107,8 +113,11 @@ class Supervisor:
                 if server.ended:
                     said = f"{server.name} exited during startup (exit status {server.process.returncode})"
                     raise StackError(f"{said}; its log {server.log} ends with:\n{server.last_lines()}")
-            if time.monotonic() > deadline:
-                said = f"{server.name} is not ready after {server.seconds_to_start:.0f} s"
+                if time.monotonic() > reported + REPORT_EVERY:
+                    reported, elapsed = time.monotonic(), time.time() - server.started
+                    self._progress(f"{server.name} is still starting after {elapsed:.0f} s; its log is {server.log}")
+            if symptom:
+                said = f"{server.name} is not ready after {symptom} and appears to be hung"
                 raise StackError(f"{said}; its log {server.log} ends with:\n{server.last_lines()}")
             self._stopping.wait(0.1)
 
