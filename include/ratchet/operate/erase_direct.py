@@ -17,6 +17,7 @@ from ratchet.ledger.transactions import lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
 from ratchet.operate.erase import Erased, check_published, record
+from ratchet.operate.verify_direct import direct_layout
 from ratchet.operate.verify_reading import reading, scan, source_lookup
 from ratchet.protocol.applied import newest_applied, voted_of
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
@@ -25,7 +26,7 @@ from ratchet.sinks.checksum import MODULUS
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.stored_sums import RowLayout, Sums
-from ratchet.sinks.types import POSITION, SOURCE, TXID
+from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -98,11 +99,8 @@ def _stored(
     address = sink.destinations[0].address
     with ledger.snapshot() as conn:
         destination, source_of = known_destination(conn, spec.name, address), source_lookup(conn, spec.name)
-    layouts = {
-        txid: RowLayout((*(each.columns or sink.declared), *POSITION), ((SOURCE.name, source_of(txid)),))
-        for txid, each in expected.items()
-    }
-    columns, other = {column for layout in layouts.values() for column in layout.hashed}, RowLayout(POSITION)
+    layouts = {txid: direct_layout(sink, each, source_of(txid)) for txid, each in expected.items()}
+    columns, other = {column for layout in layouts.values() for column in layout.columns}, RowLayout(POSITION)
     # A table that is missing or was replaced must not pass for a deletion.
     peek_marker(ledger, spec, opens, destination)
     with open_destination(spec, opens, destination) as (_, _, client), client.open_reader() as version:

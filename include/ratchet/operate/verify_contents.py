@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from functools import cache
+from functools import cache, partial
 from itertools import accumulate
 
 from psycopg import sql
@@ -95,8 +95,9 @@ class Contents:
         expired, others = retention.last_expired_txid(conn, line.pipeline, [sink.table]), list[int]()
         with_skips = {row_ids.txid_of(skip.row) for skip in self._pinned.destination.skips}
         for vote in (vote for vote in voted(conn, line.pipeline, sink, self._first, line.head) if vote.rows):
-            txid, columns = vote.txid, vote.columns or sink.declared
-            self._layouts[txid] = layout(columns, source_of(txid))
+            txid = vote.txid
+            columns = [column for part in vote.parts or (vote,) for column in part.columns or sink.declared]
+            self._layouts[txid] = RowLayout.of(vote, sink.declared, partial(layout, source=source_of(txid)))
             is_partial = txid in with_skips or any(column.name not in readable for column in columns)
             if is_partial and (txid <= expired or txid in self._erasures):
                 self._uncertain.add(txid)

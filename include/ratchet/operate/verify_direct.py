@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from typing import cast
 
 from ratchet.destinations.direct import Publisher
@@ -23,7 +23,7 @@ from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marke
 from ratchet.protocol.delivery.rows import to_publish
 from ratchet.sinks import erasures
 from ratchet.sinks.checksum import MODULUS
-from ratchet.sinks.port import Check, Sink
+from ratchet.sinks.port import Check, Sink, Voted
 from ratchet.sinks.stored_sums import RowLayout, Sums
 from ratchet.sinks.types import POSITION, SOURCE
 from ratchet.spec.columns import Column
@@ -49,9 +49,7 @@ def verify_direct(
             return Check(title, 0, (), (f"{address}: all rows, because nothing was sent yet",))
         source_of = source_lookup(conn, spec.name)
         votes = {
-            vote.txid: _Committed(
-                vote.rows, vote.checksum, _layout(vote.columns or sink.declared, source_of(vote.txid))
-            )
+            vote.txid: _Committed(vote.rows, vote.checksum, direct_layout(sink, vote, source_of(vote.txid)))
             for vote in voted(conn, spec.name, sink, since, line.head)
         }
         for txid, (rows, checksum) in erasures.sums_by_txid(conn, spec.name, sink.table, since, line.head).items():
@@ -60,7 +58,7 @@ def verify_direct(
         pending = [to_publish(conn, row, sink) for row in steps.unpublished(conn, spec.name, address)]
         lost = remainders(conn, destination, since)
     faults, uncommitted = Faults(), _Committed(0, 0, RowLayout(POSITION))
-    columns = {column for layout in {vote.layout for vote in votes.values()} for column in layout.hashed}
+    columns = {column for layout in {vote.layout for vote in votes.values()} for column in layout.columns}
     try:
         with open_destination(spec, opens, destination) as (_, _, client), client.open_reader() as version:
             if version is None:
@@ -103,6 +101,11 @@ def verify_direct(
     if other := [txid for txid in accepted if not lost[txid].same_columns]:
         unchecked.append(f"{address}: the values of {transactions_named(other)}, whose lost replay had other columns")
     return Check(title + _losses(accepted), stored.rows.total(), tuple(faults.lines), tuple(unchecked))
+
+
+def direct_layout(sink: Sink, vote: Voted, source: int) -> RowLayout:
+    """Return the layout of a transaction's rows in a direct sink's table."""
+    return RowLayout.of(vote, sink.declared, partial(_layout, source=source))
 
 
 @cache

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from itertools import groupby
@@ -56,7 +57,7 @@ def voted(
     # A correlated subquery, because a join might scan all of the pipeline's slices.
     same_epoch = (s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch, s.voted_at.is_not(None))
     votes = select(func.jsonb_agg(s.sinks[sink.name])).where(*same_epoch).scalar_subquery()
-    query = select(t.txid, t.releases, t.applied[sink.name].label("applied"), votes.label("votes"))
+    query = select(t.txid, t.revision, t.releases, t.applied[sink.name].label("applied"), votes.label("votes"))
     query = query.where(*are_applied(pipeline, first, last)).order_by(t.txid, t.revision)
     query = query if before is None else query.where(t.committed_at < before)
     renamed = renames.load(conn, pipeline, sink)
@@ -70,18 +71,24 @@ def voted_of(conn: Connection, pipeline: str, sink: Sink, txid: int) -> Voted | 
     return next(voted(conn, pipeline, sink, txid, txid), None)
 
 
-def _sum(txid: int, newest_first: Sequence[Row[Any, Any, Any, Any]], renamed: Sequence[Rename]) -> Voted:
+def _sum(txid: int, newest_first: Sequence[Row[*tuple[Any, ...]]], renamed: Sequence[Rename]) -> Voted:
     # A revision whose spec lacked the sink left its rows unchanged.
     revisions = [row for row in newest_first if row.applied] or newest_first[:1]
     last_full = next((index for index, row in enumerate(revisions) if row.releases is None), len(revisions) - 1)
-    rows, checksum = 0, 0
-    for row in revisions[: last_full + 1]:
-        # A repair votes for every sink, but is applied only to some.
-        for vote in (vote_from_json(vote) for vote in row.votes or () if vote and row.applied):
-            rows, checksum = rows + vote.rows, checksum + vote.checksum
-        removed: Mapping[str, Any] | None = row.applied["taken"] if "taken" in (row.applied or ()) else None
-        if removed:
-            rows, checksum = rows - removed["rows"], checksum - int(removed["checksum"])
-    applied: Mapping[str, Any] | None = revisions[0].applied
-    known = int((applied or {}).get("renames", 0))
-    return Voted(txid, rows, checksum % MODULUS, applied, partial(renames.current_name, renames=renamed[known:]))
+    parts = [_part(txid, row, renamed) for row in revisions[last_full::-1]]
+    if len(parts) == 1:
+        return parts[0]
+    rows, checksum = sum(part.rows for part in parts), sum(part.checksum for part in parts) % MODULUS
+    return replace(parts[-1], rows=rows, checksum=checksum, parts=tuple(part for part in parts if part.rows > 0))
+
+
+def _part(txid: int, row: Row[*tuple[Any, ...]], renamed: Sequence[Rename]) -> Voted:
+    applied: Mapping[str, Any] = row.applied or {}
+    # A repair votes for every sink, but is applied only to some.
+    votes = [vote_from_json(vote) for vote in row.votes or () if vote and applied]
+    rows, checksum = sum(vote.rows for vote in votes), sum(vote.checksum for vote in votes)
+    removed = applied.get("taken")
+    if removed:
+        rows, checksum = rows - removed["rows"], checksum - int(removed["checksum"])
+    names = partial(renames.current_name, renames=renamed[int(applied.get("renames", 0)) :])
+    return Voted(txid, rows, checksum % MODULUS, row.applied, names, row.revision)

@@ -13,17 +13,17 @@ from ratchet.errors import Refused, StageMismatch
 from ratchet.ledger import periods, steps, writers
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import move
+from ratchet.ledger.transactions import move, read_line
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.failures import first_line, refers_to_nothing, sqlstate_of
 from ratchet.protocol.offsets.generations import window
 from ratchet.protocol.votes import read_votes, rows_of
-from ratchet.sinks import exchanged, stage
+from ratchet.sinks import exchanged, released, stage
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
 from ratchet.sinks.schema import merge_rules, renames
 from ratchet.sinks.totals import key_log
-from ratchet.sinks.totals.update import TotalsUpdate
+from ratchet.sinks.totals.update import TotalsUpdate, rows_if_damaged
 from ratchet.spec.pipeline import Pipeline
 
 _PROGRAM_LIMIT = "54"
@@ -55,11 +55,16 @@ def deltas(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> It
         rows = rows_of(votes, sink.name, relations[sink.name], row.txid)
         release = None
         if row.releases is not None:
-            release = Release(row.releases, row.records or 0, voted_of(conn, spec.name, sink, row.txid))
+            before = voted_of(conn, spec.name, sink, row.txid)
+            is_mixed = before and not sink.key_columns and before.has_other_columns(sink.declared)
+            positions = released.encode_positions(conn, spec.name, row.txid, row.releases) if is_mixed else None
+            release = Release(row.releases, row.records or 0, before, positions)
         replaces, private = row.revision > 0, spec.private
         renamed = len(renames.from_rules(rules.get(sink.table)))
         awaited_as = row.revision if sink.name in awaited else None
-        options = private, renamed, release, awaited_as
+        has_totals = any(each.derived_from == sink.name for each in spec.sinks)
+        committed = voted_of(conn, spec.name, sink, row.txid) if has_totals and replaces and not release else None
+        options = private, renamed, release, awaited_as, has_totals, committed
         yield sink, Delta(spec.name, line.topics, row.txid, rows, replaces, since, until, *options)
 
 
@@ -98,7 +103,10 @@ def updating_totals(
     """Apply the block's merge of a sink to its totals, and add their results to `applied`."""
     dependents = [totals for totals in totals_of(spec) if totals.derived_from == sink.name]
     revised = replaced if isinstance(replaced, Touched) else None
-    updates = [TotalsUpdate(conn, totals, delta, revised, number) for number, totals in enumerate(dependents)]
+    intact = None
+    if dependents and revised and (line := read_line(conn, spec.name)):
+        intact = rows_if_damaged(conn, dependents[0].parent, revised, line.head)
+    updates = [TotalsUpdate(conn, totals, delta, revised, number, intact) for number, totals in enumerate(dependents)]
     yield
     for totals, update in zip(dependents, updates, strict=True):
         # Read from the ledger, which can have destinations that this process's spec lacks.

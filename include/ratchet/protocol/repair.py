@@ -55,7 +55,8 @@ def detached_sinks(conn: Connection, spec: Pipeline) -> list[Sink]:
 def repairable(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
     """Return the names of the sinks that a repair of the transaction would rewrite."""
     results = {sink.name: voted_of(conn, spec.name, sink, txid) for sink in detached_sinks(conn, spec)}
-    return tuple(name for name, result in results.items() if result and result.applied)
+    # No single code version reproduces rows that were written with different columns.
+    return tuple(name for name, result in results.items() if result and result.applied and not result.releases)
 
 
 def advice(spec: Pipeline) -> str:
@@ -72,7 +73,10 @@ def apply(conn: Connection, row: Transaction, sink: Sink, delta: Delta) -> Appli
     votes = read_votes(conn, row.pipeline, row.txid, row.epoch)
     checksum = sum(vote[sink.name].checksum for _, _, vote in votes) % MODULUS
     if (delta.rows.count, checksum) != (committed.rows, committed.checksum):
-        code = without_repairs(conn, row.pipeline, row.txid)[0].code_hash
+        written = (committed.parts or (committed,))[-1].revision
+        code = next(
+            each for each in without_repairs(conn, row.pipeline, row.txid) if each.revision <= written
+        ).code_hash
         raise Failed from NotRevisable(
             f"{row.pipeline}: {row} may only repair {sink.name}, but its result differs from the "
             f"{counted(committed.rows, 'committed row')}. Deploy code version {code}, or make every committer and "

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from array import array
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from decimal import Decimal as Exact
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import sqlalchemy as sa
 from sqlalchemy import ColumnElement, Connection, FromClause, Select, Table, delete, insert, select
+from sqlalchemy.dialects.postgresql import ARRAY
 
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.work import OffsetRange
-from ratchet.sinks import catalog, delta, erasures, retention
+from ratchet.sinks import catalog, delta, erasures, released, retention
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.checksum import MODULUS, row_hash
 from ratchet.sinks.port import Applied, Check, Delta, Rows, Sink, Stretch, Taken, Touched, Voted
@@ -58,9 +59,6 @@ class Kept(Sink, frozen=True):
     def fold(self, conn: Connection, of: Delta) -> Applied:
         """Write no rows: they are already in place, and become visible when the head advances."""
         return self.noted(of)
-
-    def cannot_add_to(self, before: Voted) -> str | None:
-        return before.other_columns(self.name, self.declared)
 
     def replace(self, conn: Connection, of: Delta, head: int) -> Taken | None:
         into, columns = self.rows_table, [c.name for c in self.stored]
@@ -109,7 +107,7 @@ class Kept(Sink, frozen=True):
         """Delete the rows matching `key` in a txid range. Return their count and checksum by txid."""
         schemas, existing = _Schemas(of, self.written), catalog.columns(conn, catalog.relation_of(self.rows_table))
         for vote in voted:
-            schemas.add(vote, self._written_with(vote))
+            schemas.add(vote)
         erased: dict[int, tuple[int, int]] = {}
         for txid, hashed in self._hashes(conn, of, schemas, existing, delta.having(self, key)):
             rows, checksum = erased.get(txid, (0, 0))
@@ -140,7 +138,7 @@ class Kept(Sink, frozen=True):
     def verify(self, conn: Connection, of: Stretch, voted: Iterable[Voted]) -> Check:
         expected, schemas = _Sums(of), _Schemas(of, self.written)
         for vote in voted:
-            schemas.add(vote, self._written_with(vote))
+            schemas.add(vote)
             expected.add(vote.txid, vote.rows, vote.checksum)
         for txid, (rows, checksum) in erasures.sums_by_txid(conn, of.pipeline, self.table, of.first, of.last).items():
             expected.add(txid, -rows, -checksum)
@@ -163,16 +161,11 @@ class Kept(Sink, frozen=True):
                     faults.add(f"{prefix} has {rows:,} rows that should have been deleted on expiry")
             elif rows != expected.rows[index]:
                 faults.add(f"{prefix} has {rows:,} rows, but the ledger records {expected.rows[index]:,}")
-            elif rows and missing[schema]:
-                faults.add(f"{prefix} was written with column {missing[schema]}, which no longer exists")
+            elif rows and (dropped := [missing[each] for each in schemas.of(txid) if missing[each]]):
+                faults.add(f"{prefix} was written with column {dropped[0]}, which no longer exists")
             elif actual.checksums[index] != expected.checksums[index]:
                 faults.add(f"{prefix} does not match the checksum in the ledger")
         return Check(f"{self.name}: rows and checksums", sum(actual.rows), tuple(faults.lines))
-
-    def _written_with(self, vote: Voted) -> tuple[Column, ...]:
-        """Return the columns that a transaction was written with, hidden columns last."""
-        hidden = (c for c in self.written if c.name.startswith("_"))
-        return (*(vote.columns if vote.columns and vote.rows else self.declared), *hidden)
 
     def _hashes(
         self,
@@ -182,7 +175,7 @@ class Kept(Sink, frozen=True):
         existing: Mapping[str, CatalogColumn],
         which: Iterable[ColumnElement[bool]] = (),
     ) -> Iterator[tuple[int, int]]:
-        """Yield (txid, hash) for each matching visible row, using the columns that its transaction was written with.
+        """Yield (txid, hash) for each matching visible row, using the columns that it was written with.
 
         Transactions without votes use the spec's current columns.
         """
@@ -194,12 +187,15 @@ class Kept(Sink, frozen=True):
         table = self.rows_table
         names = dict.fromkeys([*(name for name, _ in known), *(c.name for c in extra)])
         rows = sa.table(table.name, *map(sa.column, names), schema=table.schema)
-        cells = (_cell(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
-        misfits = (_misfit(conn, rows, Column(*each), existing, runs) for each, runs in known.items())
-        query: Select[*tuple[Any, ...]] = select(rows.c._txid, sa.or_(sa.false(), *misfits), *cells)
+        joined, release_schema = schemas.join_releases(rows)
+        has_column = {Column(*each): schemas.has_column(each, rows, release_schema) for each in known}
+        cells = (_cell(conn, rows, column, existing, written) for column, written in has_column.items())
+        misfits = (_misfit(conn, rows, column, existing, written) for column, written in has_column.items())
+        query: Select[*tuple[Any, ...]] = select(rows.c._txid, release_schema, sa.or_(sa.false(), *misfits), *cells)
+        query = query.select_from(joined)
         query = query.where(rows.c._txid.between(txids.first, txids.last), *self.mine(rows, txids.pipeline), *which)
-        for txid, is_misfit, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
-            schema = schemas.indexes[txid - txids.first]
+        for txid, of_release, is_misfit, *cells in conn.execute(query, execution_options={"yield_per": _FETCH_ROWS}):
+            schema = of_release or schemas.indexes[txid - txids.first]
             hashed = row_hash(schemas.known[schema], [cells[index] for index in schema_indexes[schema]])
             # Such a cell is read as null, and must not match a null that was written.
             yield txid, hashed ^ 1 if is_misfit else hashed
@@ -207,23 +203,24 @@ class Kept(Sink, frozen=True):
 
 Run = tuple[int, int]
 """An inclusive range of txids."""
+Condition = ColumnElement[bool]
 
 
 def _cell(
-    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], runs: Sequence[Run]
+    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], written: Condition
 ) -> ColumnElement:
-    """Select a column for hashing. If its type has changed, cast it back for the transactions in `runs`."""
+    """Select a column for hashing. If its type has changed, cast it back in the rows `written` with it."""
     stored, kind = table.c[column.name], sql_type(column.type)
     if column.name not in existing:
         return sa.null()
     if catalog.is_type(conn, existing[column.name], kind):
         return as_hashed(column, sa.type_coerce(stored, kind))
-    misfit = _misfit(conn, table, column, existing, runs)
-    return sa.case((misfit, sa.null()), (_in_runs(table, runs), as_hashed(column, sa.cast(stored, kind))))
+    misfit = _misfit(conn, table, column, existing, written)
+    return sa.case((misfit, sa.null()), (written, as_hashed(column, sa.cast(stored, kind))))
 
 
 def _misfit(
-    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], runs: Sequence[Run]
+    conn: Connection, table: FromClause, column: Column, existing: Mapping[str, CatalogColumn], written: Condition
 ) -> ColumnElement[bool]:
     """Whether a widened column has a value that the cast to its old type would round or reject."""
     actual, stored = existing.get(column.name), table.c[column.name]
@@ -239,11 +236,7 @@ def _misfit(
             in_range = sa.func.abs(number) < Exact(10 ** (precision - scale))
         case _:
             return sa.false()
-    return _in_runs(table, runs) & ~(in_range & (number == sa.func.round(number, scale)))
-
-
-def _in_runs(table: FromClause, runs: Sequence[Run]) -> ColumnElement[bool]:
-    return sa.or_(sa.false(), *(table.c._txid.between(*run) for run in runs))
+    return written & ~(in_range & (number == sa.func.round(number, scale)))
 
 
 class _Schemas:
@@ -257,12 +250,14 @@ class _Schemas:
         self.indexes = array("H", bytes(2 * (txids.last - txids.first + 1)))
         """Each transaction's index into `known`, in txid order."""
         self._runs: list[tuple[int, Run]] = []
+        self._releases: dict[int, list[tuple[str, int]]] = {}
+        """The encoded positions and the schema of each release after a column change, by txid."""
 
-    def add(self, voted: Voted, columns: tuple[Column, ...]) -> None:
+    def add(self, voted: Voted) -> None:
         """Record a transaction's columns. Calls must be in txid order."""
-        number = self._numbers.setdefault(columns, len(self.known))
-        if number == len(self.known):
-            self.known.append(columns)
+        number = self._number(voted.base_columns if voted.rows else None)
+        if releases := voted.releases:
+            self._releases[voted.txid] = [(positions, self._number(columns)) for positions, columns in releases]
         self.indexes[voted.txid - self._first] = number
         if not voted.rows:
             return
@@ -272,17 +267,49 @@ class _Schemas:
         else:
             self._runs.append((number, (voted.txid, voted.txid)))
 
+    def _number(self, declared: tuple[Column, ...] | None) -> int:
+        current = self.known[0]
+        columns = (*declared, *(c for c in current if c.name.startswith("_"))) if declared else current
+        number = self._numbers.setdefault(columns, len(self.known))
+        if number == len(self.known):
+            self.known.append(columns)
+        return number
+
+    def of(self, txid: int) -> list[int]:
+        """Return the schemas of a transaction's rows."""
+        return [self.indexes[txid - self._first], *(number for _, number in self._releases.get(txid, ()))]
+
     @property
-    def columns(self) -> dict[tuple[str, Type], list[Run]]:
-        """The txid ranges that wrote each column, with the spec's columns first."""
-        ranges: dict[tuple[str, Type], list[Run]] = {(c.name, c.type): [] for c in self.known[0]}
-        for columns in self.known:
-            for c in columns:
-                ranges.setdefault((c.name, c.type), [])
-        for number, run in self._runs:
-            for c in self.known[number]:
-                ranges[c.name, c.type].append(run)
-        return ranges
+    def columns(self) -> list[tuple[str, Type]]:
+        """The columns of all schemas, with the spec's columns first."""
+        return list(dict.fromkeys((c.name, c.type) for columns in self.known for c in columns))
+
+    def join_releases(self, rows: FromClause) -> tuple[FromClause, ColumnElement[Any]]:
+        """Add a column with the schema of each row that was released after a column change, and null for others."""
+        if not self._releases:
+            return rows, sa.cast(sa.null(), sa.Integer)
+        entries = [array("q") for _ in range(4)]
+        for txid, releases in self._releases.items():
+            numbers = {
+                (txid, partition, offset): number
+                for positions, number in releases
+                for partition, offsets in released.decode_positions(positions).items()
+                for offset in offsets
+            }
+            for values, more in zip(entries, (*zip(*numbers, strict=True), numbers.values()), strict=True):
+                values.extend(more)
+        arrays = (sa.literal(values.tolist(), ARRAY(sa.BigInteger)) for values in entries)
+        names = "_released_txid", "_released_partition", "_released_offset", "_released_schema"
+        records = sa.func.unnest(*arrays).table_valued(*names).render_derived("_released")
+        *position, schema = records.c
+        is_released = sa.tuple_(*rows.c["_txid", "_partition", "_offset"]) == sa.tuple_(*position)
+        return rows.outerjoin(records, is_released), schema
+
+    def has_column(self, column: tuple[str, Type], rows: FromClause, release_schema: ColumnElement[Any]) -> Condition:
+        """Return the condition for the rows that were written with a column of this name and type."""
+        numbers = [n for n, columns in enumerate(self.known) if any((c.name, c.type) == column for c in columns)]
+        runs = (rows.c._txid.between(*run) for number, run in self._runs if number in numbers)
+        return sa.func.coalesce(release_schema.in_(numbers), sa.or_(sa.false(), *runs))
 
 
 class _Sums:

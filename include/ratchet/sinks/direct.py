@@ -83,9 +83,6 @@ class Direct(Sink, frozen=True):
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         return self.noted(of)
 
-    def cannot_add_to(self, before: Voted) -> str | None:
-        return before.other_columns(self.name, self.declared)
-
     @property
     def target(self) -> Table:
         raise self.not_in_postgres()

@@ -259,28 +259,57 @@ class Keyed(Sink, frozen=True):
                 keys = older.with_only_columns(*(into.c[k] for k in self.key_names))
                 exchanged.note(conn, of.pipeline, self.table, (of.txid, of.awaited_as), keys)
             self._touch(conn, touched, older)
-            conn.execute(delete(into).where(into.c._txid == of.txid))
         elif of.release.before is not None:
             self._check_before(conn, of, of.release.before)
         self._touch(conn, touched, delta.select_rows(of.rows, self))
+        count_rows(conn, touched)
+        previous = None
+        if of.has_totals and not (of.committed and self._delta_faults(conn, of.committed)):
+            previous = self._folded(conn, "previous", touched, head)
+        if of.release is None:
+            conn.execute(delete(into).where(into.c._txid == of.txid))
         copying = insert(into).from_select(columns, delta.select_rows(of.rows, self, *columns))
         delta.check_count(of, self, conn.execute(copying.execution_options(preserve_rowcount=True)).rowcount)
         self._check_delta(conn, of)
-        count_rows(conn, touched)
-        folded = temporary(conn, self._named("folded"), [into.c[n] for n in (*self._names, TXID.name)])
-        self._fold_up_to(conn, folded, _distinct(touched), head)
-        return Touched(touched, folded, head)
+        return Touched(touched, self._folded(conn, "folded", touched, head), head, previous)
+
+    def _folded(self, conn: Connection, name: str, keys: Table, head: int) -> Table:
+        folded = temporary(conn, self._named(name), [self.delta.c[n] for n in (*self._names, TXID.name)])
+        self._fold_up_to(conn, folded, _distinct(keys), head)
+        return folded
+
+    def _committed_since(self, left: Touched, head: int) -> list[sa.Select]:
+        """Select the deltas of the touched keys that were committed after `replace` had folded them."""
+        if head <= left.head:
+            return []
+        deltas, wanted = self.delta, _distinct(left.keys)
+        since = select(deltas).where(deltas.c._txid > left.head, deltas.c._txid <= head)
+        since = since.cte("since").prefix_with("MATERIALIZED")
+        return [select(since).join(wanted, same_key) for same_key in same_keys(since, wanted, self.key_names)]
+
+    def is_damaged(self, conn: Connection, left: Touched, head: int) -> bool:
+        """Whether the rows that `refold` is about to replace were modified outside ratchet.
+
+        Call it once, under the commit lock, and only for a sink that has totals.
+        """
+        if left.previous is None:
+            return True
+        for rows in self._committed_since(left, head):
+            self._add(conn, left.previous, rows)
+        state, wanted = self.target, _distinct(left.keys)
+        expected = self.living(self.reduced(left.previous, self._names).subquery("reduced"))
+        stored = (select(state).join(wanted, same_key) for same_key in same_keys(state, wanted, self.key_names))
+        both = sa.union_all(expected, *stored).subquery("versions")
+        unpaired = select(both).group_by(*both.c).having(func.count() == 1).subquery("unpaired")
+        return conn.execute(select(func.count()).select_from(unpaired)).scalar_one() > 0
 
     def refold(self, conn: Connection, of: Delta, left: Touched | Taken | None, head: int) -> Applied:
         """Add to the touched keys what was committed since they were folded; what comes out replaces the state."""
         assert isinstance(left, Touched), "replace has made it"
-        deltas, wanted = self.delta, _distinct(left.keys)
+        wanted = _distinct(left.keys)
         self._check_later(conn, of, wanted, head)
-        if head > left.head:
-            since = select(deltas).where(deltas.c._txid > left.head, deltas.c._txid <= head)
-            since = since.cte("since").prefix_with("MATERIALIZED")
-            for same_key in same_keys(since, wanted, self.key_names):
-                self._add(conn, left.folded, select(since).join(wanted, same_key))
+        for rows in self._committed_since(left, head):
+            self._add(conn, left.folded, rows)
         logged: dict[str, int] = {}
         if of.awaited_as is None:
             self._put(conn, left)
@@ -454,15 +483,17 @@ class Keyed(Sink, frozen=True):
         """StageMismatch where a delta is not as it was committed: by what it folds to together with a release's rows
         nobody could tell any more.
         """
+        if faults := self._delta_faults(conn, before):
+            raise StageMismatch(
+                f"{of.pipeline}: {faults[0]}, so no rows were released. Run `ratchet verify {of.pipeline}` for details."
+            )
+
+    def _delta_faults(self, conn: Connection, committed: Voted) -> Sequence[str]:
         faults = Faults()
         # Of when the sink was of another kind there is nothing.
-        if "fingerprint" in (before.applied or {}):
-            self._check_deltas(conn, [before], faults)
-        if faults.lines:
-            raise StageMismatch(
-                f"{of.pipeline}: {faults.lines[0]}, so no rows were released. Run `ratchet verify {of.pipeline}` for "
-                "details."
-            )
+        if "fingerprint" in (committed.applied or {}):
+            self._check_deltas(conn, [committed], faults)
+        return faults.lines
 
     def _touch(self, conn: Connection, touched: Table, rows: sa.Select) -> None:
         """Add the keys of rows of deltas."""

@@ -13,6 +13,7 @@ from sqlalchemy import Connection, FromClause, Select, Table
 from ratchet.ledger.schema import DELTA_SCHEMA
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange, Relation
+from ratchet.sinks import released
 from ratchet.sinks.types import SENT, SOURCE, TXID, WRITER
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.parts import DeclaredSink
@@ -48,6 +49,9 @@ class Voted:
     applied: Mapping[str, object] | None
     names: Callable[[str], str] = str
     """What a column that was written is called today."""
+    revision: int = 0
+    parts: tuple[Voted, ...] = ()
+    """After a release, the commits that wrote the rows, oldest first."""
 
     @property
     def columns(self) -> tuple[Column, ...] | None:
@@ -57,17 +61,27 @@ class Voted:
             return None
         return tuple(replace(c, name=self.names(c.name)) for c in parse_columns(", ".join(map(str, said))))
 
-    def other_columns(self, sink: str, declared: tuple[Column, ...]) -> str | None:
-        """Describe a column change, which rules out a release because verification needs one schema per transaction."""
-        previous = self.columns
-        if (
-            not self.rows
-            or previous is None
-            or [(c.name, c.type) for c in previous] == [(c.name, c.type) for c in declared]
-        ):
-            return None
-        old, new = (", ".join(map(str, columns)) for columns in (previous, declared))
-        return f"{sink} was written with columns {old}, but now has {new}; replay the transaction instead"
+    @property
+    def base_columns(self) -> tuple[Column, ...] | None:
+        """The columns of all rows of an append-only sink but those of `releases`."""
+        return (self.parts[0] if self.parts else self).columns
+
+    @property
+    def releases(self) -> tuple[tuple[str, tuple[Column, ...]], ...]:
+        """The encoded positions and the columns of each release since the columns changed, oldest first.
+
+        A record that several of them processed got its rows from the last one.
+        """
+        entries = (((part.applied or {}).get(released.KEY), part) for part in self.parts[1:])
+        return tuple((str(positions), part.columns or ()) for positions, part in entries if positions)
+
+    def has_other_columns(self, declared: tuple[Column, ...]) -> bool:
+        """Whether any row was written with other names, types or order than these."""
+        return any(
+            [(c.name, c.type) for c in part.columns or declared] != [(c.name, c.type) for c in declared]
+            for part in self.parts or (self,)
+            if part.rows
+        )
 
 
 @dataclass(frozen=True)
@@ -81,6 +95,8 @@ class Release:
     errors: str
     letters: int
     before: Voted | None
+    positions: str | None = None
+    """The encoded positions of the dead letters, if an append-only sink has older rows with other columns."""
 
 
 @dataclass(frozen=True)
@@ -105,6 +121,10 @@ class Delta:
     """Where the rows are added to the older ones, and take the place of dead letters alone."""
     awaited_as: int | None = None
     """The number of the revision, where destinations have to hear which keys it takes rows away from."""
+    has_totals: bool = False
+    """Whether a revision must find out if the rows that it replaces were modified outside ratchet."""
+    committed: Voted | None = None
+    """The result that a replay replaces, if the sink has totals."""
 
 
 @dataclass(frozen=True)
@@ -114,6 +134,8 @@ class Touched:
     keys: Table
     folded: Table
     head: int
+    previous: Table | None = None
+    """If the sink has totals and the replaced delta was intact, what the keys folded to before the revision."""
 
 
 @dataclass(frozen=True)
@@ -210,7 +232,8 @@ class Sink(DeclaredSink, ABC, frozen=True):
     def noted(self, of: Delta) -> Applied:
         """What a commit notes of a delta."""
         renames = {"renames": of.renames} if of.renames else {}
-        return {"rows": of.rows.count, "columns": list(map(str, self.declared)), **renames}
+        positions = {released.KEY: of.release.positions} if of.release and of.release.positions else {}
+        return {"rows": of.rows.count, "columns": list(map(str, self.declared)), **renames, **positions}
 
     @property
     def home(self) -> Relation:

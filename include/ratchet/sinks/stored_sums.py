@@ -14,7 +14,9 @@ from numpy.typing import NDArray
 from ratchet.errors import TransformError
 from ratchet.sinks.checksum import MODULUS, batch_hashes
 from ratchet.sinks.forms import canonicalize, written_type
-from ratchet.sinks.types import TXID
+from ratchet.sinks.port import Voted
+from ratchet.sinks.released import decode_positions
+from ratchet.sinks.types import POSITION, TXID
 from ratchet.spec.columns import Column
 from ratchet.spec.types import is_document
 from ratchet.values.arrow import arrow_type
@@ -27,6 +29,22 @@ class RowLayout:
     hashed: tuple[Column, ...]
     constants: tuple[tuple[str, int | None], ...] = ()
     """Columns outside the checksum, with the value that every row must have."""
+    releases: tuple[tuple[str, RowLayout], ...] = ()
+    """The encoded positions of rows with other layouts. A later entry takes precedence."""
+
+    @classmethod
+    def of(
+        cls, vote: Voted, declared: tuple[Column, ...], build: Callable[[tuple[Column, ...]], RowLayout]
+    ) -> RowLayout:
+        """Return a transaction's layout. `build` gives that of the rows that were written with some columns."""
+        base = build(vote.base_columns or declared)
+        releases = tuple((positions, build(columns)) for positions, columns in vote.releases)
+        return replace(base, releases=releases) if releases else base
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        """The columns that are hashed in any row."""
+        return (*self.hashed, *(column for _, layout in self.releases for column in layout.hashed))
 
 
 @dataclass(frozen=True)
@@ -94,6 +112,12 @@ def _without_views(column: pa.Field) -> pa.Field:
 
 
 def _add(sums: Sums, batch: pa.RecordBatch, layout: RowLayout, excluded: Exclusion | None) -> None:
+    for positions, of_release in reversed(layout.releases):
+        is_released = _is_among(batch, positions)
+        _add(sums, batch.filter(is_released), of_release, excluded)
+        batch = batch.filter(~is_released)
+    if not len(batch):
+        return
     txids, indexes, counts = np.unique(batch.column(TXID.name).to_numpy(), return_inverse=True, return_counts=True)
     stored = set(batch.schema.names)
     is_complete = all(column.name in stored for column in layout.hashed)
@@ -114,6 +138,14 @@ def _add(sums: Sums, batch: pa.RecordBatch, layout: RowLayout, excluded: Exclusi
         sums.checksums[txid] = (sums.checksums[txid] + total) % MODULUS
     if not is_complete:
         sums.incomplete.update(txids.tolist())
+
+
+def _is_among(batch: pa.RecordBatch, positions: str) -> NDArray[np.bool_]:
+    partitions, offsets = (_as_written(column, batch).to_numpy(zero_copy_only=False) for column in POSITION[:2])
+    result = np.zeros(len(batch), np.bool_)
+    for partition, wanted in decode_positions(positions).items():
+        result |= (partitions == partition) & np.isin(offsets, wanted)
+    return result
 
 
 def _as_written(column: Column, batch: pa.RecordBatch) -> pa.Array:

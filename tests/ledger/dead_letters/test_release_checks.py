@@ -14,7 +14,6 @@ from ratchet.errors import IllegalMove, NotRevisable, Refused
 from ratchet.ledger.schema import dead_letter_deltas, transactions
 from ratchet.operate.actions import void
 from ratchet.operate.erase import erase
-from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import recompute
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact
@@ -217,16 +216,6 @@ def test_invalid_release_is_refused_with_a_reason(rich_ledger, log):
     line.finish(begun, second)
     compact(rich_ledger, SPEC.model_copy(update={"keep_deltas": timedelta(0)}))
     with pytest.raises(NotRevisable, match="transaction 1: skipped: is older than the spec's keep_deltas"):
-        line.ask()
-
-
-@pytest.mark.slow
-def test_release_refuses_rows_with_other_columns(line):
-    sinks = [Append(ROWS, columns="a bigint, b string"), *SPEC.sinks[1:]]
-    line.spec = SPEC.model_copy(update={"sinks": sinks})
-    migrate(line.ledger.url, [line.spec])
-    said = f"{ROWS} was written with columns a bigint, but now has a bigint, b string; replay the transaction instead"
-    with pytest.raises(NotRevisable, match=f"transactions 1 to 3: skipped: {said}; no dead letters were released"):
         line.ask()
 
 

@@ -78,15 +78,15 @@ def test_release_refuses_rows_of_a_skipped_sink(line):
 
 @pytest.mark.slow
 @pytest.mark.invariant("I1")
-def test_column_change_gives_up_an_open_release(line):
+def test_open_release_survives_a_column_change(line):
     line.ask(2, 2)
     do(line.ledger, SPEC, line.begin(), second)
     migrate(line.ledger.url, [WIDER])
     adopted = adopted_with(line, WIDER)
     do(line.ledger, WIDER, adopted, second)
-    with pytest.raises(NotRevisable, match="was written with columns a bigint, but now has a bigint, b string"):
-        commit(line.ledger, WIDER, adopted.claim)
+    commit(line.ledger, WIDER, adopted.claim)
     line.spec = SPEC
+    line.shows(2, released)
     line.is_whole()
     assert begin(line.ledger, WIDER, Run("dag", "next"), line.log.offsets, always_active).reason == "no_records"
 

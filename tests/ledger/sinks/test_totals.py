@@ -360,3 +360,63 @@ def test_skipped_group_is_delivered_with_its_next_change(sandbox, selector, is_d
     assert rows(box, "copied") == [("x", 8, 2), ("y", 2, 2)] and not faults()
     box.query("update copied set amount_sum = 0 where shop = 'x'")
     assert faults()
+
+
+DAMAGE = {
+    "deleted": "delete from sales where amount in (10, 3)",
+    "changed": "update sales set amount = 99 where amount in (10, 3)",
+    "moved": "update sales set shop = 'z' where amount in (10, 3)",
+    "with the totals": "truncate sales, totals",
+    "with the delta": 'delete from sales where amount = 10; delete from ratchet_delta."public.sales" where amount = 10',
+}
+INTACT = [("x", 15, 2), ("y", 3, 1)]
+
+
+def two_commits(sandbox, parent):
+    box = sandbox(spec(totals(to=COPY), parent=PARENTS[parent]))
+    box.commit([sale("a", "x", 10), sale("b", "x", 5)])
+    box.commit([sale("c", "y", 3)])
+    return box
+
+
+@slow(except_first=True)
+@pytest.mark.parametrize(
+    ("parent", "damage"), [*(("first", each) for each in DAMAGE), ("upsert", "changed"), ("null keys", "deleted")]
+)
+def test_repair_of_the_parent_keeps_totals_right(sandbox, parent, damage):
+    box = two_commits(sandbox, parent)
+    box.query(DAMAGE[damage])
+    for txid in (1, 2):
+        box.replay(txid)
+        assert rows(box) == rows(box, "copied") == INTACT
+    assert box.verify() == []
+
+
+@slow
+def test_repair_removes_an_inserted_row(sandbox):
+    box = two_commits(sandbox, "upsert")
+    box.commit([Record(None, key="d")])
+    box.query("insert into sales (id, shop, amount, _partition, _offset, _txid) values ('d', 'x', 4, 0, 3, 3)")
+    box.replay(3)
+    assert rows(box) == rows(box, "copied") == INTACT and box.verify() == []
+
+
+@slow
+def test_repair_corrects_totals_that_took_in_the_damage(sandbox):
+    box = two_commits(sandbox, "first")
+    box.query("delete from sales where id = 'a'")
+    box.commit([sale("a", "x", 10)])
+    assert rows(box, "copied")[0] == ("x", 25, 3)
+    box.replay(1)
+    assert rows(box) == rows(box, "copied") == INTACT and box.verify() == []
+
+
+@slow
+@pytest.mark.parametrize("parent", ["first", "upsert", "null keys"])
+def test_replay_of_an_intact_parent_leaves_other_groups_alone(sandbox, parent):
+    box = two_commits(sandbox, parent)
+    box.commit([sale("b", "x", 5), Record(None, key="d")])
+    box.query("update totals set n = 42 where shop = 'y'")
+    box.replay(1, [sale("e", "x", 11), sale("b", "x", 5)])
+    box.replay(3)
+    assert rows(box) == [("x", 16, 2), ("y", 3, 42)]

@@ -74,8 +74,8 @@ PLANTS = [
     plant(
         "a revision misses what was committed after it had folded its keys",
         "sinks/keyed.py",
-        "        if head > left.head:",
-        "        if False:",
+        "        if head <= left.head:",
+        "        if True:",
     ),
     plant(
         "a try of a ledger that was restored passes for that of the same numbers",
@@ -146,8 +146,8 @@ PLANTS = [
     plant(
         "what a release has taken is not counted",
         "protocol/applied.py",
-        "        if removed:",
-        "        if False:",
+        "    if removed:",
+        "    if False:",
     ),
     plant(
         "a release adds to a delta that somebody has changed",

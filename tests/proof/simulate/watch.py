@@ -74,7 +74,7 @@ TOLD = (
     rf"{_WHAT} is older than the retention of an Append: ",
     rf"{_WHAT}: revision \d+ is already committed, and its result remains$",
     r"^line: no transaction from \d+ to \d+ has dead letters; there is nothing to release$",
-    r"^line: transaction \d+: skipped: (is older than|\w+ was written with columns) .+$",
+    r"^line: transaction \d+: skipped: is older than .+$",
     r"^line: cannot pause after transaction \d+ because the head is already \d+; nothing was changed\. ",
     r"^line is not paused, so nothing was changed\. ",
     rf"{_WHAT} is not committed yet, so there is nothing to replay; the pipeline has committed up to transaction \d+$",

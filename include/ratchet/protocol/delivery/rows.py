@@ -213,6 +213,8 @@ def _check_deltas(
 def _fields(conn: Connection, step: StepRow, sink: Sink) -> tuple[Column, ...]:
     """Return the columns that the rows were written with, which may differ from those in this process's spec."""
     committed = voted_of(conn, step.pipeline, sink, step.txid)
+    if committed:
+        committed = next((part for part in committed.parts if part.revision == step.revision), committed)
     return with_stored_types(conn, sink.home, (committed and committed.columns) or sink.declared)
 
 

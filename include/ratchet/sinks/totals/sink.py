@@ -86,9 +86,12 @@ class Totals(Accumulate, frozen=True):
         keys = [rows.c[name] for name in self.key_names]
         return select(*keys, *signed).group_by(*keys)
 
-    def corrections(self) -> FromClause:
-        """Return the right row for each group whose row is wrong or missing, and zeros for each surplus group."""
-        expected, keys = self.aggregate(self.parent.target).cte("_expected"), self.key_names
+    def corrections(self, rows: FromClause | None = None) -> FromClause:
+        """Return the right row for each group whose row is wrong or missing, and zeros for each surplus group.
+
+        `rows` takes the place of the parent's table.
+        """
+        expected, keys = self.aggregate(self.parent.target if rows is None else rows).cte("_expected"), self.key_names
         wrong = select(expected).except_(select(*self.target.c[*keys, *self.value_names]))
         surplus = select(*self.target.c[*keys]).except_(select(*expected.c[*keys])).subquery("_surplus")
         zeros = (sa.literal(0).label(name) for name in self.value_names)

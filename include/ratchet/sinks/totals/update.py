@@ -6,7 +6,7 @@ import sqlalchemy as sa
 from sqlalchemy import Connection, FromClause, Table, func, select, union_all
 from sqlalchemy.dialects.postgresql import insert
 
-from ratchet.sinks.keyed import make_room
+from ratchet.sinks.keyed import Keyed, make_room
 from ratchet.sinks.keys import count_rows, has_null, temporary
 from ratchet.sinks.port import Applied, Delta, Touched
 from ratchet.sinks.totals import key_log
@@ -30,11 +30,25 @@ _SCAN_BYTES = sa.text("""
 class TotalsUpdate:
     """One commit's change to totals: the touched rows of the parent after the merge, minus those before it."""
 
-    def __init__(self, conn: Connection, totals: Totals, delta: Delta, revised: Touched | None, number: int):
-        """Call this before the parent's `fold` or `refold`. `number` is unique among the parent's totals."""
+    def __init__(
+        self,
+        conn: Connection,
+        totals: Totals,
+        delta: Delta,
+        revised: Touched | None,
+        number: int,
+        intact: FromClause | None,
+    ):
+        """Call this before the parent's `fold` or `refold`. `number` is unique among the parent's totals.
+
+        `intact` is the result of `rows_if_damaged`.
+        """
         self._conn, self._totals, self._delta, self._number = conn, totals, delta, number
         self._temporary: list[Table] = []
-        self._groups = self._plan(revised) if revised or delta.rows.count else None
+        if intact is not None:
+            self._groups = totals.corrections(intact)
+        else:
+            self._groups = self._plan(revised) if revised or delta.rows.count else None
 
     def apply(self, revision: int, *, log: bool) -> Applied:
         """Write the changed groups after the parent's merge, and return the commit's record of them."""
@@ -96,6 +110,15 @@ class TotalsUpdate:
         self._conn.execute(sa.insert(table).from_select(table.c.keys(), query))
         self._temporary.append(table)
         return table
+
+
+def rows_if_damaged(conn: Connection, parent: Keyed, revised: Touched, head: int) -> FromClause | None:
+    """Return the rows to recompute totals from, if a revision replaces rows that were modified outside ratchet.
+
+    No difference is reliable then, because loads and migrations may or may not have carried the damage into the totals.
+    The rows come from the deltas, which keeps out the damage that other replays have yet to repair.
+    """
+    return parent.state_at(head).subquery("_intact") if parent.is_damaged(conn, revised, head) else None
 
 
 def recompute(conn: Connection, totals: Totals, *, log: bool) -> int:
