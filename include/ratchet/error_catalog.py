@@ -317,12 +317,25 @@ EXPLAINED = (
     Explanation(
         errors.NotRevisable,
         "The transaction cannot be reprocessed.",
-        "A replay, release or cleared run targets a transaction that is compacted, expired, erased or pruned, or "
-        "is ineligible for another reason given in the message.",
+        "A replay, release or cleared run targets a transaction whose records Kafka has deleted, or that is compacted, "
+        "expired, erased or pruned, or is ineligible for another reason given in the message.",
         "nothing; the previous result remains",
         (
-            "Read the reason in the message. Compaction, expiry, erasure and pruning cannot be undone.",
-            "To keep future transactions replayable for longer, increase `keep_deltas` or `keep`.",
+            "Read the reason in the message. Deletion, compaction, expiry, erasure and pruning cannot be undone.",
+            "To keep future transactions replayable for longer, increase the topic's `retention.ms` and "
+            "`retention.bytes`, and the spec's `keep_deltas` or `keep`.",
+        ),
+    ),
+    Explanation(
+        errors.ReplayLoss,
+        "A replay would lose or rescale values that were loaded before.",
+        "The current format rejects records that it loaded before, no longer finds a field that had a value, or reads "
+        "a decimal without a schema at another scale.",
+        "the replay is given up; the previous result remains",
+        (
+            "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and replay again.",
+            "If the old rows are right, dismiss the replay with `ratchet replay NAME --from TXID --cancel`.",
+            "If the change is intended, preview it with `--accept-loss --dry-run`, then replay with `--accept-loss`.",
         ),
     ),
     Explanation(

@@ -245,6 +245,12 @@ class NotRevisable(RatchetError):
     code = "RAT-406"
 
 
+class ReplayLoss(RatchetError):
+    """A replay would lose or rescale values that were loaded before; the previous result remains."""
+
+    code = "RAT-407"
+
+
 class StackError(RatchetError):
     """An embedded server could not be started; the message says what to do."""
 

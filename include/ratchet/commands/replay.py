@@ -82,6 +82,12 @@ def replay(
     ] = None,
     stale: Annotated[bool, typer.Option("--stale", help="Select only transactions from older code.")] = False,
     wait: Annotated[bool, typer.Option("--wait", help="Wait until the replays are committed and delivered.")] = False,
+    accept_loss: Annotated[
+        bool,
+        typer.Option(
+            "--accept-loss", help="Replace rows even if the format now rejects, omits or rescales their values."
+        ),
+    ] = False,
 ) -> None:
     """Process committed transactions again with the current code, and replace their results.
 
@@ -102,6 +108,7 @@ def replay(
         "Select transactions with --from-time, --from or --stale.": not (by_txid or by_date or stale),
         "Voided transactions are never stale. Omit --stale or --voided.": stale and voided,
         "--wait cannot be combined with --dry-run or --cancel.": wait and (dry_run or cancel),
+        "--accept-loss cannot be combined with --cancel.": accept_loss and cancel,
     }
     if message := next((message for message, applies in mistakes.items() if applies), None):
         raise typer.BadParameter(message)
@@ -110,7 +117,9 @@ def replay(
     spec = load_pipeline(name)
     zone = spec.timezone if timezone is None else parse_zone(timezone).key
     period = None if from_time is None else parse_period(from_time, to_time, zone)
-    selection = Selection(period, stale, voided, range(first, (last or first) + 1) if first else None, zone)
+    selection = Selection(
+        period, stale, voided, range(first, (last or first) + 1) if first else None, zone, accept_loss
+    )
     if reason is None and not dry_run:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     reason = "dry run" if dry_run else parse_reason(reason or "")
@@ -146,10 +155,19 @@ def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) ->
     from ratchet.operate.replay_plan import plan, queue
 
     if selection.txids and not selection.stale:
-        return ask(ledger, spec, selection.txids[0], selection.txids[-1], reason, who(), voided=selection.voided)
+        return ask(
+            ledger,
+            spec,
+            selection.txids[0],
+            selection.txids[-1],
+            reason,
+            who(),
+            voided=selection.voided,
+            accept_loss=selection.accept_loss,
+        )
     with ledger.snapshot() as conn:
         planned = plan(conn, spec, selection, partial(retained_offsets, spec))
-    return queue(ledger, spec, planned, reason, who())
+    return queue(ledger, spec, planned, reason, who(), accept_loss=selection.accept_loss)
 
 
 def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Asked:

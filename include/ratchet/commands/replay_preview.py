@@ -34,7 +34,7 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
     # The comparison of a txid range reports the transactions that it leaves out.
     print_lines(describe(replace(planned, notes=()) if spark and txids else planned), err=as_json)
     if spark and (compared := txids or planned.txids):
-        results = _compare(ledger, spec, spark, compared, voided=selection.voided, err=as_json)
+        results = _compare(ledger, spec, spark, compared, selection, err=as_json)
         planned = replace(planned, differences=tuple(results))
     fails = bool(planned.problems) or any(each.fails for each in planned.differences or ())
     if txids and not planned.txids and not planned.differences:
@@ -48,7 +48,7 @@ def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bo
 
 
 def _compare(
-    ledger: Ledger, spec: Pipeline, spark: str, txids: Sequence[int], *, voided: bool, err: bool
+    ledger: Ledger, spec: Pipeline, spark: str, txids: Sequence[int], selection: Selection, *, err: bool
 ) -> Iterator[Difference]:
     from ratchet.spark.engine import session_for
     from ratchet.spark.slice import encode
@@ -61,7 +61,13 @@ def _compare(
         again = partial(encode, session, spec, servers=connections)
         for txid in txids:
             for result in differences(
-                ledger, spec, lambda works, take: again(works, take=take), txid, txid, voided=voided
+                ledger,
+                spec,
+                lambda works, take: again(works, take=take),
+                txid,
+                txid,
+                voided=selection.voided,
+                accept_loss=selection.accept_loss,
             ):
                 if isinstance(result, Difference):
                     typer.echo("\n".join(lines_of(result)), err=err)

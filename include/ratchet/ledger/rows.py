@@ -156,6 +156,7 @@ class Transaction(_Row):
     decoder_accepted: int = 1
     row_limits: dict[str, Any] | None = None
     cutoff: Cutoff | None = None
+    accept_loss: bool = False
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
@@ -168,6 +169,11 @@ class Transaction(_Row):
     def token(self) -> Claim:
         """The latest claim, as its run carries it."""
         return Claim(self.pipeline, self.txid, self.epoch, self.claim, self.revision)
+
+    @property
+    def may_lose_values(self) -> bool:
+        """Whether an operator has accepted losses for the code version of this epoch."""
+        return self.accept_loss and self.asked_code == self.code_hash
 
     @property
     def is_unfinished(self) -> bool:
@@ -212,6 +218,7 @@ class Replay(_Row):
     given_up: str | None
     at: datetime
     late: bool = False
+    accept_loss: bool = False
 
 
 @dataclass(frozen=True)

@@ -187,6 +187,13 @@ transactions = Table(
         comment="the limits that this epoch's rows are checked against before the vote",
     ),
     Column("cutoff", JSONB(none_as_null=True), comment="{column, time}: earlier records are late"),
+    Column(
+        "accept_loss",
+        Boolean,
+        nullable=False,
+        server_default="false",
+        comment="the replay may lose values that were loaded before",
+    ),
     CheckConstraint("num_nulls(tombstones_since, tombstones_kept) in (0, 2)", name="tombstones_have_a_term"),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="transactions_pipeline"),
     CheckConstraint("txid >= 1 and epoch >= 1 and claim >= 1 and revision >= 0", name="numbers_from_one"),
@@ -199,6 +206,15 @@ transactions = Table(
         postgresql_where="state in ('OPEN', 'PREPARED', 'ABORTED')",
     ),
     Index("transactions_asked_for", "pipeline", "txid", postgresql_where="asked_code is not null"),
+)
+
+code_versions = Table(
+    "code_versions",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("code_hash", Text, primary_key=True),
+    Column("routes", JSON, nullable=False, comment="{topic: {value, key, sinks}}; the topic is empty without routes"),
+    comment="how each code version decodes and routes records",
 )
 
 runs = Table(
@@ -486,6 +502,13 @@ replays = Table(
     Column("given_up", Text, comment="why it cannot be begun any more; null while it waits"),
     _now("at"),
     Column("late", Boolean, nullable=False, server_default="false", comment="admits late records"),
+    Column(
+        "accept_loss",
+        Boolean,
+        nullable=False,
+        server_default="false",
+        comment="the replay may lose values that were loaded before",
+    ),
     ForeignKeyConstraint(["pipeline"], ["ratchet.pipelines.pipeline"], name="replays_pipeline"),
     UniqueConstraint("pipeline", "id", name="replays_in_order"),
     comment="revisions that are asked for and not begun; one at a time is worked on",

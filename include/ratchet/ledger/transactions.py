@@ -139,6 +139,11 @@ def is_unfinished() -> ColumnElement[bool]:
     return is_in(*UNFINISHED)
 
 
+def is_repair_row() -> ColumnElement[bool]:
+    """Return the condition that a commit only rewrote the files of direct sinks. It is null if nothing was applied."""
+    return transactions.c.applied.path_exists(literal_column("'$.*.repair'::jsonpath"))
+
+
 def instead_of(row: Transaction) -> str:
     """What a person can do about a transaction that is final; of a revision they look at the transaction first."""
     again = f"ratchet replay {row.pipeline} --from {row.txid}"

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 
+from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.row_limits import UNCHECKED, RowLimits
 from ratchet.ledger.topics import Topics, of_kafka
@@ -243,3 +244,5 @@ class SliceWork:
     ledger_url: str = field(default="", repr=False, compare=False)
     """The database that evaluates the CHECK constraints among the `limits`."""
     cutoff: Cutoff | None = None
+    baseline: Baseline | None = None
+    """The result that a replay replaces, unless the operator accepts losses."""

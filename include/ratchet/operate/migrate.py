@@ -16,7 +16,7 @@ from sqlalchemy import Connection, text
 from sqlalchemy.exc import DataError, DBAPIError, ProgrammingError, SQLAlchemyError
 from sqlalchemy.schema import CreateSchema
 
-from ratchet.errors import NotMigrated
+from ratchet.errors import NotMigrated, SpecError
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.history import record_migration
@@ -32,6 +32,7 @@ from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.operate.totals import migrate_totals
+from ratchet.protocol import code_versions
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
@@ -195,6 +196,9 @@ def _migrate(
                 direct_schemas.check(conn, spec, inspected)
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
+                # Earlier releases did not record this. A migration does not otherwise need the transform's files.
+                with suppress(SpecError):
+                    code_versions.record(conn, spec, spec.code_hash)
             made += changes
             incomplete += [(spec.name, sink) for sink in sinks]
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:

@@ -129,13 +129,16 @@ def ask(
     *,
     voided: bool = False,
     dry_run: bool = False,
+    accept_loss: bool = False,
 ) -> Asked:
     """Queue a replay of each transaction from `first` to `last`.
 
     Voided transactions were skipped deliberately, so they are included only with `voided`. Raises NotRevisable, and
     queues nothing, if the range passes the head, is partly compacted or expired, or has nothing to replay.
     """
-    result = queue_each(ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run)
+    result = queue_each(
+        ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run, accept_loss=accept_loss
+    )
     if not result.txids and not result.before:
         why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in result.left_out[:3])
         raise NotRevisable(f"{spec.name}: nothing was queued: {why}")
@@ -152,6 +155,7 @@ def queue_each(
     voided: bool = False,
     stale: bool = False,
     dry_run: bool = False,
+    accept_loss: bool = False,
 ) -> Asked:
     """Queue a replay of each of the sorted txids. With `stale`, omit those that the current code has taken up."""
     txids: list[int] = []
@@ -170,7 +174,7 @@ def queue_each(
             needed = _still_stale(conn, spec, wanted) if stale else wanted
             if detached_sinks(conn, spec):
                 repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
-            queued = replays.enqueue(conn, spec, needed, who, reason)
+            queued = replays.enqueue(conn, spec, needed, who, reason, accept_loss=accept_loss)
             waiting = replays.waiting(conn, spec.name)
         txids += queued
         before += sorted(set(wanted) - set(queued))

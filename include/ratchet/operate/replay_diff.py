@@ -8,13 +8,22 @@ from dataclasses import dataclass, field, replace
 from sqlalchemy import Connection
 from sqlalchemy.exc import DataError
 
-from ratchet.errors import IllegalMove, NotRevisable, RecordsLost, Refused, TopicChanged, TransformError
+from ratchet.errors import (
+    BadRow,
+    IllegalMove,
+    NotRevisable,
+    RecordsLost,
+    Refused,
+    ReplayLoss,
+    TopicChanged,
+    TransformError,
+)
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate import replay
-from ratchet.protocol import row_limits
+from ratchet.protocol import code_versions, row_limits
 from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.failures import first_line
 from ratchet.protocol.revise import check, check_sent
@@ -65,7 +74,14 @@ def lines_of(difference: Difference) -> list[str]:
 
 
 def differences(
-    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, first: int, last: int, *, voided: bool = False
+    ledger: Ledger,
+    spec: Pipeline,
+    reprocess: Reprocessor,
+    first: int,
+    last: int,
+    *,
+    voided: bool = False,
+    accept_loss: bool = False,
 ) -> Iterator[Difference | tuple[int, str]]:
     """Yield the changes that replaying each transaction from `first` to `last` would make, without applying them.
 
@@ -82,22 +98,26 @@ def differences(
     yield from left_out
     for txid in wanted:
         try:
-            yield _compare_transaction(ledger, spec, reprocess, txid)
+            yield _compare_transaction(ledger, spec, reprocess, txid, accept_loss)
         except NotRevisable as error:
             yield txid, str(error)
-        except (RecordsLost, Refused, TopicChanged, TransformError) as error:
+        except (BadRow, RecordsLost, Refused, ReplayLoss, TopicChanged, TransformError) as error:
             yield Difference(txid, (), str(error))
         except DataError as error:
             yield Difference(txid, (), first_line(error, spec))
 
 
-def _compare_transaction(ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int) -> Difference:
+def _compare_transaction(
+    ledger: Ledger, spec: Pipeline, reprocess: Reprocessor, txid: int, accept_loss: bool
+) -> Difference:
     with ledger.begin(dry_run=True) as conn:
         be_patient(conn)
         applied = newest_applied(conn, spec.name, txid)
         row = newest_whole(conn, spec.name, txid, State.COMMITTED) or newest_revision(conn, spec.name, txid)
         limits = row_limits.for_replay(conn, spec, txid)
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
+        if not accept_loss:
+            work = [replace(part, baseline=code_versions.baseline(conn, spec, txid, part.token.slice)) for part in work]
         repairs = check_sent(conn, spec, txid)
         affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
         sinks = [sink for sink in affected if not sink.is_direct]

@@ -41,6 +41,7 @@ class Selection:
     voided: bool = False
     txids: range | None = None
     timezone: str | None = None
+    accept_loss: bool = False
 
 
 @dataclass(frozen=True)
@@ -113,11 +114,26 @@ def describe(preview: ReplayPlan) -> list[str]:
 
 
 def queue(
-    ledger: Ledger, spec: Pipeline, preview: ReplayPlan, reason: str, who: str, *, dry_run: bool = False
+    ledger: Ledger,
+    spec: Pipeline,
+    preview: ReplayPlan,
+    reason: str,
+    who: str,
+    *,
+    dry_run: bool = False,
+    accept_loss: bool = False,
 ) -> Asked:
     """Queue a plan's transactions. The replay is incomplete if the result has `problems`."""
     result = replay.queue_each(
-        ledger, spec, preview.txids, reason, who, voided=True, stale=preview.stale, dry_run=dry_run
+        ledger,
+        spec,
+        preview.txids,
+        reason,
+        who,
+        voided=True,
+        stale=preview.stale,
+        dry_run=dry_run,
+        accept_loss=accept_loss,
     )
     skipped = [f"{spans(txid for txid, _ in result.left_out)} could not be queued"] if result.left_out else []
     problems = (*preview.problems, *skipped)

@@ -304,8 +304,8 @@ def _resume(
         # A begin that is repeated asks no second time.
         claims.bind(conn, run, original.token)
         return _waits(conn, line, before.txid)
-    asked_code, late = replays.dequeue(conn, spec.name, before.txid)
-    claim = revise(conn, spec, line, before.txid, run, asked_code=asked_code, late=late)
+    asked_code, late, accept_loss = replays.dequeue(conn, spec.name, before.txid)
+    claim = revise(conn, spec, line, before.txid, run, asked_code=asked_code, late=late, accept_loss=accept_loss)
     why = (
         f"replaying with code version {spec.code_hash} to replace the result committed at {utc(original.committed_at)}"
     )

@@ -19,7 +19,7 @@ from ratchet.ledger.schema import runs, transactions
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.transactions import is_newest, is_row, is_unfinished, move, read_transaction
 from ratchet.ledger.work import Claim, Run
-from ratchet.protocol import decoders
+from ratchet.protocol import code_versions, decoders
 from ratchet.protocol.deadlines import deadline
 from ratchet.protocol.failures import coded, last_code
 from ratchet.protocol.halts import LIFTED, count_failure, why_stopped
@@ -142,6 +142,7 @@ def open_transaction(
     releases: str | None = None,
     term: ReadWindow | None = None,
     cutoff: Cutoff | None = None,
+    accept_loss: bool = False,
 ) -> Transaction:
     """A new row of the ledger, OPEN and claimed by `run`; its plan and its cut are the caller's to store.
 
@@ -169,11 +170,13 @@ def open_transaction(
             tombstones_since=term and term.since,
             tombstones_kept=term and term.kept,
             cutoff=cutoff and cutoff.to_json(),
+            accept_loss=accept_loss,
             **decoders.CURRENT,
         )
         .returning(transactions)
     )
     row = Transaction.one(found)
+    code_versions.record(conn, spec, row.code_hash)
     bind(conn, run, row.token)
     return row
 
@@ -199,6 +202,7 @@ def take(conn: Connection, spec: Pipeline, row: Transaction, run: Run, *, afresh
         before = dict.fromkeys(("prepared_at", "records", "verdict", "reason", "row_limits"))
         row = move(conn, row, State.OPEN, who=str(run), why=why, **epoch, **before, **decoders.CURRENT)
         copy_cut(conn, row, row.epoch - 1)
+        code_versions.record(conn, spec, code)
     found = conn.execute(
         update(transactions)
         .where(is_row(row), transactions.c.claim == row.claim, transactions.c.epoch == row.epoch)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from sqlalchemy import Connection, select
 
-from ratchet.errors import GONE, Halted
+from ratchet.errors import GONE, Halted, ReplayLoss
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
@@ -16,7 +16,7 @@ from ratchet.spec.pipeline import Pipeline
 
 LIFTED = {"failures": 0, "halted_at": None}
 """The column values that lift a halt and reset the failure count for an operator's retry."""
-_GONE = frozenset(error.code for error in GONE)
+_FINAL = frozenset(error.code for error in (*GONE, ReplayLoss))
 
 
 def halt(conn: Connection, pipeline: str) -> Transaction | None:
@@ -39,15 +39,15 @@ def count_failure(conn: Connection, spec: Pipeline, row: Transaction) -> tuple[i
     """Return the failure count of a transaction whose claim ends now, and whether this failure halts it.
 
     A claim has failed if its transaction is neither PREPARED nor final, unless outages were the only cause, or if it is
-    PREPARED and its commit was refused. A revision whose records are gone from Kafka is given up at once, because no
-    other work depends on it.
+    PREPARED and its commit was refused. A revision that would lose values, or whose records are gone from Kafka, is
+    given up at once, because no other work depends on it.
     """
     unfinished = row.state in (State.OPEN, State.ABORTED)
     failed = unfinished and not met_outages_alone(conn, row)
     failed = failed or (row.state == State.PREPARED and is_refused(conn, row))
     failures = row.failures + failed
-    is_gone = failed and row.revision > 0 and last_code(conn, row) in _GONE
-    return failures, failed and (is_gone or failures >= spec.max_failures)
+    is_final = failed and row.revision > 0 and last_code(conn, row) in _FINAL
+    return failures, failed and (is_final or failures >= spec.max_failures)
 
 
 def halt_at(conn: Connection, row: Transaction) -> Halt:

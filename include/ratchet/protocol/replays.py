@@ -28,13 +28,20 @@ LARGE_RECORDS = 1_000_000
 
 
 def enqueue(
-    conn: Connection, spec: Pipeline, txids: Iterable[int], who: str, why: str, releases: str | None = None
+    conn: Connection,
+    spec: Pipeline,
+    txids: Iterable[int],
+    who: str,
+    why: str,
+    releases: str | None = None,
+    *,
+    accept_loss: bool = False,
 ) -> list[int]:
     """Queue a replay of each transaction, and return the txids whose entries are new or changed, in order.
 
     With `releases`, queue a release of the dead letters whose errors contain that text. A transaction has at most one
     entry. A replay replaces a release, whose records it also processes, and a release of all dead letters replaces a
-    filtered one. Otherwise the existing entry remains.
+    filtered one. A replay with `accept_loss` replaces one without. Otherwise the existing entry remains.
 
     The requester's code version is stored. No process can tell which of two versions is newer, so a run uses its own
     code and reports a difference. The caller holds the pipeline's lock and has checked that replays are possible.
@@ -43,8 +50,17 @@ def enqueue(
     code = spec.code_hash
     covers_existing = {None: true(), "": replays.c.releases.is_not(None)}.get(releases, replays.c.releases == releases)
     differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
+    if accept_loss:
+        differs |= ~replays.c.accept_loss
     for txid in sorted(txids):
-        values = {"who": who, "reason": why, "code_hash": code, "releases": releases, "given_up": None}
+        values = {
+            "who": who,
+            "reason": why,
+            "code_hash": code,
+            "releases": releases,
+            "given_up": None,
+            "accept_loss": accept_loss,
+        }
         statement = insert(replays).values(pipeline=spec.name, txid=txid, **values)
         upsert = statement.on_conflict_do_update(
             index_elements=["pipeline", "txid"],
@@ -211,20 +227,23 @@ def begin_next(
 def _begin(conn: Connection, spec: Pipeline, line: Line, entry: Replay, run: Run) -> Claim:
     code = entry.code_hash
     if entry.releases is None:
-        return revise(conn, spec, line, entry.txid, run, asked_code=code, late=entry.late)
+        return revise(
+            conn, spec, line, entry.txid, run, asked_code=code, late=entry.late, accept_loss=entry.accept_loss
+        )
     return release(conn, spec, line, entry.txid, run, entry.releases, asked_code=code, late=entry.late)
 
 
-def dequeue(conn: Connection, pipeline: str, txid: int) -> tuple[str | None, bool]:
+def dequeue(conn: Connection, pipeline: str, txid: int) -> tuple[str | None, bool, bool]:
     """Remove a transaction's entry because a revision has started. A replay also covers a queued release.
 
-    Returns the requester's code version if the entry was a replay, and whether it admits late records.
+    Returns the requester's code version if the entry was a replay, and its `late` and `accept_loss`.
     """
     conditions = (replays.c.pipeline == pipeline, replays.c.txid == txid)
     entry = Replay.one_or_none(conn.execute(delete(replays).where(*conditions).returning(replays)))
     if entry is None:
-        return None, False
-    return entry.code_hash if entry.releases is None else None, entry.late and entry.given_up is None
+        return None, False, False
+    code, is_waiting = entry.code_hash if entry.releases is None else None, entry.given_up is None
+    return code, entry.late and is_waiting, entry.accept_loss and is_waiting
 
 
 def _is_waiting(pipeline: str) -> tuple[ColumnElement[bool], ...]:

@@ -34,6 +34,7 @@ def revise(
     *,
     asked_code: str | None = None,
     late: bool = False,
+    accept_loss: bool = False,
 ) -> Claim:
     """Begin the next revision of a transaction, for `run`; the caller holds the pipeline's lock.
 
@@ -57,7 +58,7 @@ def revise(
         newest = newest_revision(conn, spec.name, txid)
         late = newest.is_unfinished and newest.halted_at is None and newest.cutoff is None
     why = f"replays {original.state} transaction {txid}"
-    row = _open(conn, spec, run, original, why, asked_code, late=late and not is_repair)
+    row = _open(conn, spec, run, original, why, asked_code, late=late and not is_repair, accept_loss=accept_loss)
     copy_cut(conn, row, whole.epoch)
     return row.token
 
@@ -96,6 +97,7 @@ def _open(
     releases: str | None = None,
     *,
     late: bool,
+    accept_loss: bool = False,
 ) -> Transaction:
     """The row of the next revision, in place of an unfinished older one."""
     txid = original.txid
@@ -116,11 +118,14 @@ def _open(
         txn_time=original.txn_time,
         asked_code=asked_code,
         releases=releases,
+        accept_loss=accept_loss,
         cutoff=None if late else original.cutoff,
         # Nothing of it is committed: as the original, it has to read its records in time.
         term=tombstones.of(original) if original.state == State.VOIDED else None,
     )
     said = {"from": None, "why": why, "code": spec.code_hash}
+    if row.may_lose_values:
+        said["why"] = f"{why}, accepting the loss of values"
     if releases:
         said["errors with"] = releases
     if asked_code not in (None, spec.code_hash):

@@ -22,7 +22,7 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
-from ratchet.protocol import cutoffs, row_limits, tombstones
+from ratchet.protocol import code_versions, cutoffs, row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
@@ -234,6 +234,7 @@ def _next_try(conn: Connection, spec: Pipeline, row: Transaction, current: Slice
 def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow) -> SliceWork:
     source = source_of(conn, row.pipeline, row.txid)
     topics = topic_rows.of_source(conn, row.pipeline, source)
+    is_checked = row.revision and row.releases is None and row.state == State.OPEN and not row.may_lose_values
     return SliceWork(
         token=SliceToken(
             row.pipeline, row.txid, row.epoch, current.slice, current.try_number, row.revision, current.nonce
@@ -249,6 +250,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,
         ledger_url=conn.engine.url.render_as_string(hide_password=False),
+        baseline=code_versions.baseline(conn, spec, row.txid, current.slice) if is_checked else None,
     )
 
 

@@ -12,13 +12,14 @@ from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, divided
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SliceWork, divided
 from ratchet.source.coalescing import coalesce
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
 from ratchet.spark.late import reject_late
+from ratchet.spark.losses.comparison import Comparison, DeadLetters
 from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
@@ -48,6 +49,9 @@ class Intake:
     cutoff: Cutoff | None = None
     routes: Mapping[str, Intake] | None = None
     """The decoding settings of each route, by topic."""
+    sinks: tuple[str, ...] = ()
+    replay: SliceWork | None = None
+    """The slice, if its records are compared with the result that it replaces."""
 
     @classmethod
     def of(
@@ -73,6 +77,17 @@ class Intake:
             repeat_value=needs_value_in_every_row(spec),
             whole_key=needs_whole_key(spec),
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
+            sinks=tuple(sink.name for sink in spec.sinks),
+        )
+
+    def for_work(self, work: SliceWork) -> Intake:
+        """Return an intake with the rules of this slice's transaction."""
+        return replace(
+            self,
+            was_committed=work.was_committed,
+            cutoff=work.cutoff,
+            replay=work if work.baseline else None,
+            routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
 
     def restricted_to(self, source: Topic) -> Intake:
@@ -129,25 +144,39 @@ class Intake:
 
     def opened(self, inputs: Iterator[pa.RecordBatch], tally: Tally) -> Iterator[Opened]:
         """Yield a task's decoded rows and dead letters in batches, and count them in `tally`."""
-        for piece in self.decode(self.batches(inputs, tally)):
+        for piece in self.decode(self.batches(inputs, tally), tally):
             opened = reject_late(piece, self.cutoff)
             tally.opened(opened)
             yield opened
 
-    def decode(self, batches: Iterator[pa.RecordBatch]) -> Iterator[Opened]:
-        """Decode batches of records. With routes, each result has the records of one topic."""
-        if not (routes := self.routes):
-            envelope = self._envelope()
-            for batch in batches:
-                yield from envelope.open_in_pieces(batch)
-            return
-        envelope_of = cache(lambda topic: replace(routes[topic], was_committed=self.was_committed)._envelope())
+    def decode(self, batches: Iterator[pa.RecordBatch], tally: Tally | None = None) -> Iterator[Opened]:
+        """Decode batches, and add a replay's losses to `tally`. With routes, each result has only one topic."""
+        routes, tally = self.routes, tally or Tally()
+        dead_letters = self.replay and DeadLetters(self.replay)
+
+        @cache
+        def decoders(topic: str) -> tuple[Envelope, Comparison | None]:
+            intake = replace(routes[topic], was_committed=self.was_committed) if routes else self
+            return intake._envelope(), intake._comparison(dead_letters) if dead_letters else None
+
         for batch in batches:
-            for topic, records in split_by_topic(batch, self.topics):
-                if topic in routes:
-                    yield from envelope_of(topic).open_in_pieces(records)
-                else:
+            for topic, records in split_by_topic(batch, self.topics) if routes else [("", batch)]:
+                if routes and topic not in routes:
                     yield reject_unrouted(topic, records)
+                    continue
+                envelope, comparison = decoders(topic)
+                for piece in envelope.open_in_pieces(records):
+                    if comparison:
+                        tally.lost(comparison.losses(records, piece))
+                    yield piece
+
+    def _comparison(self, dead_letters: DeadLetters) -> Comparison:
+        def envelope(topic: Topic) -> Envelope:
+            return replace(self, topic=topic, private=False, repeat_value=False)._envelope()
+
+        assert self.replay is not None, "only a replay is compared"
+        unused = self.deletions.unused if self.deletions else ()
+        return Comparison(self.replay, self.topic, self.sinks, self.servers.endpoints, unused, envelope, dead_letters)
 
     def _envelope(self) -> Envelope:
         return Envelope(

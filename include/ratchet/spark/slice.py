@@ -35,6 +35,8 @@ from ratchet.spark.cores import cores_of
 from ratchet.spark.decode import decode
 from ratchet.spark.failure import explained
 from ratchet.spark.intake import Intake, parts_of, spark_source_reason
+from ratchet.spark.losses import report
+from ratchet.spark.losses.preview import tally_of
 from ratchet.spark.reader import read
 from ratchet.spark.result import rows_of
 from ratchet.spark.screening import screened
@@ -89,6 +91,7 @@ def run_slice(spark: SparkSession, spec: Pipeline, work: SliceWork, ledger_url: 
             reached = _reached(spec, work, tally, client, servers)
             # Step 4
             kept_tombstones = _check_topic(spec, work, client)
+    report.check(work, tally.losses, tally.drift)
     return Vote(
         records=sum(tally.records.values()),
         ranges=work.ranges,
@@ -185,7 +188,11 @@ def _again(
             explained(_where(spec, works[0]), _transform(spec), check, spec.private),
         ):
             for work in filter(_is_to_be_read, works):
-                for name, rows in _given(spark, spec, work, servers).items():
+                if work.baseline:
+                    renewed = replace(work, ledger_url=iam.renewed(work.ledger_url))
+                    tally = tally_of(spec, *_intake(spark, spec, renewed, servers))
+                    report.check(work, tally.losses, tally.drift)
+                for name, rows in _given(spark, spec, replace(work, baseline=None), servers).items():
                     found[name].append(rows)
             yield {name: reduce(DataFrame.unionByName, rows) for name, rows in found.items() if rows}
         check()
@@ -245,14 +252,12 @@ def _intake(
                 f"{_where(spec, work)}: read by Spark's Kafka source, which is slower than the columnar one: {instead}"
             )
         intake = Intake.of(spec, work.topics, servers, None)
-        return replace(intake, was_committed=work.was_committed, cutoff=work.cutoff), read(
-            spark, work.ranges, servers.kafka
-        )
+        return intake.for_work(work), read(spark, work.ranges, servers.kafka)
     parts = parts_of(work.ranges)
     numbers = part_numbers(spark, len(parts))
     letters = letters_of(work, ledger_url)
     intake = Intake.of(spec, work.topics, servers, parts, letters)
-    return replace(intake, was_committed=work.was_committed, cutoff=work.cutoff), numbers
+    return intake.for_work(work), numbers
 
 
 def _instead(spec: Pipeline, work: SliceWork, servers: Servers) -> str | None:
@@ -311,17 +316,21 @@ def _check_topic(spec: Pipeline, work: SliceWork, client: Kafka) -> timedelta | 
         beginning = offsets.beginning.get(r.partition)
         if len(r) and (beginning is None or beginning > r.from_offset):
             gone = f"{r.where}[{r.from_offset},{min(beginning or r.until_offset, r.until_offset)})"
+            effect = (
+                "so they cannot be read again" if work.was_committed else "which were planned and not yet committed"
+            )
             raise RecordsLost(
-                f"{where}: retention has deleted {gone}, which were planned and not yet committed. Increase the "
-                "topic's retention.ms to prevent further losses."
+                f"{where}: retention has deleted {gone}, {effect}. Increase the topic's retention.ms to prevent "
+                "further losses."
             )
         # Spark would wait for two minutes for what is not there, and read what has come in its place.
         same = offsets.same(r.partition, r.until_offset)
         if len(r) and same < r.until_offset:
+            remedy = f" Run `ratchet accept-loss {spec.name} --reason …` to continue with the remaining records."
             raise RecordsLost(
                 f"{where}: {r.where} was truncated at offset {same}, for example by an unclean leader election or a "
-                f"disk restore, so the planned offsets [{max(same, r.from_offset)},{r.until_offset}) are gone. Run "
-                f"`ratchet accept-loss {spec.name} --reason …` to continue with the remaining records."
+                f"disk restore, so the planned offsets [{max(same, r.from_offset)},{r.until_offset}) are gone."
+                f"{'' if work.was_committed else remedy}"
             )
         if len(r) and offsets.stable[r.partition] < r.until_offset:
             raise IncompleteRead(

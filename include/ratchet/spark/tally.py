@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from ratchet.formats.envelope import Opened
 from ratchet.source.timestamps import clamped
+from ratchet.spark.losses.report import Loss, combine_losses
 from ratchet.values.drift import Drift, combine
 
 _MAX_SIBLINGS = 40
@@ -37,6 +38,7 @@ class Tally:
     micros: tuple[int, ...] = ()
     """The minimum and maximum Kafka timestamp in microseconds, or nothing if there were no records."""
     drift: tuple[Drift, ...] = ()
+    losses: tuple[Loss, ...] = ()
 
     @property
     def stored_drift(self) -> tuple[dict[str, Any], ...]:
@@ -82,6 +84,9 @@ class Tally:
         if batch.drift:
             self.drift = combine([*self.drift, batch.drift])
 
+    def lost(self, losses: Iterable[Loss]) -> None:
+        self.losses = combine_losses([*self.losses, *losses])
+
     def _add_siblings(self, siblings: Mapping[str, Iterable[str]]) -> None:
         for column, names in siblings.items():
             kept = self.beside.setdefault(column, set())
@@ -91,7 +96,7 @@ class Tally:
         """Serialize the tally for the driver."""
         beside = {column: sorted(names) for column, names in self.beside.items()}
         sets = {"found": sorted(self.found), "parts": sorted(self.parts), "beside": beside}
-        return json.dumps({**vars(self), **sets, "drift": self.stored_drift})
+        return json.dumps({**vars(self), **sets, "drift": self.stored_drift, "losses": [*map(asdict, self.losses)]})
 
     @classmethod
     def sum(cls, stored: Iterable[str]) -> Tally:
@@ -111,4 +116,5 @@ class Tally:
             total.found |= set(report["found"])
             total._add_siblings(report["beside"])
             total.drift = combine([*total.drift, *map(Drift.from_json, report["drift"])])
+            total.lost(Loss(**each) for each in report["losses"])
         return total

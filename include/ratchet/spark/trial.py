@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 
 import pyarrow as pa
 from pyspark.sql import SparkSession
@@ -42,8 +41,7 @@ def failing(
     for work in works:
         parts = parts_of(work.ranges)
         letters, servers = letters_of(work, ledger_url), Servers({}, endpoints)
-        intake = Intake.of(spec, work.topics, servers, parts, letters)
-        intake = replace(intake, was_committed=work.was_committed, cutoff=work.cutoff)
+        intake = Intake.of(spec, work.topics, servers, parts, letters).for_work(work)
         numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
         for batch in worker_lane.SinkRowsTask(spec, intake, work, DEAD_LETTERS)(iter([numbers])):
             errors.update(batch.column("error").to_pylist())

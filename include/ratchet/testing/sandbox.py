@@ -46,6 +46,7 @@ from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.routes import Route
+from ratchet.testing.losses import check_losses
 from ratchet.testing.records import Record, batch_of, topic_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.drift import Drift
@@ -124,8 +125,11 @@ class Sandbox:
         self._run_all()
         return max(self._offsets, default=0)
 
-    def replay(self, txid: int, records: Sequence[object] | None = None) -> None:
-        """Replay a transaction. Other `records`, as many as it had, stand in for a corrected transform."""
+    def replay(self, txid: int, records: Sequence[object] | None = None, *, accept_loss: bool = False) -> None:
+        """Replay a transaction.
+
+        Other `records`, as many as it had, stand in for a corrected transform, and imply `accept_loss`.
+        """
         offsets, records = self._offsets.get(txid, []), None if records is None else _listed(records)
         if records is not None and offsets and len(records) != len(offsets):
             raise ValueError(f"Transaction {txid} has {len(offsets)} records, so its replay needs as many.")
@@ -133,7 +137,7 @@ class Sandbox:
             self._partition_of(new) != self._partitions[at] for at, new in zip(offsets, records or (), strict=False)
         ):
             raise ValueError("A replay cannot move a record to another topic. Keep the order of the original records.")
-        replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO)
+        replay.ask(self._ledger, self.spec, txid, txid, "a test", _WHO, accept_loss=accept_loss or records is not None)
         for offset, record in zip(offsets, records or (), strict=False):
             self._records[offset] = record
         self._run_all()
@@ -209,6 +213,8 @@ class Sandbox:
         if letters := letters_of(work, self.url):
             offsets = [offset for batch in letters.read(work.ranges) for offset in batch["_offset"].to_pylist()]
         records = [self._records[offset] for offset in offsets]
+        batch = batch_of(records, offsets, work.topics if self.spec.routes else None)
+        check_losses(self.spec, work, batch, self._endpoints)
         tally = Tally()
         outputs = outputs_of(self.spec, records, work.txn_time, None, self._endpoints, offsets, work, tally)
         stagings, sinks = direct.stagings(self._ledger, self.spec, self._open), sinks_of(self.spec)
@@ -218,7 +224,7 @@ class Sandbox:
                 if sink.name in outputs:
                     writer.write(sink, outputs[sink.name])
             votes = {name: vote_for([done] if done.rows else []) for name, done in writer.finish().items()}
-        tally.read(batch_of(records))
+        tally.read(batch)
         vote = Vote(len(records), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, self.spec.code_hash, _WHO, {})
         return replace(vote, earliest=tally.earliest, latest=tally.latest, drift=tally.stored_drift)
 

@@ -1,0 +1,1 @@
+"""Stops a replay whose decoder would lose or rescale values that were loaded before."""

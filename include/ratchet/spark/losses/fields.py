@@ -1,0 +1,109 @@
+"""Pairs the fields of two declarations of a topic, down to the members of nested types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from ratchet.formats.columnar.arrays import Rows
+from ratchet.formats.connect import KafkaConnect
+from ratchet.formats.debezium import Debezium
+from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.source import Topic
+from ratchet.spec.types import Array, Decimal, Map, Struct, Type
+
+
+@dataclass(frozen=True)
+class Field:
+    """A scalar column, or a scalar within a nested one. `paths` are its possible locations in a record."""
+
+    column: Column
+    members: tuple[str, ...]
+    type: Type
+    paths: frozenset[tuple[str, ...]]
+    scale: int | None = None
+    """The scale at which Kafka Connect's unscaled integers are read if a record has no schema."""
+
+    @property
+    def name(self) -> str:
+        return ".".join((self.column.name, *self.members))
+
+    def is_read_by(self, others: Sequence[Field]) -> bool:
+        prefixes = {path for other in others for path in other.paths}
+        return all(any(path[:end] in prefixes for end in range(1, len(path) + 1)) for path in self.paths)
+
+    def values(self, rows: pa.RecordBatch) -> tuple[pa.Array, Rows]:
+        """Return the values that are not null, and the row number of each."""
+        array, numbers, members = rows.column(self.column.name), np.arange(rows.num_rows), iter(self.members)
+        while True:
+            array, numbers = array.drop_null(), numbers[array.is_valid().to_numpy(zero_copy_only=False)]
+            if pa.types.is_struct(array.type):
+                array = pc.struct_field(array, [next(members)])
+            elif pa.types.is_nested(array.type):
+                offsets = array.offsets.to_numpy()
+                elements = array.items if pa.types.is_map(array.type) else array.values
+                array, numbers = elements[offsets[0] : offsets[-1]], np.repeat(numbers, np.diff(offsets))
+            else:
+                return array, numbers
+
+    def counts(self, rows: pa.RecordBatch) -> Rows:
+        """Count the values in each row."""
+        return np.bincount(self.values(rows)[1], minlength=rows.num_rows)
+
+
+class Changes:
+    """The pairs of an earlier and a current field, by the way in which a value could be lost.
+
+    - `moved`: the current field may replace the earlier one, but does not read all of its locations. Only the transform
+      knows which added column replaces a removed one, so each is paired with each.
+    - `kept`: both read the same location.
+    - `rescaled`: they assume different scales.
+    """
+
+    def __init__(self, earlier: Topic, current: Topic):
+        before, after = _fields(earlier), _fields(current)
+        added = [field for name, field in after.items() if name not in before]
+        self.moved: list[tuple[Field, Field]] = []
+        self.kept: list[tuple[Field, Field]] = []
+        for name, old in before.items():
+            if name in after:
+                (self.kept if old.is_read_by([after[name]]) else self.moved).append((old, after[name]))
+            elif old.is_read_by([*after.values()]):
+                self.kept += [(old, new) for new in added if old.paths & new.paths]
+            else:
+                self.moved += [(old, new) for new in sorted(added, key=lambda new: new.type != old.type)]
+        self.rescaled = [
+            (old, new)
+            for old, new in (*self.kept, *self.moved)
+            if old.paths & new.paths and None not in (old.scale, new.scale) and old.scale != new.scale
+        ]
+
+
+def _fields(topic: Topic) -> dict[str, Field]:
+    fields: dict[str, Field] = {}
+    for part, declared, columns in (("value", topic.value, topic.value.fields), ("key", topic.key, topic.key_columns)):
+        for column in columns:
+            sources = column.source, *getattr(column, "earlier", ())
+            paths = ((part, *each.names) if isinstance(each, FieldPath) else (str(each),) for each in sources)
+            for field in _scalars(Field(column, (), column.type, frozenset(paths))):
+                if isinstance(declared, Debezium | KafkaConnect) and declared.decimals == "precise":
+                    default = field.type.scale if isinstance(field.type, Decimal) else None
+                    field = replace(field, scale=declared.scales.get(column.name, default))
+                fields[field.name] = field
+    return {name: field for name, field in fields.items() if name not in topic.value.documents}
+
+
+def _scalars(field: Field) -> Iterator[Field]:
+    match field.type:
+        case Struct(members):
+            for member in members:
+                paths = frozenset((*path, member.name) for path in field.paths)
+                yield from _scalars(Field(field.column, (*field.members, member.name), member.type, paths))
+        case Array(element) | Map(element):
+            yield from _scalars(replace(field, type=element))
+        case _:
+            yield field

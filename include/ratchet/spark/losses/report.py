@@ -1,0 +1,87 @@
+"""Describes the losses of a slice, and raises the error that stops its replay."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+
+from ratchet.errors import ReplayLoss
+from ratchet.ledger.baseline import Baseline
+from ratchet.ledger.work import SliceWork, counted
+from ratchet.spark.losses.fields import Field
+from ratchet.spec.columns import FieldPath
+from ratchet.values.drift import Drift
+
+Cause = tuple[str, str]
+"""A problem and its remedy."""
+REJECTED = "the decoder rejects what it loaded before", "Declare a format that also reads the older records"
+_LISTED = 3
+
+
+@dataclass(frozen=True)
+class Loss:
+    problem: str
+    remedy: str
+    records: int
+    example: str
+
+
+def absent(old: Field, new: Field) -> Cause:
+    holder = "it" if old.name == new.name else f"the removed column {old.name}"
+    problem = f"column {new.name} is null where {holder} had a value"
+    sources = [each for field in (new, old) for each in (field.column.source, *getattr(field.column, "earlier", ()))]
+    names = dict.fromkeys(map(str, sources))
+    if old.members != new.members or len(names) == 1 or not all(isinstance(each, FieldPath) for each in sources):
+        return problem, REJECTED[1]
+    constraint = "" if new.column.nullable else " not null"
+    declaration = f"{new.column.name} {new.column.type} from {' or '.join(names)}{constraint}"
+    return problem, f"If the field was renamed, declare the column as {declaration!r}"
+
+
+def rescaled(old: Field, new: Field) -> Cause:
+    return (
+        f"column {new.name} was loaded without a schema at scale {old.scale} and is now read at scale {new.scale}",
+        f"If the source still uses the earlier scale, set scales={ {new.column.name: old.scale}!r}",
+    )
+
+
+def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
+    """Add up the records of each problem, and keep its first example."""
+    totals: dict[str, Loss] = {}
+    for loss in losses:
+        known = totals.get(loss.problem)
+        totals[loss.problem] = replace(known, records=known.records + loss.records) if known else loss
+    return tuple(totals.values())
+
+
+def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
+    """Raise ReplayLoss if the tasks of a replayed slice have found a loss, or if its drift shows one."""
+    if work.baseline is None or not (losses := (losses or list(_vanished(work.baseline, drift)))[:_LISTED]):
+        return
+    pipeline, txid = work.token.pipeline, work.token.txid
+    problems = "; ".join(f"{each.problem}, in {counted(each.records, 'record')} ({each.example})" for each in losses)
+    remedies = ". ".join(dict.fromkeys(each.remedy for each in losses))
+    raise ReplayLoss(
+        f"{pipeline}: replaying transaction {txid} would lose data: {problems}. {remedies}. To replace the rows "
+        f"anyway, run `ratchet replay {pipeline} --from {txid} --accept-loss --reason …`"
+    )
+
+
+def _vanished(baseline: Baseline, drift: Sequence[Drift]) -> Iterator[Loss]:
+    """Find the missing fields that a second decoding cannot, by comparing the drift of both commits.
+
+    Either the declaration is unchanged and the schema registry answers differently, or the declaration is unknown.
+    """
+    earlier = {each.topic: each for each in map(Drift.from_json, baseline.drift)}
+    for now in drift:
+        if not (before := earlier.get(now.topic)):
+            continue
+        known = {each.field for each in before.undeclared}
+        # A sample can miss a rare field, so only a common one shows that the earlier declaration read it.
+        unread = [each.field for each in now.undeclared if each.field not in known and 2 * each.rows >= now.sampled]
+        if before.declaration != now.declaration and not (unread and baseline.commits[0].routes is None):
+            continue
+        remedy = f"If it was called {' or '.join(unread)}, add that name to its from clause" if unread else REJECTED[1]
+        for each in now.vanished:
+            if all(each.field != other.field for other in before.vanished):
+                yield Loss(f"the field of column {each.column} is absent", remedy, each.rows, f"topic {now.topic}")
