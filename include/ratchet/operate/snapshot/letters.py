@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any
 
-from sqlalchemy import ColumnElement, Connection, Row, Select, and_, func, or_, select
+from sqlalchemy import ColumnElement, Connection, Row, Select, and_, func, or_, select, true
 
 from ratchet.errors import SettingsError
 from ratchet.ledger import letters as kept
@@ -17,6 +17,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import dead_letters, heads, replays, transactions
 from ratchet.ledger.topics import PER_TOPIC
 from ratchet.ledger.transactions import is_newest, is_unfinished
+from ratchet.ledger.work import counted
 
 PAGE = 100
 """The default page size."""
@@ -24,6 +25,8 @@ SCANNED = 20_000
 """The maximum number of dead letters scanned for one page when filtering by reason."""
 COUNTED = 100_000
 """Only this many of the newest dead letters are counted."""
+SUMMARIZED = 10_000
+"""The same limit for a status, which is read often and for all pipelines."""
 GROUPS = 100
 """The maximum number of reasons, and of transactions, to report."""
 
@@ -125,6 +128,33 @@ class Letters:
     next: str | None
 
 
+@dataclass(frozen=True)
+class Unreleased:
+    """The number of a pipeline's dead letters, and the newest transaction that has one.
+
+    If `is_all` is false, there are more than `count`.
+    """
+
+    count: int
+    is_all: bool
+    last_txid: int
+
+    def describe(self, pipeline: str) -> str:
+        return (
+            f"{'' if self.is_all else 'more than '}{counted(self.count, 'unreleased dead letter')}, most recently in "
+            f"transaction {self.last_txid}; run `ratchet dlq {pipeline}` to see the reasons"
+        )
+
+
+def unreleased(conn: Connection, pipelines: Collection[str]) -> dict[str, Unreleased]:
+    """Count the dead letters of those pipelines that have any, in one query of bounded cost."""
+    visible = select(_c.txid).where(_c.pipeline == heads.c.pipeline, _c.txid <= heads.c.txid)
+    newest = visible.order_by(_c.txid.desc()).limit(SUMMARIZED + 1).lateral("newest")
+    query = select(heads.c.pipeline, func.count(), func.max(newest.c.txid)).select_from(heads).join(newest, true())
+    rows = conn.execute(query.where(heads.c.pipeline.in_(pipelines)).group_by(heads.c.pipeline))
+    return {name: Unreleased(min(total, SUMMARIZED), total <= SUMMARIZED, txid) for name, total, txid in rows}
+
+
 def counts(ledger: Ledger, pipeline: str) -> Counts:
     """Count dead letters by reason and by transaction."""
     with ledger.snapshot() as conn:
@@ -135,11 +165,11 @@ def counts(ledger: Ledger, pipeline: str) -> Counts:
         n = newest.c
         reasons = select(n.error, number, func.min(n.txid), func.max(n.txid)).group_by(n.error)
         by_txid = select(n.txid, number).group_by(n.txid)
-        counted = conn.execute(select(func.count()).select_from(newest)).scalar_one()
+        total = conn.execute(select(func.count()).select_from(newest)).scalar_one()
         return Counts(
             pipeline,
-            min(counted, COUNTED),
-            counted <= COUNTED,
+            min(total, COUNTED),
+            total <= COUNTED,
             tuple(ByReason(*r) for r in conn.execute(reasons.order_by(number.desc(), n.error).limit(GROUPS))),
             tuple(ByTransaction(*r) for r in conn.execute(by_txid.order_by(n.txid.desc()).limit(GROUPS))),
             _queued_releases(conn, pipeline),

@@ -22,6 +22,7 @@ from ratchet.operate.attention import read_positions
 from ratchet.operate.periods.progress import PeriodProgress
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
+from ratchet.operate.snapshot.letters import Unreleased, unreleased
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
@@ -193,6 +194,8 @@ class Status:
     """Set by `ratchet status` if the spec closes periods."""
     undelivered_totals: tuple[str, ...] = ()
     """The destinations that lack totals which a migration has recomputed. Set by `ratchet status`."""
+    dead_letters: Unreleased | None = None
+    """Set if the pipeline has unreleased dead letters."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
@@ -236,7 +239,7 @@ def statuses(
     next_sources, waiting = _next_sources(conn, lines), replays.waiting_of(conn, names)
     given_up, otherwise = replays.given_up(conn, names), replays.committed_with_other_code(conn, names)
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
-    made, drift = _migrated(conn, names), recent_drift(conn, names)
+    made, drift, dead_letters = _migrated(conn, names), recent_drift(conn, names), unreleased(conn, names)
     found: dict[str, Status] = {}
     for name in names:
         line = lines[name].line if name in lines else None
@@ -276,6 +279,7 @@ def statuses(
             calls,
             _given_up(rows, [row for row in given_up if row.pipeline == name]),
             drift=drift.get(name, ()),
+            dead_letters=dead_letters.get(name),
         )
     return found
 

@@ -35,6 +35,8 @@ def format_status(status: Status) -> list[str]:
     ]
     pause = describe_pause(status)
     lines += [f"  PAUSED: {pause}"] if pause else []
+    if status.dead_letters:
+        lines.append(f"  DEAD LETTERS: {status.dead_letters.describe(status.pipeline)}")
     if excess := status.excessive_runs:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
     for drift in status.drift:

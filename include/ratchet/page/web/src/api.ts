@@ -41,6 +41,7 @@ export interface Pipeline {
   sinks: string[]; is_private: boolean; may_move: boolean; has_tables: boolean; maintained_at: string | null;
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
   timezone: string; given_up_replays: GivenUp[]; drift: Drift[];
+  dead_letters: { count: number; is_all: boolean; last_txid: number } | null;
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;
 }

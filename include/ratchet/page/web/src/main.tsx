@@ -15,7 +15,7 @@ function Page() {
   const main = useRef<HTMLElement>(null);
   const path = parts.join("/");
   useEffect(() => {
-    document.title = name ? `${name} – Transactions` : "Transactions";
+    document.title = name ? `${name} – Transactions` : "Pipelines";
     scrollTo(0, 0);
     if (path) main.current?.focus({ preventScroll: true });
   }, [path, name]);
@@ -24,7 +24,7 @@ function Page() {
       <a className="skip" href="#main" onClick={(e) => { e.preventDefault(); main.current?.focus(); }}>Skip to content</a>
       <header>
         {name && <nav aria-label="Breadcrumb"><a href={to()}>All pipelines</a></nav>}
-        <h1>{name ?? "Transactions"}</h1>
+        <h1>{name ?? "Pipelines"}</h1>
         {name && (
           <nav aria-label="Pipeline" className="tabs">
             <a href={to(name)} aria-current={!view && "page"}>Overview</a>

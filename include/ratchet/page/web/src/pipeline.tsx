@@ -8,7 +8,7 @@ import { between, capitalize, counted, named, number, revisionType, rowCounts, s
 import { to, useQuery } from "./hooks";
 import { ReplayForm, TrackedReplays } from "./replay";
 import { StaleResults, isStale, useStaleness } from "./staleness";
-import { InProgress, LagValue, LastCommit, Retention, Status, Throughput, inProgress, progress } from "./status";
+import { DeadLetters, InProgress, LagValue, LastCommit, Retention, Status, Throughput, inProgress, progress } from "./status";
 import { TimelineChart } from "./timeline";
 
 export function PipelinePage({ name }: { name: string }) {
@@ -29,6 +29,7 @@ export function PipelinePage({ name }: { name: string }) {
       <QueryStatus error={query.error} loading={false} />
       <Stats items={[
         ["Status", <Status pipeline={pipeline} />],
+        ["Dead letters", <DeadLetters pipeline={pipeline} />],
         ["Lag", <LagValue lag={lag} />],
         ["Throughput", <Throughput pipeline={pipeline} />],
         ["Retention", <Retention lag={lag} now={pipeline.at} />],

@@ -2,7 +2,7 @@ import { useState } from "react";
 import type { Lags, Pipelines } from "./api";
 import { QueryStatus, Table } from "./components";
 import { to, useQuery } from "./hooks";
-import { InProgress, LagValue, LastCommit, Retention, Status, Throughput, severity } from "./status";
+import { DeadLetters, InProgress, LagValue, LastCommit, Retention, Status, Throughput, severity } from "./status";
 
 export function PipelinesPage() {
   const query = useQuery<Pipelines>("pipelines", {}, 5);
@@ -21,12 +21,13 @@ export function PipelinesPage() {
       {query.value && (
         <>
           <input type="search" aria-label="Search pipelines" placeholder="Search pipelines" value={search} onChange={(e) => setSearch(e.target.value)} />
-          <Table label="All pipelines" head={["Pipeline", "Status", "Lag", "Throughput", "Retention", "In progress", "Last commit"]}
+          <Table label="All pipelines" head={["Pipeline", "Status", "Dead letters", "Lag", "Throughput", "Retention", "In progress", "Last commit"]}
             empty={pipelines.length ? `No pipelines match “${search.trim()}”.` : "There are no pipelines that you have permission to view."}>
             {matches.map((each) => (
               <tr key={each.pipeline}>
                 <th scope="row"><a href={to(each.pipeline)}>{each.pipeline}</a></th>
                 <td><Status pipeline={each} /></td>
+                <td className="n"><DeadLetters pipeline={each} /></td>
                 <td className="n"><LagValue lag={lagByName.get(each.pipeline)} /></td>
                 <td className="n"><Throughput pipeline={each} /></td>
                 <td className="n"><Retention lag={lagByName.get(each.pipeline)} now={each.at} /></td>

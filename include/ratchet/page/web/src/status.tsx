@@ -1,7 +1,8 @@
 // Status and metrics that the pipeline list and the detail pages share.
 import type { Lag, Pipeline, Unfinished } from "./api";
 import { Badge } from "./components";
-import { ago, between, counted, rate, seconds } from "./format";
+import { ago, between, counted, number, rate, seconds } from "./format";
+import { to } from "./hooks";
 
 /** A destination may take this long to receive a commit before its pipeline is shown as delayed. */
 const DELIVERY_SECONDS = 60;
@@ -31,6 +32,7 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   if (revisions.some((each) => !each.claim_ended)) return ["running", "Running"];
   if (revisions.length) return ["warning", "Waiting", "For the next DAG run"];
   if (pipeline.replays) return ["running", "Queued", revisionCounts(pipeline.replays, pipeline.releases)];
+  if (pipeline.dead_letters) return ["warning", "Idle", "Has dead letters"];
   return pipeline.last_txid ? ["success", "Idle"] : ["neutral", "Not started"];
 }
 
@@ -53,6 +55,11 @@ export function progress(transaction: Unfinished): string {
 export function Status({ pipeline }: { pipeline: Pipeline }) {
   const [kind, label, detail] = statusOf(pipeline);
   return <><Badge kind={kind}>{label}</Badge>{detail && <small>{detail}</small>}{pipeline.drift.length > 0 && <small>Schema drift</small>}</>;
+}
+
+export function DeadLetters({ pipeline: { pipeline: name, dead_letters: letters } }: { pipeline: Pipeline }) {
+  if (!letters) return <>0</>;
+  return <><a href={to(name, "letters")}>{number(letters.count)}{!letters.is_all && "+"} unreleased</a><small>Last in transaction {letters.last_txid}</small></>;
 }
 
 export function LagValue({ lag }: { lag: Lag | undefined }) {
