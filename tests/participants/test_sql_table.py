@@ -177,9 +177,8 @@ def test_foreign_rows_a_wrong_password_and_a_stopped_server(delivering, shop, sc
         ({"host": "mysql://db:port/x"}, "invalid URL"),
         ({"host": "mysql://db/x?ssl_ca=a"}, "has parameters"),
         ({"host": "db", "extra": {"ssl_mode": "VERIFY_CA"}}, "cannot apply the TLS setting 'ssl_mode'"),
-        ({"host": "db", "extra": {"ssl": {"ssl_ca": "ca.pem"}}}, "cannot apply the TLS setting 'ssl_ca'"),
+        ({"host": "db", "extra": {"ssl": {"ssl_ca": "ca.pem"}}}, "'ssl.ssl_ca' in its extra"),
         ({"host": "db", "extra": {"iam": True, "aws_conn_id": "aws"}}, "'iam' in its extra"),
-        ({"host": "db", "extra": {"auth_plugin": "mysql_clear_password"}}, "'auth_plugin' in its extra"),
         ({"host": "", "kind": "mysql"}, "has no host"),
     ],
 )

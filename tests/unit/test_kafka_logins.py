@@ -71,7 +71,6 @@ def test_jaas_values_are_read_as_in_java(written, password):
         ({**PAIR, "ssl.key.pem": "s3cret"}, "one key and one chain"),
         ({**PAIR, "ssl.keystore.password": "s3cret"}, "belongs in ssl.key.password"),
         ({**PAIR, "ssl.ca.pem": "c", "ssl.ca.location": "/c"}, "conflicts with ssl.truststore.location"),
-        ({**PAIR, "ssl.enabled.protocols": "TLSv1.1"}, "must include TLSv1.2 or TLSv1.3"),
     ],
 )
 def test_a_login_that_cannot_be_honored_is_refused(extra, message):

@@ -40,14 +40,8 @@ def read(monkeypatch):
         ("postgres", {"iam": "maybe"}, "'iam' in its extra must be"),
         ("postgres", {"iam": True, "redshift": True}, "'redshift'"),
         ("postgres", {"iam": True, "azure_conn_id": "a"}, "'azure_conn_id'"),
-        ("postgres", {"password": "canary2"}, "'password' in its extra differs"),
         ("postgres", {"ssl_mode": "require"}, "'ssl_mode'"),
         ("postgres", {"sqlalchemy_query": {"sslmode": "require"}}, "'sqlalchemy_query.sslmode'"),
-        ("http", {"Authorization": "canary"}, "'Authorization'"),
-        ("http", {"X-Api-Key": "canary"}, "'X-Api-Key'"),
-        ("http", {"cert": ["/a.pem"]}, "'cert'"),
-        ("http", {"verify": "/ca.pem", "ca": "/other.pem"}, "'verify'"),
-        ("http", {"proxies": "canary"}, "'proxies'"),
         ("http", {"token": "canary\n"}, "line break"),
         ("aws", {"role_arn": "canary"}, "'role_arn' in its extra needs the aws extra"),
         ("aws", {"profile_name": "canary"}, "'profile_name' in its extra needs the aws extra"),
@@ -60,7 +54,6 @@ def read(monkeypatch):
         ("iceberg", {"auth.type": "basic"}, "'auth.type'"),
         ("iceberg", {"auth": {"type": "noop"}}, "'auth' in its extra overrides"),
         ("iceberg", {"credential": "bob:canary"}, "'credential' in its extra differs"),
-        ("iceberg", {"aws_conn_id": "a", "s3.access-key-id": "canary"}, "'s3.access-key-id'"),
     ],
 )
 def test_rejected_by_name(read, kind, extra, message):

@@ -31,9 +31,8 @@ def test_parameters_reach_the_client(host, extra):
 @pytest.mark.parametrize(
     ("host", "extra", "message"),
     [
-        ("spark", {"token": "other secret"}, "'token' is set twice"),
-        ("spark", {"ssl_key": "secret"}, "'ssl_key' in its extra"),
-        ("spark", {"x-key": "secret\n"}, "'x-key' cannot be sent"),
+        ("spark/;token=other-secret", {}, "'token' is set twice"),
+        ("spark/;x-key=secret%0A", {}, "'x-key' cannot be sent"),
         ("spark/;secret", {}, "has no value"),
         ("spark:15002", {}, "different ports"),
     ],
@@ -51,10 +50,3 @@ def test_a_header_named_like_a_token_does_not_count_as_encryption():
 def test_notes_and_session_ids_are_not_sent():
     extra = {"owner": "ann", "content-type": "text/plain", "session_id": "a"}
     assert target("spark/;session_id=b;queue=etl", extra).url == "sc://spark:443/;queue=etl;token=secret"
-
-
-@pytest.mark.parametrize(("login", "password"), [("ann", None), (None, "secret")])
-def test_spark_submit_refuses_a_login(login, password):
-    fields = SimpleNamespace(conn_type="spark", host="yarn", login=login, password=password)
-    with pytest.raises(SettingsError, match="spark-submit cannot use a login or password"):
-        target_of("spark", fields, {})

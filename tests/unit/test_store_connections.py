@@ -129,10 +129,8 @@ def test_overriding_variables(monkeypatch, name, extra, variable):
 @pytest.mark.parametrize(
     ("properties", "message"),
     [
-        ({"warehouse": "hdfs://namenode/lake"}, "HDFS is not supported"),
         ({"adls.auth.shared-key.account.key": KEY}, "'adls.auth.shared-key.account.key'"),
         ({"adls.token": KEY, "py-io-impl": "pyiceberg.io.pyarrow.PyArrowFileIO"}, "'adls.token'"),
-        ({"adls.account-key": KEY, "adls.sas-token": SAS}, "two logins"),
         ({"adls.client-secret": KEY}, "'adls.client-id'"),
         ({"gcs.impersonate.service-account": "b"}, "'gcs.impersonate.service-account'"),
     ],

@@ -13,7 +13,7 @@ from ratchet.destinations.connections import ConnectionFields
 from ratchet.errors import DestinationUnreachable, RatchetError, SettingsError
 from ratchet.extras import require
 from ratchet.ledger.iam import AwsCredentials, quiet_botocore
-from ratchet.values.login_settings import reject_unused
+from ratchet.values.login_settings import is_enabled, unsupported, unused
 
 _ROLE_SETTINGS = (
     "assume_role_kwargs",
@@ -83,7 +83,9 @@ def _check(fields: ConnectionFields) -> None:
     """Reject the settings that the provider would ignore in favor of another identity."""
     where, extra = fields.label, fields.extra
     remedy = "Use role_arn with assume_role_kwargs, profile_name, or the login and password."
-    reject_unused(where, extra, (*_PROVIDER_SETTINGS, "aws_session_token", "verify"), remedy)
+    for name, value in unused(extra, (*_PROVIDER_SETTINGS, "aws_session_token", "verify")).items():
+        if is_enabled(value):
+            raise unsupported(where, name, remedy)
     for name in filter(extra.get, _OBSOLETE):
         raise SettingsError(f"{where}: {name!r} in its extra is obsolete. {remedy}")
     for name in filter(extra.get, () if extra.get("role_arn") else _ROLE_SETTINGS):

@@ -85,7 +85,7 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
     found = _get(connection, "kafka")
     properties = {name: _as_property(connection, name, value) for name, value in _extra(found).items()}
     try:
-        given = configured(properties)
+        given = configured(properties, f"connection {connection!r}")
         check_callback(given.properties)
     except SettingsError as error:
         raise SettingsError(f"connection {connection!r}: {error}") from None
@@ -110,6 +110,10 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
 def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
     endpoints = {name: endpoint(name) for name in spec.connections} | lookups(spec)
+    if spec.connections:
+        from ratchet.formats.registry.login import check_registries
+
+        check_registries(spec, endpoints)
     for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
         reader = _AirflowConnections(spec, endpoints)
         cast("Destination", destination).resolve_connection(reader)

@@ -11,7 +11,8 @@ from ratchet.destinations.connections import ConnectionFields
 from ratchet.errors import LedgerUnreachable, SettingsError
 from ratchet.extras import require
 from ratchet.ledger import iam
-from ratchet.values.login_settings import reject_unused
+from ratchet.values.ignored_settings import warn_ignored
+from ratchet.values.login_settings import Login, ignore, is_enabled, unused
 
 DEFAULT_AWS = "aws_default"
 _FIELDS = {"user": "login", "password": "password", "host": "host", "port": "port", "dbname": "schema"}
@@ -22,11 +23,9 @@ _OTHER_SERVICES = "redshift", "redshift-serverless", "azure_conn_id"
 def aws_connection(fields: ConnectionFields) -> str | None:
     """Return the ID of the connection that signs IAM tokens, "" for the environment's identity, or None without IAM."""
     where, extra = fields.label, fields.extra
-    # A connection in URI form has only strings.
-    flag = str(extra.get("iam") or False).lower()
-    if flag in ("false", "0"):
+    if not is_enabled(extra.get("iam")):
         return None
-    if flag not in ("true", "1"):
+    if str(extra["iam"]).lower() not in ("true", "1"):
         raise SettingsError(f"{where}: 'iam' in its extra must be true or false")
     for name in filter(extra.get, _OTHER_SERVICES):
         raise SettingsError(
@@ -42,7 +41,8 @@ def aws_connection(fields: ConnectionFields) -> str | None:
 
 def url_of(fields: ConnectionFields, signer: tuple[str, ConnectionFields] | None) -> str:
     """Return a URL with every part quoted. `signer` is the ID and the fields of the `aws_connection`."""
-    fields, options = _merged(fields), _options(fields)
+    fields = _merged(fields)
+    options = _options(fields, uses_iam=signer is not None)
     password, host = fields.password, fields.host
     if signer:
         password, options["iam"] = _iam_password(fields, *signer), "true"
@@ -62,21 +62,35 @@ def _merged(fields: ConnectionFields) -> ConnectionFields:
     """Fill empty fields from the extra. The provider also overrides others, which could select another ledger."""
     for name, field in _FIELDS.items():
         if value := fields.extra.get(name):
-            if str(getattr(fields, field) or value) != str(value):
+            if str(getattr(fields, field) or value) == str(value):
+                fields = replace(fields, **{field: str(value)})
+            elif name == "password":
+                warn_ignored(fields.label, name, "The password field takes precedence. Remove one of them.")
+            else:
                 raise SettingsError(f"{fields.label}: {name!r} in its extra differs from its {field}. Remove one.")
-            fields = replace(fields, **{field: str(value)})
     return fields
 
 
-def _options(fields: ConnectionFields) -> dict[str, str]:
+def _options(fields: ConnectionFields, *, uses_iam: bool) -> dict[str, str]:
     from psycopg import pq
 
-    known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()}
+    # The defaults include environment variables such as PGSSLMODE.
+    known = {option.keyword.decode(): option.val for option in pq.Conninfo.get_defaults()}
+    mode = str(fields.extra.get("sslmode") or (known["sslmode"] or b"").decode())
+    verified = mode.startswith("verify") or fields.host.startswith("/")
+    methods = ("password", "basic", "scram", "md5", "ldap", "cert", "peer", "trust")
+    login = Login(
+        user=fields.login,
+        methods=("iam",) if uses_iam else methods if fields.password else (*methods, "kerberos", "gss"),
+        encrypted=verified or mode == "require",
+        verified=verified,
+        uses_cloud_identity=uses_iam,
+    )
     remedy = "Remove it, or use a libpq parameter such as sslmode at the top level of the extra."
-    reject_unused(fields.label, fields.extra, {*known, "iam"}, remedy)
+    ignore(fields.label, unused(fields.extra, {*known, "iam"}), login, remedy)
     if isinstance(query := fields.extra.get("sqlalchemy_query"), dict):
-        others = {f"sqlalchemy_query.{name}": value for name, value in query.items() if fields.extra.get(name) != value}
-        reject_unused(fields.label, others, (), remedy)
+        repeated = [name for name, value in query.items() if fields.extra.get(name) == value]
+        ignore(fields.label, unused(query, repeated), login, remedy, "sqlalchemy_query.")
     return {name: str(value) for name, value in fields.extra.items() if name in known and name not in _FIELDS}
 
 

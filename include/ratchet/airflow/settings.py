@@ -15,6 +15,7 @@ from ratchet.logs import quiet_clients
 from ratchet.spec.loading import read_specs
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.project import airflow_config
+from ratchet.values.ignored_settings import WARNINGS
 
 _SETTINGS = ("AIRFLOW_CONN_", "AIRFLOW__DATABASE__SQL_ALCHEMY_CONN", "AIRFLOW__SECRETS__BACKEND")
 _VARIABLES = "RATCHET_LEDGER_URL, RATCHET_KAFKA and RATCHET_SPARK"
@@ -54,4 +55,6 @@ def connections() -> ModuleType:
         with redirect_stdout(sys.stderr):
             import_module("airflow.models.connection")
         quiet_clients()
+        # That level would hide them.
+        WARNINGS.report = lambda message: print(f"warning: {message}", file=sys.stderr)
     return import_module("ratchet.airflow.connections")

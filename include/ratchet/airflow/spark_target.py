@@ -8,7 +8,8 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from ratchet.errors import SettingsError
-from ratchet.values.login_settings import reject_unused
+from ratchet.values.ignored_settings import WARNINGS, warn_ignored
+from ratchet.values.login_settings import Login, ignore, unused
 
 _NOT_PARAMETERS = frozenset(
     "ui archive conf jars py-files secrets-file deploy-mode spark-binary queue namespace principal keytab".split()
@@ -55,11 +56,10 @@ class SparkTarget:
 
 def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget:
     """Return the target of an Airflow connection that has a host."""
+    where = f"connection {connection!r}"
     if found.conn_type != "spark_connect":
         if found.login or found.password:
-            raise SettingsError(
-                f"connection {connection!r}: spark-submit cannot use a login or password. Remove them from it."
-            )
+            WARNINGS.add(f"{where}: spark-submit ignores its login and password", "Remove them from it.")
         return SparkTarget(connection, connect=False, url=found.host, extra=extra)
     host, _, inline = found.host.removeprefix("sc://").partition(";")
     host = host.rstrip("/")
@@ -71,16 +71,31 @@ def target_of(connection: str, found: Any, extra: dict[str, Any]) -> SparkTarget
     if not all(equals for _, equals, _ in pairs):
         raise SettingsError(f"connection {connection!r}: a parameter in its host has no value. Write ;NAME=VALUE.")
     sent = {name: value for name, value in extra.items() if _SENT.fullmatch(name)}
-    remedy = "Remove it, or send it as a header by appending ;NAME=VALUE to the host."
-    reject_unused(f"connection {connection!r}", extra, {*sent, *_NOT_PARAMETERS}, remedy)
+    others = unused(extra, {*sent, *_NOT_PARAMETERS})
+    others |= {name: value for name, value in sent.items() if not _can_send(name.lower(), value)}
+    if found.password and sent.pop("token", None) not in (None, "", found.password):
+        warn_ignored(where, "token", "The password field takes precedence. Remove one of them.")
     given = [
         *((name, unquote(value)) for name, _, value in pairs),
         ("user_id", found.login),
         ("token", found.password),
-        *sent.items(),
+        *(pair for pair in sent.items() if pair[0] not in others),
     ]
-    text = "".join(f";{name}={quote(value, safe='')}" for name, value in _parameters(connection, given).items())
+    parameters = _parameters(connection, given)
+    login = Login(
+        user=parameters.get("user_id"),
+        methods=("token", "bearer") if parameters.keys() & {"token", "authorization"} else (),
+        encrypted="token" in parameters or parameters.get("use_ssl") == "True",
+        verified=True,
+    )
+    ignore(where, others, login, "Remove it, or send it as an ASCII header by appending ;NAME=VALUE to the host.")
+    text = "".join(f";{name}={quote(value, safe='')}" for name, value in parameters.items())
     return SparkTarget(connection, connect=True, url=f"sc://{host}" + (f"/{text}" if text else ""), extra=extra)
+
+
+def _can_send(name: str, value: object) -> bool:
+    is_header = re.fullmatch(r"[a-z0-9_.-]+(?<!-bin)", name) and str(value).isascii() and str(value).isprintable()
+    return not isinstance(value, dict | list) and bool(is_header or name in _CLIENT_PARAMETERS)
 
 
 def _parameters(connection: str, given: list[tuple[str, Any]]) -> dict[str, str]:
@@ -92,8 +107,7 @@ def _parameters(connection: str, given: list[tuple[str, Any]]) -> dict[str, str]
         if name == "session_id" or value in (None, "") or (name == "use_ssl" and not value):
             continue
         label = f"connection {connection!r}: Spark Connect parameter {key!r}"
-        is_header = re.fullmatch(r"[a-z0-9_.-]+(?<!-bin)", name) and text.isascii() and text.isprintable()
-        if isinstance(value, dict | list) or not (is_header or name in _CLIENT_PARAMETERS):
+        if not _can_send(name, value):
             raise SettingsError(f"{label} cannot be sent as a header. Give it a name and a value in plain ASCII.")
         if name == "use_ssl":
             text = text.capitalize()

@@ -218,7 +218,11 @@ def endpoints(spec: Pipeline) -> dict[str, Endpoint]:
 
 def format_endpoints(spec: Pipeline) -> dict[str, Endpoint]:
     """Return the endpoints of a spec's formats by connection ID. Raises SettingsError if one is missing."""
-    return _registries(spec, spec.connections)
+    from ratchet.formats.registry.login import check_registries
+
+    registries = _registries(spec, spec.connections)
+    check_registries(spec, registries)
+    return registries
 
 
 def _registries(spec: Pipeline, names: Iterable[str]) -> dict[str, Endpoint]:
@@ -302,7 +306,7 @@ def kafka_properties() -> dict[str, str]:
             "RATCHET_KAFKA is missing or invalid. Set it to a JSON object of client properties with string values, "
             'for example {"bootstrap.servers": "HOST:9092"}'
         )
-    config = configured(properties)
+    config = configured(properties, "RATCHET_KAFKA")
     if config.ignored:
         typer.echo(f"RATCHET_KAFKA: {config}", err=True)
     return config.properties

@@ -22,6 +22,7 @@ from ratchet.commands.context import (
     variables,
 )
 from ratchet.errors import SettingsError
+from ratchet.values.ignored_settings import WARNINGS
 
 if TYPE_CHECKING:
     from ratchet.operate.doctor.finding import Check, Finding
@@ -41,6 +42,7 @@ def doctor(
     """
     from ratchet.operate.doctor.finding import Severity, examine
 
+    WARNINGS.remedies.clear()
     findings: list[Finding] = []
     with ExitStack() as stack:
         for finding in examine(_checks(name, stack), seconds):
@@ -87,6 +89,14 @@ def _checks(name: str | None, stack: ExitStack) -> Iterator[Check]:
         yield _not_configured(
             "airflow", SettingsError("no Airflow server is configured. Set RATCHET_AIRFLOW_URL=http://HOST:PORT.")
         )
+    yield _ignored_settings()
+
+
+def _ignored_settings() -> Check:
+    """Report the warnings about the connections that the earlier checks have read."""
+    from ratchet.operate.doctor.finding import Check, warning
+
+    return Check("ignored-settings", lambda: [warning("ignored-settings", *each) for each in WARNINGS.remedies.items()])
 
 
 def _specs_and_errors(loaded: tuple[dict[str, Pipeline], list[str]]) -> tuple[list[Pipeline], list[str]]:

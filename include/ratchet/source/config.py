@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from ratchet.errors import SettingsError
 from ratchet.source import jaas, kerberos, tls, tokens
 from ratchet.source.properties import KNOWN
+from ratchet.values.ignored_settings import WARNINGS
+from ratchet.values.login_settings import Login
 
 TUNING = frozenset(
     {
@@ -141,7 +143,7 @@ class KafkaConfig:
         )
 
 
-def configured(given: Mapping[str, str]) -> KafkaConfig:
+def configured(given: Mapping[str, str], where: str = "the Kafka connection") -> KafkaConfig:
     """Validate and translate connection properties. Raises SettingsError, which never quotes credentials.
 
     The accepted librdkafka forms include `metadata.broker.list`, `sasl.mechanisms`, `sasl.username`, `sasl.password`,
@@ -149,6 +151,7 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
     """
     properties: dict[str, str] = {}
     ignored: list[str] = []
+    unknown: dict[str, str] = {}
     for name, value in given.items():
         if name in _UNSUPPORTED:
             raise SettingsError(f"Kafka property {name} is not supported; {_UNSUPPORTED[name]}")
@@ -156,9 +159,7 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
             ignored.append(name)
         elif name == "isolation.level":
             if value != "read_committed":
-                raise SettingsError(
-                    f"Kafka property isolation.level={value} is not supported. Remove it, or set it to read_committed."
-                )
+                _warn(where, name, "Remove it, because only committed records are read.")
         elif name == "sasl.oauthbearer.method" and value.lower() == "default" and "oauth_cb" in given:
             continue
         elif name in _FIXED_VALUES:
@@ -172,10 +173,9 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
             properties["sasl.jaas.config"] = _oauth_jaas_config(value)
         elif name == "enable.ssl.certificate.verification":
             if value.lower() != "true":
-                raise SettingsError(
-                    f"Kafka property {name}={value} is not supported. Set ssl.ca.location to the broker's CA "
-                    "certificate instead."
-                )
+                _warn(where, name, "Certificates are always verified. For a private CA, set ssl.ca.location.")
+        elif name == "ssl.enabled.protocols" and value and not any(version in value for version in tls.VERSIONS):
+            _warn(where, name, "Remove it, because TLSv1.2 or TLSv1.3 is always used.")
         elif name in TUNING | KNOWN | _JAVA_NAMES.keys() or name.startswith(("ssl.", "sasl.")):
             java = _JAVA_NAMES.get(name, name)
             if properties.get(java, value) != value:
@@ -184,7 +184,7 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
                 )
             properties[java] = value
         else:
-            raise SettingsError(f"Unknown Kafka property {name}. Check the spelling or remove it from the connection.")
+            unknown[name] = value
     if "ssl.ca.location" in given or tls.CA_TEXT in properties:
         properties.setdefault("ssl.truststore.type", "PEM")
     for name in ("security.protocol", "sasl.mechanism"):
@@ -192,7 +192,32 @@ def configured(given: Mapping[str, str]) -> KafkaConfig:
             properties[name] = properties[name].upper()
     if properties.get("ssl.endpoint.identification.algorithm") == "none":
         properties["ssl.endpoint.identification.algorithm"] = ""
-    return KafkaConfig(_with_kerberos(_with_login(properties)), tuple(ignored))
+    properties = _with_kerberos(_with_login(properties))
+    _check_unknown(where, unknown, properties)
+    return KafkaConfig(properties, tuple(ignored))
+
+
+def _warn(where: str, name: str, remedy: str) -> None:
+    WARNINGS.add(f"{where}: Kafka property {name!r} is ignored", remedy)
+
+
+def _check_unknown(where: str, unknown: Mapping[str, str], properties: Mapping[str, str]) -> None:
+    """Warn about unknown properties. Raises SettingsError if the login is wrong or weaker without one."""
+    layers = set(properties.get("security.protocol", "").split("_"))
+    methods = ["sasl", properties.get("sasl.mechanism", "GSSAPI").lower()] if "SASL" in layers else []
+    if properties.keys() & {tls.KEYSTORE, tls.KEY_FILE, tls.KEY_TEXT}:
+        methods += ["cert", "tls"]
+    user = jaas.parse_options(properties.get(jaas.PROPERTY, "")).get("username")
+    login = Login(user=user, methods=methods, encrypted="SSL" in layers, verified=True)
+    remedy = "Check the spelling or remove it from the connection."
+    for name, value in unknown.items():
+        # The value identifies a misspelled security.protocol.
+        wanted = set(value.upper().split("_")) - {"PLAINTEXT"}
+        is_weaker = wanted <= {"SASL", "SSL"} and not wanted <= layers
+        is_for_registry = name.startswith(("schema.registry.", "basic.auth."))
+        if not is_for_registry and (is_weaker or login.falls_short_of(name, value)):
+            raise SettingsError(f"Unknown Kafka property {name}. {remedy}")
+        _warn(where, name, remedy)
 
 
 def _oauth_jaas_config(extensions: str) -> str:

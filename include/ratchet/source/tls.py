@@ -31,7 +31,7 @@ PROPERTIES = frozenset(
         *_STORES.values(), (f"ssl.{store}.{field}" for store in _STORES for field in ("location", "type", "password"))
     )
 )
-_VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
+VERSIONS = {"TLSv1.2": ssl.TLSVersion.TLSv1_2, "TLSv1.3": ssl.TLSVersion.TLSv1_3}
 _JKS_MAGIC = b"\xfe\xed\xfe\xed"
 _CONVERT = "keytool -importkeystore -srckeystore FILE -destkeystore FILE.p12 -deststoretype PKCS12"
 
@@ -78,8 +78,8 @@ class ReloadingContext:
 
     def __init__(self, properties: Mapping[str, str]):
         self._properties = properties
-        enabled = properties.get("ssl.enabled.protocols") or ",".join(_VERSIONS)
-        self._versions = [version for name, version in _VERSIONS.items() if name in enabled]
+        enabled = properties.get("ssl.enabled.protocols") or ",".join(VERSIONS)
+        self._versions = [version for name, version in VERSIONS.items() if name in enabled]
         if not self._versions:
             raise SettingsError("Kafka property ssl.enabled.protocols must include TLSv1.2 or TLSv1.3")
         if properties.get("ssl.protocol") == "TLSv1.2":

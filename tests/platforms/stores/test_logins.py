@@ -16,7 +16,7 @@ from ratchet.destinations.delta_lake import storage
 from ratchet.destinations.port import Mark, Owner
 from ratchet.destinations.storage import azure, gcs
 from ratchet.dev.stack.ports import HOST
-from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError, SettingsError
+from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spark.servers import Servers
 from ratchet.spec.columns import parse_columns
 from ratchet.testing import Endpoint
@@ -117,5 +117,3 @@ def test_iceberg_on_azure(sandbox, bucket, tmp_path):
     with pytest.raises(RatchetError, match="(?i)authoriz") as refusal:
         start(denied, Servers({}, catalog(token := bucket.sas("rl"))).resolve(denied))
     assert_hidden(token, refusal.value)
-    with pytest.raises(SettingsError, match="HDFS is not supported"):
-        Servers({}, catalog(token, warehouse="hdfs:///lake")).resolve(denied)

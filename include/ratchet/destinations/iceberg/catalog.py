@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import partial
@@ -21,7 +22,8 @@ from ratchet.errors import SettingsError
 from ratchet.extras import require
 from ratchet.ledger.connection import BY_A_POOLER, IDLE_SECONDS, ISOLATION, PATIENCE, bound
 from ratchet.ledger.iam import quiet_botocore
-from ratchet.values.login_settings import reject_unused
+from ratchet.values.ignored_settings import WARNINGS, warn_ignored
+from ratchet.values.login_settings import Login, ignore, unused
 
 try:
     from pyiceberg.catalog import Catalog
@@ -75,15 +77,23 @@ def resolve_catalog(connections: Connections, connection: str) -> str:
     """Return the catalog properties of an `iceberg` connection as JSON."""
     fields = connections.get(connection, _CONNECTION)
     extra = dict(fields.extra)
-    if store := extra.pop("aws_conn_id", None):
-        for name in filter(extra.get, _AWS_IDENTITY):
-            raise SettingsError(f"{fields.label}: its extra has both 'aws_conn_id' and {name!r}. Remove one of them.")
+    store = extra.pop("aws_conn_id", None)
+    if store and (identity := next(filter(extra.get, _AWS_IDENTITY), None)):
+        warn_ignored(fields.label, "aws_conn_id", f"{identity!r} takes precedence. Remove one of them.")
+    elif store and _is_local(extra):
+        warn_ignored(fields.label, "aws_conn_id", "Remove it, because the warehouse is a directory.")
+    elif store:
         options = json.loads(resolve_store(connections, str(store)))
         for option, name in (("bucket_endpoint", "bucket_endpoint"), (CA_FILE, "verify")):
             if option in options:
                 raise SettingsError(f"connection {store!r}: Iceberg does not support {name!r} in its extra. Remove it.")
         extra = {name: options[option] for option, name in _FROM_STORE.items() if option in options} | extra
     return properties_of(fields.label, fields.host, fields.login, fields.password, extra)
+
+
+def _is_local(properties: Mapping[str, Any]) -> bool:
+    """Whether neither the catalog nor its warehouse needs AWS credentials."""
+    return str(properties.get("warehouse")).startswith(("file:", "/")) and "rest.sigv4-enabled" not in properties
 
 
 def properties_of(where: str, uri: str, login: str | None, password: str | None, extra: Mapping[str, Any]) -> str:
@@ -118,11 +128,15 @@ def properties_of(where: str, uri: str, login: str | None, password: str | None,
             raise SettingsError(
                 f"{where}: only one of login and password is set. A REST catalog needs both or neither."
             )
-        if properties.setdefault("credential", f"{login}:{password}") != f"{login}:{password}":
-            raise SettingsError(f"{where}: 'credential' in its extra differs from its login. Remove one of them.")
+        credential = f"{login}:{password}"
+        if (other := properties.get("credential") or credential) != credential:
+            if not other.startswith(f"{login}:"):
+                raise SettingsError(f"{where}: 'credential' in its extra differs from its login. Remove one of them.")
+            warn_ignored(where, "credential", "The password field takes precedence. Remove one of them.")
+        properties["credential"] = credential
     elif login or password:
         properties["uri"] = _with_login(where, properties["uri"], login, password)
-    _check_login(where, properties)
+    _check_login(where, login, properties)
     check_properties(where, properties)
     return json.dumps(properties)
 
@@ -134,13 +148,16 @@ def _with_login(where: str, uri: str, login: str | None, password: str | None) -
     except (ArgumentError, ValueError):
         # `opened` reports it.
         return uri
-    if any(ours and theirs and ours != theirs for ours, theirs in ((login, url.username), (password, url.password))):
-        raise SettingsError(f"{where}: its login or password differs from that in 'uri'. Remove one of them.")
+    if login and url.username and login != url.username:
+        raise SettingsError(f"{where}: its login differs from that in 'uri'. Remove one of them.")
+    if url.get_backend_name() == "sqlite" or (password and url.password and password != url.password):
+        WARNINGS.add(f"{where}: its login and password are ignored in favor of 'uri'", "Remove them from it.")
+        return uri
     return url.set(username=login or None, password=password or None).render_as_string(hide_password=False)
 
 
-def _check_login(where: str, properties: Mapping[str, Any]) -> None:
-    """Reject the login settings that pyiceberg would ignore."""
+def _check_login(where: str, user: str | None, properties: Mapping[str, Any]) -> None:
+    """Check the login settings that pyiceberg would ignore."""
     is_signed = properties.get("rest.sigv4-enabled", "").lower() == "true"
     is_arrow = "fsspec" not in properties.get("py-io-impl", "")
     ignored = {
@@ -152,9 +169,23 @@ def _check_login(where: str, properties: Mapping[str, Any]) -> None:
     foreign = "auth.", "ssl.", "glue.", "client.assume-role.", "rest.auth."
     used = [name for name in properties if "." in name and not name.startswith(foreign) and not ignored.get(name)]
     remedy = "Use pyiceberg's 'auth' and 'ssl' objects, or name an aws connection in 'aws_conn_id'."
-    reject_unused(where, properties, [*used, *_OWN_LOGIN], remedy)
-    for name in filter(properties.get, ("credential", "token") if properties.get("auth") else ()):
-        raise SettingsError(f"{where}: 'auth' in its extra overrides its login or {name!r}. Remove one of them.")
+    methods = ["sigv4", "iam"] if is_signed else []
+    if properties["type"].lower() == "sql":
+        methods += ["password", "basic"]
+    if isinstance(auth := properties.get("auth"), dict) and auth:
+        methods.append(str(auth.get("type")))
+    elif properties.get("credential") or properties.get("token"):
+        methods += ["oauth", "bearer", "token"]
+    encrypted = bool(re.search(r"^https:|sslmode=(require|verify)", properties["uri"]))
+    login = Login(
+        user=user, methods=methods, encrypted=encrypted, verified=True, uses_cloud_identity=not _is_local(properties)
+    )
+    ignore(where, unused(properties, [*used, *_OWN_LOGIN]), login, remedy)
+    for name in filter(properties.get, ("credential", "token") if auth else ()):
+        problem = f"{where}: 'auth' in its extra overrides its login or {name!r}"
+        if "noop" in methods:
+            raise SettingsError(f"{problem}. Remove one of them.")
+        WARNINGS.add(problem, "Remove one of them.")
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from ratchet.destinations.sql_table.row_size import table_problem
 from ratchet.errors import SettingsError
 from ratchet.sinks.types import POSITION, SENT, TXID
 from ratchet.spec.columns import TABLE, Column
-from ratchet.values.login_settings import reject_unused
+from ratchet.values.login_settings import Login, ignore, unused
 
 MARKS = "ratchet_marks"
 """The table of commit markers, in the same database as the destination."""
@@ -65,21 +65,21 @@ class Server:
             )
         if url.query:
             raise SettingsError(f"{fields.label}: the URL has parameters. Put ssl or unix_socket into the extra.")
-        host, options = url.hostname if url.scheme else fields.host, _options(fields)
+        login, password = fields.login or unquote(url.username or ""), fields.password or unquote(url.password or "")
+        host, options = url.hostname if url.scheme else fields.host, _options(fields, login)
         if not host and "unix_socket" not in options:
             raise SettingsError(f"{fields.label} has no host. Set it, or put unix_socket into the extra.")
-        login, password = fields.login or unquote(url.username or ""), fields.password or unquote(url.password or "")
         return cls(host or "localhost", port, login, password, unquote(url.path[1:]) or fields.schema, options)
 
 
-def _options(fields: ConnectionFields) -> dict[str, Any]:
+def _options(fields: ConnectionFields, user: str) -> dict[str, Any]:
     options = {name: fields.extra[name] for name in ("ssl", "unix_socket") if fields.extra.get(name)}
     if isinstance(options.get("ssl"), str):
         # Airflow's MySQL provider also accepts the object as text.
         with suppress(ValueError):
             options["ssl"] = json.loads(options["ssl"])
     tls = options.get("ssl", {})
-    unusable = [name for name in tls if name not in _TLS_SETTINGS] if isinstance(tls, dict) else ["ssl"]
+    unusable = [] if isinstance(tls, dict) else ["ssl"]
     unusable += [name for name in fields.extra if name.startswith("ssl_")]
     if unusable:
         raise SettingsError(
@@ -87,7 +87,11 @@ def _options(fields: ConnectionFields) -> dict[str, Any]:
             'Use only {"ssl": {"ca": "FILE"}} in the '
             "extra, with cert and key if the server needs them."
         )
-    reject_unused(fields.label, fields.extra, ["ssl"], "Remove it, and log in with a password or a client certificate.")
+    verified = bool(tls.get("ca") or tls.get("capath"))
+    login = Login(user=user, methods=("password", "basic"), encrypted=bool(tls), verified=verified)
+    remedy = 'Remove it, and log in with a password. For TLS, use {"ssl": {"ca": "FILE"}}, with any cert and key.'
+    ignore(fields.label, unused(fields.extra, ["ssl"]), login, remedy)
+    ignore(fields.label, {f"ssl.{name}": tls[name] for name in tls if name not in _TLS_SETTINGS}, login, remedy)
     return options
 
 

@@ -33,6 +33,7 @@ CODES = {
     "endpoints": "The connections of registries and lookups exist",
     "destination": "Each destination is reachable, has a valid commit marker and is not minutes behind",
     "halt": "The pipeline is not halted",
+    "ignored-settings": "No connection has a login setting that ratchet ignores; listed only if one does",
     "imports": "Airflow has no DAG import errors",
     "kafka": "A broker is reachable and accepts the credentials",
     "kafka-version": "Every broker supports topic ids",
