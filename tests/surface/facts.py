@@ -51,7 +51,8 @@ def extend(file: Path, current: Surface) -> list[str]:
     recorded = read(file) if file.exists() else {}
     problems = list(incompatibilities(recorded, current))
     if not problems:
-        merged = {item: sorted(facts | recorded.get(item, set())) for item, facts in sorted(current.items())}
+        # A lifted restriction is dropped, so that it cannot return.
+        merged = {item: sorted(facts) for item, facts in sorted(current.items())}
         lines = ",\n".join(f"{json.dumps(item)}: {json.dumps(facts)}" for item, facts in merged.items())
         file.write_text(f"{{\n{lines}\n}}\n", encoding="utf-8")
     return problems

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import inspect
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from datetime import datetime, timedelta
 from enum import EnumType
 from importlib import import_module
@@ -47,7 +48,10 @@ def imports(recorded: Iterable[str]) -> Surface:
 
 def _existing(modules: Iterable[str]) -> Iterator[str]:
     # An earlier release lacks the newer modules. One that was removed is found through its recorded paths.
-    return filter(find_spec, modules)
+    for module in modules:
+        with suppress(ModuleNotFoundError):
+            if find_spec(module):
+                yield module
 
 
 def _exports() -> Iterator[str]:
@@ -128,11 +132,22 @@ def _literal(value: object) -> str:
     return repr(value) if is_plain else "an object"
 
 
+def members() -> Surface:
+    """List the public attributes and methods of the exported classes."""
+    surface: Surface = {}
+    for path in _exports():
+        if path.partition(":")[0] in EXPORTING_MODULES and inspect.isclass(value := resolve_name(path)):
+            names = {name for base in _own_bases(value) for name in (*vars(base), *inspect.get_annotations(base))}
+            surface[path] = {f"has {name}" for name in names if not name.startswith(("_", "model_"))}
+    return surface
+
+
 def spec_fields() -> Surface:
     """Describe the fields of the exported declarations and of the base classes that users extend."""
     paths = [path for path in _exports() if path.startswith("ratchet:")]
     surface: Surface = {}
-    for path in (*paths, "ratchet.formats.port:Format", "ratchet.destinations.port:Destination"):
+    bases = {"ratchet.formats.port": "Format", "ratchet.destinations.port": "Destination"}
+    for path in (*paths, *(f"{module}:{bases[module]}" for module in _existing(bases))):
         value = resolve_name(path)
         if inspect.isclass(value) and issubclass(value, BaseModel):
             surface |= fields_of(value, path.partition(":")[2])
@@ -141,6 +156,9 @@ def spec_fields() -> Surface:
 
 def fields_of(model: type[BaseModel], item: str) -> Surface:
     positional = (name for name, field in model.model_fields.items() if field.kw_only is False)
+    # The first release listed them in a class variable.
+    if isinstance(listed := getattr(model, "positional", None), tuple):
+        positional = listed
     surface = {item: {f"takes {name} at {position}" for position, name in enumerate(positional)}}
     for name, field in model.model_fields.items():
         if isinstance(field.default, BaseModel):

@@ -11,10 +11,13 @@ from typing import Any
 from typer.main import get_command
 
 from ratchet import cli
-from ratchet.telemetry import measures
 
 from . import facts, json_schema, python_api
+from .connections import connections
 from .facts import Surface
+
+_IS_FORMAT_1 = not find_spec("ratchet.page")
+"""The first release had no JSON schemas, routes or metrics."""
 
 
 def file_of(section: str) -> Path:
@@ -54,6 +57,8 @@ def describe_command(item: str, command: Any) -> Surface:
 
 
 def json_output() -> Surface:
+    if _IS_FORMAT_1:
+        return {}
     # Version 0.1.0, which this also describes, had no commands package.
     answers = import_module("ratchet.commands.json_schemas" if find_spec("ratchet.commands") else "ratchet.answers")
     surface: Surface = {}
@@ -63,6 +68,8 @@ def json_output() -> Surface:
 
 
 def routes() -> Surface:
+    if _IS_FORMAT_1:
+        return {}
     from ratchet.page.app import app
 
     # The module had another name in version 0.1.0.
@@ -83,6 +90,10 @@ def routes() -> Surface:
 
 
 def metrics() -> Surface:
+    if _IS_FORMAT_1:
+        return {}
+    from ratchet.telemetry import measures
+
     # Version 0.1.0 had another name for it.
     declared = getattr(measures, "METRICS", None) or measures.MEASURES
     return {
@@ -93,5 +104,15 @@ def metrics() -> Surface:
 
 
 SECTIONS: dict[str, Callable[[], Surface]] = {
-    section.__name__: section for section in (imports, python_api.spec_fields, commands, json_output, routes, metrics)
+    section.__name__: section
+    for section in (
+        imports,
+        python_api.spec_fields,
+        python_api.members,
+        commands,
+        json_output,
+        routes,
+        metrics,
+        connections,
+    )
 }

@@ -86,4 +86,4 @@ def test_updating_only_adds_and_cannot_hide_a_break(tmp_path: Path) -> None:
     assert extend(file, {"f": {"requires a"}}) == []
     assert extend(file, {"f": {"defaults a to 1"}, "g": set()}) == []
     assert extend(file, {"f": {"defaults a to 1", "requires b"}}) == ["f: now requires b", "g: removed"]
-    assert read(file) == {"f": {"requires a", "defaults a to 1"}, "g": set()}
+    assert read(file) == {"f": {"defaults a to 1"}, "g": set()}

@@ -11,6 +11,8 @@ CHECKOUT = Path(__file__).resolve().parents[2]
 FORMAT_1 = "1ae4ff1"
 FORMAT_2 = "c728133"
 FORMAT_3 = "837a62c5"
+FORMAT_4 = "5430132e"
+RELEASES = FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4
 LOCAL_SPARK = {
     "SPARK_LOCAL_IP": "127.0.0.1",
     "PYSPARK_PYTHON": sys.executable,

@@ -59,10 +59,12 @@ but loses no data.
 """
 
 
-def maintenance_dag(pipelines: int | Iterable[Pipeline], dag_id: str = "maintenance") -> DAG:
+def maintenance_dag(
+    pipelines: int | Iterable[Pipeline] = (), dag_id: str = "maintenance", *, specs: Iterable[Pipeline] = ()
+) -> DAG:
     """A task for each 500 pipelines, given as their number or their specs. Nothing is read or connected to here."""
     if not isinstance(pipelines, int):
-        pipelines = len(list(pipelines))
+        pipelines = len([*pipelines, *specs])
     with DAG(
         dag_id,
         description="Recovers unfinished work and cleans up for all ratchet pipelines",

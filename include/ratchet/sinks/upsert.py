@@ -28,6 +28,15 @@ if TYPE_CHECKING:
     import pyarrow as pa
 
 
+class _KeyColumns(tuple[Column, ...]):
+    """Keeps `dict(upsert)` working, which calls any attribute named `keys` and then looks up the results."""
+
+    field_names: tuple[str, ...]
+
+    def __call__(self) -> tuple[str, ...]:
+        return self.field_names
+
+
 class Upsert(Keyed, frozen=True):
     """The last row of each key.
 
@@ -65,6 +74,16 @@ class Upsert(Keyed, frozen=True):
     @property
     def key_columns(self) -> tuple[Column, ...]:
         return parse_columns(self.key)
+
+    @property
+    def keys(self) -> tuple[Column, ...]:
+        """An earlier name of `key_columns`."""
+        columns = _KeyColumns(self.key_columns)
+        columns.field_names = tuple(type(self).model_fields)
+        return columns
+
+    def __getitem__(self, field: str) -> object:
+        return vars(self)[field]
 
     @property
     def fields(self) -> tuple[Column, ...]:
