@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import groupby
 
 from sqlalchemy import Connection, exists, literal_column, select
@@ -25,6 +25,7 @@ from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verify_direct import verify_direct
 from ratchet.operate.verify_limits import changed_checks
+from ratchet.operate.verify_masking import masked_sum
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_of
@@ -33,6 +34,7 @@ from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Check, Sink, Stretch
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DECODER_VERSION
+from ratchet.values.endpoint import Endpoint
 
 Say = Callable[[str], None]
 """Told how far a check has come, in a line."""
@@ -145,6 +147,7 @@ def recompute(
     run: Callable[[Sequence[SliceWork]], dict[str, tuple[int, int]]],
     since: int = 1,
     say: Say = lambda _: None,
+    endpoints: Mapping[str, Endpoint] | None = None,
 ) -> Check:
     """Hold what Kafka and today's transform give against what was committed, transaction by transaction.
 
@@ -178,6 +181,14 @@ def recompute(
                 say(f"not recomputed: {error}")
                 omitted["Kafka no longer has the records"].add(parts[0].txid)
                 continue
+            letters = given.get(DEAD_LETTERS, NOTHING)
+            if (
+                spec.lookups
+                and letters != kept.get(DEAD_LETTERS, letters)
+                and letters == masked_sum(ledger, spec, parts[0].txid, endpoints or {})
+            ):
+                say(f"{where}: a stored dead-letter reason contains a lookup's secret. Rotate the secret.")
+                kept[DEAD_LETTERS] = letters
             # Row checks cannot explain a difference if the dead letters are the same.
             if changed and given.get(DEAD_LETTERS, NOTHING) != kept.get(DEAD_LETTERS):
                 omitted[changed].add(parts[0].txid)

@@ -26,6 +26,7 @@ from ratchet.spark.tally import Tally
 from ratchet.spark.writing import CheckFailed, write
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.sql import Sql
+from ratchet.transforms.lookups import reason_masker
 from ratchet.transforms.result import check_names, raised
 from ratchet.transforms.screen import Screen
 
@@ -119,7 +120,17 @@ def _call_transform(spec: Pipeline, records: DataFrame) -> dict[str, DataFrame]:
         if spec.private and not is_sparks(error):
             raise raised(spec, error) from None
         raise
-    return check_names(spec, returned, DataFrame, "DataFrame")
+    result = check_names(spec, returned, DataFrame, "DataFrame")
+    return {name: _mask_reasons(rows) if name == DEAD_LETTERS else rows for name, rows in result.items()}
+
+
+def _mask_reasons(letters: DataFrame) -> DataFrame:
+    mask = reason_masker()
+    if mask is None or "error" not in letters.columns:
+        return letters
+    # With regexp_replace, the query plan in Spark's UI and logs would show the secrets.
+    masked = F.udf(lambda reason: reason and mask(reason), useArrow=False)
+    return letters.withColumn("error", masked(F.col("error").cast("string")))
 
 
 def dead_letter_rows(

@@ -1,19 +1,21 @@
-"""Gives a transform the connections in its spec's `lookups`, and keeps their secrets out of errors."""
+"""Gives a transform the connections in its spec's `lookups`, and keeps their secrets out of errors and dead letters."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Generator, Iterator, Mapping
+from base64 import b64decode, b64encode
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from traceback import format_exception
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote, quote_plus, unquote, urlsplit
+from urllib.parse import unquote, unquote_plus, urlsplit
 
 from ratchet.errors import RatchetError, SettingsError, TransformError
 from ratchet.ledger import iam
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.masking import Masker
 
 if TYPE_CHECKING:
     from ratchet.spec.pipeline import Pipeline
@@ -21,8 +23,8 @@ if TYPE_CHECKING:
 PREFIX = "lookup:"
 """Marks a lookup among a job's endpoints, where a sink may have the same connection in another form."""
 _SECRET_NAME = re.compile("auth|credential|key|pass|secret|token|connection.?string", re.IGNORECASE)
-_MIN_SECRET = 4
-"""Shorter values occur in any text."""
+_AUTHORIZATION = re.compile(r"(?P<scheme>[\w-]+) +(?P<token>\S+)")
+"""The value of a header such as `Authorization: Bearer TOKEN`."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -48,10 +50,19 @@ class _Scope:
     def endpoint(self, connection: str) -> Endpoint | None:
         return self.endpoints.get(PREFIX + connection) or self.endpoints.get(connection)
 
+    def masker(self, connections: Iterable[str]) -> Masker:
+        secrets = set(self.secrets)
+        for connection in connections:
+            if endpoint := self.endpoint(connection):
+                secrets.update(_secrets_of(endpoint), [_FIRST_TOKENS.get(connection, "")])
+        return Masker(frozenset(secrets - {""}))
+
 
 _SCOPE: ContextVar[_Scope] = ContextVar("lookups")
 _USED: set[str] = set()
 """The connections that this process has looked up. A transform may cache one, and fail with it in a later batch."""
+_FIRST_TOKENS: dict[str, str] = {}
+"""The first IAM token of each connection in this process, which is the one that a transform would cache."""
 
 
 def lookup(connection: str) -> Lookup:
@@ -72,7 +83,9 @@ def lookup(connection: str) -> Lookup:
         )
     result = _lookup_of(endpoint)
     # An IAM token is not in the endpoint.
-    scope.secrets.add(result.password or "")
+    if result.password and result.password not in _secrets_of(endpoint):
+        scope.secrets.add(result.password)
+        _FIRST_TOKENS.setdefault(connection, result.password)
     _USED.add(connection)
     return result
 
@@ -85,18 +98,32 @@ def provided(spec: Pipeline, endpoints: Mapping[str, Endpoint]) -> Generator[Non
     try:
         yield
     except Exception as error:
-        for endpoint in filter(None, map(scope.endpoint, _USED.intersection(spec.lookups))):
-            scope.secrets.update(_secrets_of(endpoint))
-        text = "".join(format_exception(error)) if scope.secrets else ""
-        if _masked(text, scope.secrets) == text:
+        mask = scope.masker(_USED.intersection(spec.lookups))
+        text = "".join(format_exception(error)) if mask.secrets else ""
+        if mask(text) == text:
             raise
         if isinstance(error, RatchetError):
             kind, message = type(error), str(error)
         else:
             kind, message = TransformError, f"{spec.name}: {spec.transform} raised {type(error).__name__}: {error}"
-        raise kind(_masked(message, scope.secrets)).with_traceback(error.__traceback__) from None
+        raise kind(mask(message)).with_traceback(error.__traceback__) from None
     finally:
         _SCOPE.reset(previous)
+
+
+def masker_for(spec: Pipeline, endpoints: Mapping[str, Endpoint]) -> Masker:
+    """Return the masker for the stored secrets of a pipeline's lookups."""
+    return _Scope(spec, endpoints).masker(spec.lookups)
+
+
+def reason_masker() -> Masker | None:
+    """Return the masker for the dead-letter reasons of the running transform, or None if it has no secrets.
+
+    It includes unused lookups, so that a reason does not depend on what the process has run before.
+    """
+    scope = _SCOPE.get(None)
+    mask = scope.masker(scope.spec.lookups) if scope else None
+    return mask if mask and mask.secrets else None
 
 
 def _lookup_of(endpoint: Endpoint) -> Lookup:
@@ -124,7 +151,11 @@ def _secrets_of(endpoint: Endpoint) -> Iterator[str]:
         parts = urlsplit(endpoint.url)
         parameters = dict(re.findall("([^&=]+)=([^&]*)", parts.query))
         for secret in (parts.password or "", *_secrets_in(parameters)):
-            yield from (secret, unquote(secret))
+            yield from (secret, unquote(secret), unquote_plus(secret))
+        if password := endpoint.password or unquote(parts.password or ""):
+            login = f"{endpoint.login or unquote(parts.username or '')}:{password}"
+            # HTTP clients differ in their encoding of Basic credentials.
+            yield from (b64encode(login.encode(encoding)).decode() for encoding in ("utf-8", "latin-1"))
 
 
 def _secrets_in(value: object, is_secret: bool = False) -> Iterator[str]:
@@ -136,10 +167,8 @@ def _secrets_in(value: object, is_secret: bool = False) -> Iterator[str]:
             yield from _secrets_in(child, is_secret)
     elif is_secret and isinstance(value, str):
         yield value
-
-
-def _masked(text: str, secrets: set[str]) -> str:
-    for secret in sorted((each for each in secrets if len(each) >= _MIN_SECRET), key=len, reverse=True):
-        for form in (quote(secret, safe=""), quote_plus(secret), repr(secret)[1:-1], secret):
-            text = text.replace(form, "***")
-    return text
+        if header := _AUTHORIZATION.fullmatch(value.strip()):
+            yield header["token"]
+            if header["scheme"].lower() == "basic":
+                with suppress(ValueError):
+                    yield b64decode(header["token"]).decode().partition(":")[2]

@@ -14,7 +14,7 @@ from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.types import NAMED, WIDER
-from ratchet.transforms.lookups import provided
+from ratchet.transforms.lookups import provided, reason_masker
 from ratchet.transforms.result import (
     ESCAPED_NUL,
     GIVEN_UP,
@@ -27,6 +27,7 @@ from ratchet.transforms.result import (
 )
 from ratchet.values.arrow import arrow_type, repeated
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.masking import Masker
 
 _SAME = {pa.large_string(): pa.string(), pa.large_binary(): pa.binary()}
 """Other forms of the same values."""
@@ -48,13 +49,14 @@ class TableTransform:
 
         Raises TransformError, which says what to correct, or what the transform raises of ratchet's own.
         """
-        spec = self._spec
+        spec, mask = self._spec, None
         if self._function is None:
             result: dict[str, pa.Table] = {sink.name: records for sink in spec.sinks}
         else:
             try:
                 with provided(spec, self._endpoints):
                     returned = self._function(records)
+                    mask = reason_masker()
             except Exception as error:
                 told = raised(spec, error)
                 if told is error:
@@ -67,7 +69,7 @@ class TableTransform:
         *declared, letters = self._sinks
         given = {sink.name: self._rows(sink, result[sink.name]) for sink in declared}
         if DEAD_LETTERS in result and result[DEAD_LETTERS].num_rows:
-            given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records))
+            given[DEAD_LETTERS] = self._rows(letters, _letters(spec, result[DEAD_LETTERS], records, mask))
         return given
 
     def _rows(self, sink: Sink, table: pa.Table) -> pa.Table:
@@ -111,7 +113,7 @@ def letters(dead: pa.RecordBatch) -> pa.Table:
     return pa.table({**parts, "error": table.column("error"), **place})
 
 
-def _letters(spec: Pipeline, table: pa.Table, records: pa.Table) -> pa.Table:
+def _letters(spec: Pipeline, table: pa.Table, records: pa.Table, mask: Masker | None) -> pa.Table:
     """What the transform gave up, with the record's bytes and its reason as columns of their own."""
     if "_record" not in table.column_names:
         raise lost_column(spec, DEAD_LETTERS, "_record")
@@ -122,6 +124,8 @@ def _letters(spec: Pipeline, table: pa.Table, records: pa.Table) -> pa.Table:
     has_reason = "error" in table.column_names and not spec.private
     error = table.column("error") if has_reason else pa.chunked_array([nothing])
     place = {name: table.column(name) for name in ("_partition", "_offset") if name in table.column_names}
+    if mask:
+        error = pa.array([reason and mask(reason) for reason in error.cast(pa.string()).to_pylist()], pa.string())
     error = pc.replace_substring(pc.fill_null(error.cast(pa.string()), GIVEN_UP), *ESCAPED_NUL)
     if given["value"].null_count and len(place) == 2:
         given["value"] = _values_at(table, records)
