@@ -111,21 +111,22 @@ CHANGES = [
     Change(
         "own: column added to the spec alone",
         _sink("mine", columns="a bigint, b string, c int"),
-        "mine.c is missing, and ratchet never alters an existing table; run ALTER TABLE … ADD COLUMN c INTEGER",
+        "mine.c is missing, and ratchet never alters an existing table; run ALTER TABLE "
+        '"public"."mine" ADD COLUMN "c" INTEGER',
     ),
     Change("own: column dropped", _sink("mine", columns="a bigint"), begins=True),
     Change(
         "own: column retyped in the spec alone",
         _sink("mine", columns="a int, b string"),
-        "mine.a is BIGINT, but the spec declares INTEGER; declare that type, or run ALTER TABLE … ALTER COLUMN a "
-        "TYPE INTEGER",
+        "mine.a is BIGINT, but the spec declares INTEGER; declare that type, or run ALTER TABLE "
+        '"public"."mine" ALTER COLUMN "a" TYPE INTEGER',
     ),
     Change("own: column retyped", _sink("mine", columns="a decimal(20,0), b string"), begins=True, alters=RETYPED),
     Change(
         "own: column that may be null in the spec alone",
         _sink("mine", columns="a bigint, b string, c int"),
-        "mine.c is NOT NULL, but the spec allows null; declare it not null, or run ALTER TABLE … ALTER COLUMN c DROP "
-        "NOT",
+        "mine.c is NOT NULL, but the spec allows null; declare it not null, or run ALTER TABLE "
+        '"public"."mine" ALTER COLUMN "c" DROP NOT',
         alters=f"{ADDED} not null default 0",
     ),
     Change("own: a view", _sink("mine", existing=False), "mine is a table, but the sink needs that name for its view"),

@@ -14,6 +14,7 @@ from ratchet.commands.context import FAULTS, REGISTRY, endpoint, kafka_propertie
 from ratchet.commands.output import print_lines
 from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.ledger.work import counted
+from ratchet.spec.quoting import printable, shell_word
 
 if TYPE_CHECKING:
     import pyarrow as pa
@@ -80,7 +81,7 @@ def init(
     from ratchet.operate.drafts.review import checked_key, omissions, trial
     from ratchet.operate.project.layout import Layout
     from ratchet.operate.project.sampling import suggest
-    from ratchet.operate.project.scaffold import SINKS, Draft, printable, write
+    from ratchet.operate.project.scaffold import SINKS, Draft, write
 
     layout = Layout.current()
 
@@ -170,7 +171,7 @@ def _next_steps(name: str) -> str:
 def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) -> None:
     from ratchet.formats.raw import Bytes
     from ratchet.operate.project.routes import import_line, route_lines, spec_module, table_for
-    from ratchet.operate.project.scaffold import printable, write
+    from ratchet.operate.project.scaffold import write
     from ratchet.source.kafka import Kafka
     from ratchet.spec.loading import read_specs
     from ratchet.spec.source import Topic
@@ -218,7 +219,6 @@ def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoi
     from ratchet.operate.drafts.review import omissions, trial
     from ratchet.operate.project.routes import draft_route
     from ratchet.operate.project.sampling import suggest
-    from ratchet.operate.project.scaffold import printable
 
     # An unreadable topic, such as a compacted one, would stop every route.
     summary, sample = _sample(topic, required=True)
@@ -287,4 +287,4 @@ def _describe_migration(spec: Pipeline) -> list[str]:
 def _program_name() -> str:
     """Return the relative path that the command was run by, such as `.venv/bin/ratchet`, or else `ratchet`."""
     called = Path(sys.argv[0])
-    return str(called) if called.name == "ratchet" and not called.is_absolute() else "ratchet"
+    return shell_word(str(called)) if called.name == "ratchet" and not called.is_absolute() else "ratchet"

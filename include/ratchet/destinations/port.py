@@ -18,6 +18,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsE
 from ratchet.sinks.types import SENT
 from ratchet.spec.columns import Column
 from ratchet.spec.destination import DeclaredDestination
+from ratchet.spec.quoting import command_for
 from ratchet.values.endpoint import Endpoint
 
 if TYPE_CHECKING:
@@ -182,7 +183,7 @@ def no_entry(where: str, said: str, owner: Owner, address: str) -> DestinationRe
         return DestinationRefused(f"{where}: {said.rstrip('.')}. Correct the cause in the destination.")
     return DestinationRefused(
         f"{where}: {said.rstrip('.')}. Delivery will resume from the commit marker. Correct the cause in the "
-        f"destination, or run `ratchet detach {owner.pipeline} {address} --reason …`."
+        f"destination, or run `{command_for('detach', owner.pipeline, address)}`."
     )
 
 

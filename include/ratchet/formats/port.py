@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Literal, Protocol
 
 from ratchet.errors import SettingsError
 from ratchet.spec.columns import Column
+from ratchet.spec.quoting import python_literal
 from ratchet.spec.source import DeclaredFormat, DeletionColumns
 from ratchet.values.endpoint import Endpoint
 
@@ -79,7 +80,7 @@ class Use:
         if connection not in self.endpoints:
             raise SettingsError(
                 f"the format needs connection {connection!r}, which was not provided. In a pipeline test, pass "
-                f'endpoints={{"{connection}": Endpoint("http://HOST:8081")}}'
+                f'endpoints={{{python_literal(connection)}: Endpoint("http://HOST:8081")}}'
             )
         return self.endpoints[connection]
 

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal
 
-from psycopg import sql
 from sqlalchemy import Connection, exists, func, select
 
 from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
@@ -22,6 +20,7 @@ from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.spec.quoting import shell_word, sql_name
 
 
 @dataclass(frozen=True)
@@ -69,7 +68,7 @@ def direct_removal(pipeline: str, sink: Sink) -> str:
         return sink.destinations[0].erasure_advice(keyed=False)
     return (
         f"Note the _txid of the rows in {sink.destinations[0].address}, delete them there, and run "
-        f"`ratchet erase {pipeline} {shlex.quote(sink.name)} _txid=N,N --deleted --reason …`."
+        f"`ratchet erase {pipeline} {shell_word(sink.name)} _txid=N,N --deleted --reason …`."
     )
 
 
@@ -83,13 +82,13 @@ def _committers(conn: Connection, spec: Pipeline) -> list[str]:
 def _from_removed(spec: Pipeline, removed: RemovedSink) -> str:
     if removed.append:
         return _from_sink(spec, removed.append)
-    tables = ", ".join(sql.Identifier(*table).as_string(None) for table in removed.tables)
+    tables = ", ".join(sql_name(*table) for table in removed.tables)
     drop = f", or run `drop table {tables}`" if removed.is_keyed else ""
     return f"Delete the rows from {tables} with SQL{drop}."
 
 
 def _from_sink(spec: Pipeline, sink: Sink) -> str:
-    erase = f"ratchet erase {spec.name} {shlex.quote(sink.name)}"
+    erase = f"ratchet erase {spec.name} {shell_word(sink.name)}"
     if sink.name == DEAD_LETTERS:
         return (
             f"Search the export of `ratchet dlq {spec.name} --out FILE`, and remove each match with "

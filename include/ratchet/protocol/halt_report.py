@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Protocol
@@ -10,6 +9,7 @@ from typing import Protocol
 from ratchet.errors import DestinationRefused, StagedFilesUnusable
 from ratchet.ledger.refusals import Refusal, RowReference
 from ratchet.ledger.work import utc
+from ratchet.spec.quoting import command_for
 
 
 class Stopped(Protocol):
@@ -71,11 +71,6 @@ class Halt:
             refusal = Refusal(self.halted_at, self.txid, self.code, self.reason, self.row)
             return why_refused(self.pipeline, self.destination, refusal)
         return why_halted(self)
-
-
-def command_for(action: str, pipeline: str, destination: str, *arguments: str) -> str:
-    """Format a command that acts on a destination, with a placeholder for the required reason."""
-    return f"{shlex.join(['ratchet', action, pipeline, destination, *arguments])} --reason …"
 
 
 def refusal_ways_out(pipeline: str, destination: str, code: str, row: RowReference | None) -> tuple[WayOut, ...]:

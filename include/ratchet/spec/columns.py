@@ -20,6 +20,7 @@ from functools import lru_cache
 from typing import Literal, get_args
 
 from ratchet.errors import SpecError
+from ratchet.spec.quoting import python_fragment
 from ratchet.spec.types import (
     MICROS,
     NAMED,
@@ -169,7 +170,7 @@ class _Parser:
                     raise SpecError(f"column {column.name!r} is declared twice")
                 raise SpecError(
                     f"column {column.name!r} differs from {other.name!r} only in case, which Spark ignores. Rename it "
-                    f"and add: from {quoted(column.name)}"
+                    f"and add: from {python_fragment(quoted(column.name))}"
                 )
             found[column.name.lower()] = column
             if self._peek() is None:
@@ -184,7 +185,8 @@ class _Parser:
         if first.kind == "quoted" or not IDENTIFIER.fullmatch(first.text):
             raise SpecError(
                 f"{first.name!r} is not a legal column name. Use up to 63 letters, digits and underscores, starting "
-                f"with a letter. To read a field with this name, write: name type from {quoted(first.name)}"
+                f"with a letter. To read a field with this name, write: "
+                f"name type from {python_fragment(str(FieldPath((first.name,))))}"
             )
         name, kind = first.text, self._declared_type(first.text)
         nullable, origin = True, None
@@ -315,7 +317,8 @@ class _Parser:
         part = names[0]
         if len(names) > (2 if part == "_headers" else 1):
             raise SpecError(
-                f'column {column!r}: {part} has no such part. To read a field with this name, quote it: from "{part}"'
+                f"column {column!r}: {part} has no such part. To read a field with this name, quote it: "
+                f"from {python_fragment(str(FieldPath((part,))))}"
             )
         if part == "_timestamp" and not isinstance(kind, Timestamp):
             raise SpecError(f"column {column!r}: the record's timestamp must be declared as timestamp, not {kind}")

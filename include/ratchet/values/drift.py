@@ -6,6 +6,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
+from ratchet.spec.quoting import python_fragment
+
 MAX_FIELDS = 50
 """The most undeclared fields that are named for one topic."""
 
@@ -61,6 +63,11 @@ class Drift:
         """The declarations to add to the format's columns."""
         return ", ".join(each.column for each in self.undeclared if each.column)
 
+    @property
+    def escaped_columns(self) -> str:
+        """The same declarations, for pasting into the Python string of the format's columns."""
+        return python_fragment(self.columns)
+
     def describe_undeclared(self) -> Iterator[str]:
         if not self.undeclared_count:
             return
@@ -70,7 +77,7 @@ class Drift:
         if self.undeclared:
             problem += ": " + ", ".join(f"{each.field} (in {each.rows:,})" for each in self.undeclared)
             problem += f", of {self.sampled:,} sampled row{'s' * (self.sampled != 1)}"
-            addition = f"add `{self.columns}` to the format's columns (a sink takes only the name and type)"
+            addition = f"add `{self.escaped_columns}` to the format's columns (a sink takes only the name and type)"
             remedies = [addition] if self.columns else []
             if others := ", ".join(each.field for each in self.undeclared if not each.column):
                 remedies.append(f"extend the enclosing type or schema for {others}")

@@ -31,6 +31,7 @@ from ratchet.errors import (
 from ratchet.formats.registry.client import Registry
 from ratchet.ledger.work import counted
 from ratchet.spec.columns import Column
+from ratchet.spec.quoting import command_for
 from ratchet.spec.subscription import MARKS
 
 _AS_TEXT = "set local extra_float_digits = 1; set local timezone = 'UTC'"
@@ -291,7 +292,7 @@ class KafkaTopicClient(Outside):
 
     @property
     def _detach_advice(self) -> str:
-        command = f"ratchet detach {self._owner.pipeline} {self._config.address} --reason …"
+        command = command_for("detach", self._owner.pipeline, self._config.address)
         return f"detach the destination with `{command}`"
 
     def _keyed(self, change: Change) -> Column | None:
@@ -373,8 +374,8 @@ class KafkaTopicClient(Outside):
 
     @property
     def _attach_advice(self) -> str:
-        arguments = f"{self._owner.pipeline} {self._config.address}"
-        return f"run `ratchet attach {arguments} --from-here --reason …`, which skips undelivered commits"
+        command = command_for("attach", self._owner.pipeline, self._config.address, "--from-here")
+        return f"run `{command}`, which skips undelivered commits"
 
     def _topic(self) -> tuple[str, int]:
         """Return the topics' ids and their total number of partitions, which Kafka can only increase."""
@@ -401,7 +402,7 @@ class KafkaTopicClient(Outside):
         if row is None or row[0]:
             raise DestinationRefused(
                 f"{self._where}: transaction {change.txid} was revised, but sent records cannot be retracted; nothing "
-                f"was sent. Run `ratchet attach {self._owner.pipeline} {self._config.address} --from-here --reason …` "
+                f"was sent. Run `{command_for('attach', self._owner.pipeline, self._config.address, '--from-here')}` "
                 "to skip its undelivered commits, or keep the destination detached."
             )
 

@@ -26,6 +26,7 @@ from ratchet.ledger import chunks, steps
 from ratchet.ledger.chunks import Entry
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks.staging import Staging
+from ratchet.spec.quoting import command_for
 
 
 class KafkaTopicPublisher(KafkaTopicClient, Publisher):
@@ -113,8 +114,8 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
             return
         raise DestinationRefused(
             f"{self._where}: the topic {problem}. Wait until `ratchet status` shows no undelivered commits and "
-            f"consumers have caught up, then run `ratchet attach {self._owner.pipeline} {self._config.address} "
-            "--from-here --reason …`."
+            "consumers have caught up, then run "
+            f"`{command_for('attach', self._owner.pipeline, self._config.address, '--from-here')}`."
         )
 
     def _entries(self, conn: Connection, staged: Staged, manifests: Mapping[int, Manifest]) -> list[Entry]:

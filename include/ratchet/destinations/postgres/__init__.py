@@ -10,6 +10,7 @@ from ratchet.destinations.dataset import Dataset
 from ratchet.destinations.port import NONE, Outside, Owner, Registries
 from ratchet.destinations.postgres.config import TableConfig
 from ratchet.ledger.iam import without_flag
+from ratchet.spec.quoting import sql_name
 
 
 class Table(TableConfig, frozen=True):
@@ -43,7 +44,4 @@ class Table(TableConfig, frozen=True):
             yield client
 
     def erasure_advice(self, *, keyed: bool) -> str:
-        from psycopg import sql
-
-        table = sql.Identifier(*self.place).as_string(None)
-        return f"Then run `vacuum {table}` there, and let its WAL archives and backups expire."
+        return f"Then run `vacuum {sql_name(*self.place)}` there, and let its WAL archives and backups expire."

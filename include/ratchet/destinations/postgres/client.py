@@ -41,6 +41,7 @@ from ratchet.ledger.work import Relation, counted
 from ratchet.sinks import catalog
 from ratchet.sinks.types import POSITION, TXID, sql_column, sql_type
 from ratchet.spec.columns import Column
+from ratchet.spec.quoting import command_for
 from ratchet.values.withheld import postgres_said
 
 SCHEMA = "ratchet_marks"
@@ -347,8 +348,8 @@ class PostgresClient(Outside):
         if is_transient:
             return no_answer(self._where, message)
         return DestinationRefused(
-            f"{self._where}: {message}; nothing was sent. Correct the cause in the destination, or run `ratchet detach "
-            f"{self._owner.pipeline} {self._address} --reason …`."
+            f"{self._where}: {message}; nothing was sent. Correct the cause in the destination, or run "
+            f"`{command_for('detach', self._owner.pipeline, self._address)}`."
         )
 
 

@@ -13,6 +13,7 @@ from ratchet.ledger.connection import BACKEND, Ledger, driver_of, is_direct
 from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
 from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.roles import lacking
+from ratchet.spec.quoting import shell_word
 
 SECURITY_RELEASES = {15: 18, 16: 14, 17: 10, 18: 4}
 """The first minor release without known security defects, by PostgreSQL major version."""
@@ -114,7 +115,7 @@ def _privileges(ledger: Ledger) -> Iterator[Finding]:
         yield fault(
             "rights",
             f"user {user} lacks {', '.join(missing[:3])}{more}",
-            f"As the ledger's owner, run `ratchet migrate --pipeline-role {user}`.",
+            f"As the ledger's owner, run `ratchet migrate --pipeline-role {shell_word(user)}`.",
         )
     else:
         yield ok("rights", f"user {user} has the privileges that runs need")

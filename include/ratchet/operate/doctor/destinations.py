@@ -16,6 +16,7 @@ from ratchet.operate.snapshot.status import Reached, status
 from ratchet.operate.snapshot.words import describe_destination
 from ratchet.protocol.delivery.deliver import Open, peek_marker
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 CODE = "destination"
 PATIENCE = timedelta(minutes=5)
@@ -57,7 +58,7 @@ def _destination(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> I
     except RatchetError as error:
         remedy = f"Run `ratchet explain {error.code}` for the remedy."
         if isinstance(error, DestinationUnreachable | DestinationRefused | MarkMoved):
-            remedy += f" To continue without the destination, run `ratchet detach {spec.name} {address} --reason …`."
+            remedy += f" To continue without the destination, run `{command_for('detach', spec.name, address)}`."
         yield Finding(CODE, Severity.FAULT, str(error), remedy, error=error.code)
     else:
         position = f"is at sequence number {mark.step} of {state.last}" if mark else "has received no commits yet"
@@ -94,7 +95,7 @@ def _late(spec: Pipeline, state: Reached, now: datetime) -> list[Finding]:
         return []
     remedy = (
         "Read the log of the last maintenance run, and check that its DAG is not paused and has the connection. To "
-        f"continue without the destination, run `ratchet detach {spec.name} {state.destination} --reason …`."
+        f"continue without the destination, run `{command_for('detach', spec.name, state.destination)}`."
     )
     return [Finding(CODE, Severity.FAULT, describe_destination(spec.name, state), remedy)]
 
@@ -105,7 +106,7 @@ def _undeclared(ledger: Ledger, spec: Pipeline, declared: list[str]) -> Iterator
             message = f"{state.destination} is a destination of {state.sink} in the ledger, but not in the spec"
             remedy = (
                 "Deploy the spec that declares it, or run "
-                f"`ratchet detach {spec.name} {state.destination} --reason …`. Otherwise the pipeline stops after its "
+                f"`{command_for('detach', spec.name, state.destination)}`. Otherwise the pipeline stops after its "
                 "next commit."
             )
             yield Finding(CODE, Severity.FAULT, message, remedy)

@@ -19,6 +19,7 @@ from ratchet.operate.drafts.omissions import omitted_fields
 from ratchet.operate.project.sampling import Suggestion
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import shell_word
 from ratchet.values.endpoint import Endpoint
 
 _MAX_REASONS = 10
@@ -31,7 +32,7 @@ def checked_key(key: str, inferred: Suggestion) -> str:
     if omitted := omitted_fields(inferred.sampled_keys, columns):
         raise SettingsError(
             f"The key omits these fields of the Kafka key, so different rows would be merged: {', '.join(omitted)}. "
-            f"Use --key {inferred.key!r}."
+            f"Use --key {shell_word(inferred.key or '')}."
         )
     return ", ".join(map(str, columns))
 

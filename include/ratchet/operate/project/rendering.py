@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import cast
+
+from ratchet.spec.quoting import python_literal
 
 WIDTH = 120
 _INDENT = "    "
@@ -39,7 +40,7 @@ def render(value: object, indent: str, prefix: str = "") -> list[str]:
 
 def _inline(value: object) -> str:
     if (container := _container(value)) is None:
-        return json.dumps(value, ensure_ascii=False)
+        return python_literal(value) if isinstance(value, str) else repr(value)
     opening, items, closing = container
     return opening + ", ".join(keyword + _inline(item) for keyword, item in items) + closing
 

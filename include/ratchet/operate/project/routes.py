@@ -10,8 +10,9 @@ from os.path import commonprefix
 from ratchet.errors import SettingsError
 from ratchet.operate.project.rendering import Call, render
 from ratchet.operate.project.sampling import Suggestion
-from ratchet.operate.project.scaffold import ARRIVALS_HINT, Draft, printable
+from ratchet.operate.project.scaffold import ARRIVALS_HINT, Draft
 from ratchet.spec.declaration import LONGEST_ENDING, LONGEST_NAME
+from ratchet.spec.quoting import printable
 
 _INDENT = " " * 8
 

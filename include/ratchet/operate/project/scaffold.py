@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from keyword import iskeyword
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,7 @@ from ratchet.errors import SettingsError
 from ratchet.operate.project.rendering import Call, Columns, render
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import printable
 
 SAMPLE_SIZE = 100
 """The number of offsets to sample per partition."""
@@ -104,11 +106,12 @@ class Draft:
 
     def transform(self) -> str:
         """Return the source code of a pass-through transform."""
+        parameter = "records" if iskeyword(self.name) else self.name
         return (
             "import pyarrow as pa\n\n\n"
-            f"def transform({self.name}: pa.Table) -> dict[str, pa.Table]:\n"
+            f"def transform({parameter}: pa.Table) -> dict[str, pa.Table]:\n"
             f'    """Turn records into sink rows. Try it with `ratchet preview {self.name}`."""\n'
-            f'    return {{"{self.name}": {self.name}}}\n'
+            f'    return {{"{self.name}": {parameter}}}\n'
         )
 
     def check(self) -> Pipeline:
@@ -142,8 +145,3 @@ def _is_subset(columns: Iterable[Column], others: Iterable[Column]) -> bool:
 def _sink_columns(columns: Iterable[Column]) -> str:
     """Declare sink columns with only the names and types of the source columns."""
     return ", ".join(f"{column.name} {column.type}" for column in columns)
-
-
-def printable(text: str) -> str:
-    """Escape control characters, so that a name from a schema cannot break out of a one-line comment."""
-    return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

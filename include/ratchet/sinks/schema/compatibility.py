@@ -11,6 +11,7 @@ from ratchet.errors import NotMigrated
 from ratchet.sinks import catalog
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
+from ratchet.spec.quoting import sql_name
 
 
 def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[str, CatalogColumn]) -> str | None:
@@ -18,10 +19,11 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
     name = ".".join(catalog.relation_of(table))
     for column in table.columns:
         where, expected = f"sink {sink.name!r}: {name}.{column.name}", catalog.type_of(conn, column.type)
+        alter, quoted = f"ALTER TABLE {sql_name(*catalog.relation_of(table))}", sql_name(column.name)
         if column.name not in columns:
             return (
-                f"{where} is missing, and ratchet never alters an existing table; run ALTER TABLE … ADD COLUMN "
-                f"{column.name} {expected}, or give the sink another name"
+                f"{where} is missing, and ratchet never alters an existing table; run {alter} ADD COLUMN "
+                f"{quoted} {expected}, or give the sink another name"
             )
         actual = columns[column.name]
         if actual.is_filled:
@@ -30,7 +32,7 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
         type_matches = catalog.is_type(conn, actual, column.type) if sink.brings_table else actual.type == expected
         if not type_matches:
             remedy = (
-                f"declare that type, or run ALTER TABLE … ALTER COLUMN {column.name} TYPE {expected}"
+                f"declare that type, or run {alter} ALTER COLUMN {quoted} TYPE {expected}"
                 if sink.brings_table
                 else (
                     "`ratchet migrate` only widens an integer to an integer and a decimal to a decimal, so for any "
@@ -41,8 +43,8 @@ def find_mismatch(conn: Connection, sink: Sink, table: Table, columns: Mapping[s
             return f"{where} is {actual.type}, but the spec declares {expected}; {remedy}"
         if actual.is_required and column.nullable:
             return (
-                f"{where} is NOT NULL, but the spec allows null; declare it not null, or run ALTER TABLE … ALTER "
-                f"COLUMN {column.name} DROP NOT NULL"
+                f"{where} is NOT NULL, but the spec allows null; declare it not null, or run {alter} ALTER "
+                f"COLUMN {quoted} DROP NOT NULL"
             )
     surplus = [
         n for n, actual in columns.items() if n not in table.columns and actual.is_required and not actual.has_default
@@ -85,5 +87,5 @@ def check(
             raise NotMigrated(
                 f"sink {sink.name!r}: {table.schema}.{table.name} has no unique constraint on {', '.join(unique)}"
                 f"{' that treats nulls as equal' if has_nulls else ''}; "
-                f"add UNIQUE NULLS NOT DISTINCT ({', '.join(unique)})"
+                f"add UNIQUE NULLS NOT DISTINCT ({', '.join(map(sql_name, unique))})"
             )

@@ -20,6 +20,7 @@ from ratchet.ledger.transactions import is_in
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog
 from ratchet.sinks.port import Sink
+from ratchet.spec.quoting import sql_name
 
 Rename = Sequence[str]
 """[old, new]."""
@@ -136,7 +137,8 @@ def _columns_to_rename(
             if old_name in columns and sink.brings_table:
                 raise NotMigrated(
                     f"sink {sink.name!r}: {table} still has column {old_name}, and ratchet never alters an existing "
-                    f"table. Run ALTER TABLE … RENAME COLUMN {old_name} TO {new_name}, and migrate again."
+                    f"table. Run ALTER TABLE {sql_name(*relation)} RENAME COLUMN {sql_name(old_name)} TO "
+                    f"{sql_name(new_name)}, and migrate again."
                 )
             exists = exists or old_name in columns or new_name in columns
             if old_name in columns:

@@ -23,6 +23,7 @@ from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
 from ratchet.sinks.schema import renames
 from ratchet.spec.columns import Column
+from ratchet.spec.quoting import command_for
 from ratchet.spec.types import BIGINT, INT, SMALLINT, Decimal, Integer, Type
 
 _INTEGERS = {"SMALLINT": SMALLINT, "INTEGER": INT, "INT": INT, "BIGINT": BIGINT}
@@ -96,14 +97,15 @@ def check(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened
         if each.skips and each.destination in declared:
             raise NotMigrated(
                 f"{_problem(sink, changes)}, because the rows that {each.destination} has skipped are identified by "
-                f"their stored form. Cancel the skips with `ratchet attach {pipeline} {each.destination} --anew "
-                f"--with-skipped --reason …` under the previous spec, or {_NEW_TABLE}."
+                "their stored form. Cancel the skips with "
+                f"`{command_for('attach', pipeline, each.destination, '--anew', '--with-skipped')}` under the "
+                f"previous spec, or {_NEW_TABLE}."
             )
         if each.is_attached:
             raise NotMigrated(
-                f"{_problem(sink, changes)} while {each.destination} expects the old type. Run `ratchet detach "
-                f"{pipeline} {each.destination} --reason …` and migrate again. Then change the type in the destination "
-                "and attach it, or rebuild it with `ratchet attach --anew`."
+                f"{_problem(sink, changes)} while {each.destination} expects the old type. Run "
+                f"`{command_for('detach', pipeline, each.destination)}` and migrate again. Then change the type in "
+                "the destination and attach it, or rebuild it with `ratchet attach --anew`."
             )
 
 

@@ -29,7 +29,7 @@ export interface Staleness {
   spans: { first: number; last: number; code: string; time_range: TimeRange | null; missing_sinks: string[]; why_not: string | null; pending: boolean }[];
 }
 export interface Drift {
-  topic: string; sampled: number; undeclared_count: number;
+  topic: string; sampled: number; undeclared_count: number; escaped_columns: string;
   undeclared: { field: string; rows: number; column: string | null }[];
   vanished: { field: string; rows: number; column: string }[];
 }

@@ -5,7 +5,7 @@ import { counted, number } from "./format";
 /** The fields of a topic's recent records that differ from its declared columns. */
 export function DriftNotice({ drift }: { drift: Drift }) {
   const { topic, undeclared, vanished } = drift;
-  const columns = undeclared.flatMap((each) => each.column ?? []).join(", "), unnamed = drift.undeclared_count - undeclared.length;
+  const columns = drift.escaped_columns, unnamed = drift.undeclared_count - undeclared.length;
   return (
     <section className="note long" aria-label={`Schema drift in ${topic}`}>
       <strong>Schema drift in topic {topic}</strong>
@@ -28,7 +28,7 @@ export function DriftNotice({ drift }: { drift: Drift }) {
         </Table>
       )}
       {unnamed > 0 && <p>{undeclared.length ? `And ${counted(unnamed, "more undeclared field")}.` : `${counted(unnamed, "undeclared field")}, not named because the pipeline is private. Compare a record with the spec.`}</p>}
-      {columns && <p>Add to the format's columns (a sink takes only the name and type): <Command line={columns} /></p>}
+      {columns && <p>Add inside the Python string of the format's columns (a sink takes only the name and type): <Command line={columns} /></p>}
       <p>To stop reporting a field, list it in <code>Topic(ignored_fields=…)</code>.</p>
     </section>
   );
