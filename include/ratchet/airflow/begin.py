@@ -37,6 +37,7 @@ class BeginOperator(PipelineOperator):
     def execute(self, context: Any) -> list[dict[str, Any]]:
         from ratchet.ledger.connection import Ledger
         from ratchet.operate import undelivered_totals
+        from ratchet.operate.key_inspection import inspect_keys
         from ratchet.protocol import row_limits
         from ratchet.protocol.begin_result import Begun, Skip, Skipped
         from ratchet.source.kafka import Kafka
@@ -55,6 +56,7 @@ class BeginOperator(PipelineOperator):
             if params.get("reason"):
                 log.info(f"run {run} was started because: {params['reason']}")
             with Ledger(connections.ledger_url(spec.ledger)) as ledger, Kafka(kafka) as brokers:
+                inspect_keys(ledger, spec, lambda: kafka, connections.format_endpoints, log.warning)
                 runner = runner_of(context, ledger, spec, brokers, kafka)
                 try:
                     _request_period(context, runner, kafka)

@@ -109,11 +109,7 @@ def kafka_properties(connection: str, say: Callable[[str], None] = lambda _: Non
 
 def servers(spec: Pipeline) -> Servers:
     """What the jobs of a pipeline ask besides Spark and the ledger; SettingsError as for each of them."""
-    endpoints = {name: endpoint(name) for name in spec.connections} | lookups(spec)
-    if spec.connections:
-        from ratchet.formats.registry.login import check_registries
-
-        check_registries(spec, endpoints)
+    endpoints = format_endpoints(spec) | lookups(spec)
     for destination in (each for sink in spec.sinks if sink.is_direct for each in sink.destinations):
         reader = _AirflowConnections(spec, endpoints)
         cast("Destination", destination).resolve_connection(reader)
@@ -123,6 +119,16 @@ def servers(spec: Pipeline) -> Servers:
         elif destination.connection and destination.connection not in endpoints:
             endpoints[destination.connection] = _as_endpoint(_fields(Connection.get(destination.connection)))
     return Servers(kafka_properties(spec.kafka), endpoints)
+
+
+def format_endpoints(spec: Pipeline) -> dict[str, Endpoint]:
+    """Return the endpoints that a pipeline's formats read."""
+    endpoints = {name: endpoint(name) for name in spec.connections}
+    if endpoints:
+        from ratchet.formats.registry.login import check_registries
+
+        check_registries(spec, endpoints)
+    return endpoints
 
 
 def lookups(spec: Pipeline) -> dict[str, Endpoint]:

@@ -40,6 +40,7 @@ def status(
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses
     from ratchet.operate.snapshot.words import format_status
+    from ratchet.protocol import key_exemptions
     from ratchet.spec.loading import load_pipeline, load_pipelines
 
     specs = [load_pipeline(name)] if name else list(load_pipelines().values())
@@ -47,6 +48,7 @@ def status(
     with ledger_of_environment() as ledger, ledger.snapshot() as conn:
         periods = period_progress(conn, [spec.name for spec in specs])
         undelivered = {spec.name: undelivered_totals.addresses(conn, spec) for spec in specs}
+        key_warnings = {spec.name: key_exemptions.warning(conn, spec) for spec in specs}
         by_name = statuses(conn, [spec.name for spec in specs])
         results = [
             _with_versions(conn, spec, by_name[spec.name], listed, alone=bool(name), everything=everything)
@@ -58,6 +60,7 @@ def status(
             excessive_runs=find_excessive_runs(spec, each.rate),
             periods=periods.get(spec.name),
             undelivered_totals=undelivered[spec.name],
+            key_warning=key_warnings[spec.name],
         )
         for spec, each in zip(specs, results, strict=True)
     ]

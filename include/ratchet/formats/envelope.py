@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import json
 from base64 import b64encode
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
+from types import MappingProxyType
 from typing import Any
 
 import numpy as np
@@ -30,6 +31,7 @@ from ratchet.formats.topic_decoder import TopicDecoder
 from ratchet.formats.wrappers import advice
 from ratchet.spec import code
 from ratchet.spec.columns import Column, RecordPart
+from ratchet.spec.key_rule import checked_sources, exempt_in
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 from ratchet.spec.sql import Sql
@@ -106,6 +108,7 @@ class Envelope:
 
     - `key_required` rejects records without a key.
     - `whole_key` rejects records whose key has undeclared fields.
+    - `exempt_key_fields` lists the exceptions by topic, or is None to exempt all fields.
     - `private` keeps record content out of errors.
     - `endpoints` maps the formats' connection ids to servers.
     - `topics_of` maps partitions to topic names, and is needed only with several topics.
@@ -120,6 +123,7 @@ class Envelope:
         *,
         key_required: bool = False,
         whole_key: bool = False,
+        exempt_key_fields: Mapping[str, Sequence[str]] | None = MappingProxyType({}),
         private: bool = False,
         endpoints: Mapping[str, Endpoint] | None = None,
         topics_of: Callable[[pa.Int32Array], pa.StringArray] | None = None,
@@ -143,7 +147,10 @@ class Envelope:
         self._columns = topic.columns
         self._key_columns = topic.key_columns
         by_format = None if isinstance(topic.key, str) else topic.key
-        key_use = replace(use, part="key", ignored_fields=frozenset(topic.ignored_key_fields) if whole_key else None)
+        key_use = replace(use, part="key")
+        if whole_key and exempt_key_fields is not None:
+            ignored = frozenset(topic.ignored_key_fields) | exempt_in(topic, exempt_key_fields)
+            key_use = replace(key_use, ignored_fields=ignored)
         self._key_decoder = None if by_format is None else TopicDecoder(by_format, key_use, topics_of)
         needed = key_required or topic.tombstones == "delete" or any(not c.nullable for c in self._key_columns)
         self._key_required = needed and bool(self._key_columns)
@@ -348,7 +355,7 @@ def needs_value_in_every_row(spec: Pipeline) -> bool:
 
 def needs_whole_key(spec: Pipeline) -> bool:
     """Return whether an undeclared field of the Kafka key could merge different source rows in a sink."""
-    return spec.source.has_primary_key and any(sink.mirrors_keys_of(spec.source) for sink in spec.sinks)
+    return bool(checked_sources(spec))
 
 
 def _private_error(error: str, types: Mapping[str, object]) -> str:

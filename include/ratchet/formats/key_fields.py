@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Protocol, runtime_checkable
 
 import pyarrow as pa
@@ -11,6 +11,7 @@ import pyarrow as pa
 from ratchet.formats.json.paths import path_of
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge
+from ratchet.spec.key_rule import DIGEST_PREFIX, digest
 from ratchet.values.unfit import excerpt
 
 UNDECLARED = "found undeclared fields, which could merge different rows"
@@ -26,10 +27,16 @@ class StructuredDecoder(Decoder, Protocol):
 
 
 class WholeKeyDecoder:
-    """Rejects a key with a field that is neither declared nor in `ignored`. A null field counts as missing."""
+    """Rejects a key with a field that is neither declared nor in `ignored`. A null field counts as missing.
 
-    def __init__(self, decoder: StructuredDecoder, ignored: Collection[str]):
+    `ignored` has names or their digests. `report` receives the undeclared fields of each rejected key.
+    """
+
+    def __init__(
+        self, decoder: StructuredDecoder, ignored: Collection[str], report: Callable[[list[str]], None] = lambda _: None
+    ):
         self.columns, self._decoder, self._ignored = decoder.columns, decoder, ignored
+        self._report, self._has_digests = report, any(name.startswith(DIGEST_PREFIX) for name in ignored)
         self._paths = {path_of(column) for column in self.columns}
         self._parents = {path[:length] for path in self._paths for length in range(1, len(path))}
         self._top_level = {path[0] for path in self._paths if len(path) == 1}.union(ignored)
@@ -38,13 +45,16 @@ class WholeKeyDecoder:
         decoded = self._decoder.decode(values, headers)
         valid = decoded.parents
         keys = self._decoder.all_fields(values.take(valid), None if headers is None else headers.take(valid))
-        rejected = {
-            number: _error(names)
+        undeclared = {
+            number: names
             for number, key in zip(valid.to_numpy().tolist(), keys, strict=True)
             if isinstance(key, dict) and not key.keys() <= self._top_level and (names := [*self._undeclared(key, ())])
         }
-        if not rejected:
+        if not undeclared:
             return decoded
+        for names in undeclared.values():
+            self._report(names)
+        rejected = {number: _error(names) for number, names in undeclared.items()}
         others = [number for number in valid.to_pylist() if number not in rejected]
         return merge([decode_part(self._decoder, values, headers, others)], len(values), errors_of(decoded) | rejected)
 
@@ -52,6 +62,8 @@ class WholeKeyDecoder:
         for name, value in fields.items():
             path = (*parent, str(name))
             if value is None or path in self._paths or ".".join(path) in self._ignored:
+                continue
+            if self._has_digests and digest(".".join(path)) in self._ignored:
                 continue
             if path not in self._parents:
                 yield ".".join(path)

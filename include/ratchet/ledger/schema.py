@@ -62,6 +62,11 @@ pipelines = Table(
     Column("paused_why", Text),
     _time("paused_at"),
     Column("cutoff", JSONB(none_as_null=True), comment="the cutoff of new transactions"),
+    Column(
+        "key_exemption",
+        JSONB(none_as_null=True),
+        comment="{until, fields, declared}: the undeclared key fields it may load",
+    ),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"

@@ -218,6 +218,8 @@ class Vote:
 
 Relation = tuple[str, str]
 """(schema, name) of a table that rows are written into."""
+ExemptKeyFields = Mapping[str, Sequence[str]] | None
+"""The key fields that may be undeclared, by topic. None exempts all fields."""
 
 
 @dataclass(frozen=True)
@@ -244,5 +246,6 @@ class SliceWork:
     ledger_url: str = field(default="", repr=False, compare=False)
     """The database that evaluates the CHECK constraints among the `limits`."""
     cutoff: Cutoff | None = None
+    exempt_key_fields: ExemptKeyFields = field(default_factory=dict[str, Sequence[str]])
     baseline: Baseline | None = None
     """The result that a replay replaces, unless the operator accepts losses."""

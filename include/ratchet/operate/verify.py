@@ -28,7 +28,7 @@ from ratchet.operate.verify_limits import changed_checks
 from ratchet.operate.verify_masking import masked_sum
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
-from ratchet.protocol.votes import work_of
+from ratchet.protocol.votes import work_as_committed
 from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Check, Sink, Stretch
@@ -238,7 +238,7 @@ def _committed(
                 is_there = one.txid > gone and one.txid not in erased
                 if is_there and (one.txid > line.compacted or not sink.is_compacted):
                     kept[one.txid][sink.name] = sink.contents(conn, one)
-        return [(of, work_of(conn, spec, of[-1]), kept[txid]) for txid, of in parts.items()]
+        return [(of, work_as_committed(conn, spec, of), kept[txid]) for txid, of in parts.items()]
 
 
 def _with_releases(newest_first: Iterator[Transaction]) -> list[Transaction]:

@@ -22,7 +22,7 @@ from ratchet.ledger.schema import slices
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_transaction
 from ratchet.ledger.work import Claim, Relation, SinkVote, SliceToken, SliceWork, Vote, counted
-from ratchet.protocol import code_versions, cutoffs, row_limits, tombstones
+from ratchet.protocol import code_versions, cutoffs, key_exemptions, row_limits, tombstones
 from ratchet.protocol.failures import other_code
 from ratchet.protocol.offsets.generations import lineages, source_of
 from ratchet.protocol.plan import read_ranges
@@ -103,6 +103,12 @@ def work_of(conn: Connection, spec: Pipeline, row: Transaction) -> list[SliceWor
         return works
     limits = row_limits.as_committed(conn, row.pipeline, row.txid)
     return [replace(work, limits=limits) for work in works]
+
+
+def work_as_committed(conn: Connection, spec: Pipeline, commits: Sequence[Transaction]) -> list[SliceWork]:
+    """Return the slices that recompute a commit and its releases."""
+    was_strict = all(each.decoder_version == key_exemptions.STRICT_DECODER for each in commits)
+    return [replace(work, exempt_key_fields={}) if was_strict else work for work in work_of(conn, spec, commits[-1])]
 
 
 @dataclass(frozen=True)
@@ -235,6 +241,8 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
     source = source_of(conn, row.pipeline, row.txid)
     topics = topic_rows.of_source(conn, row.pipeline, source)
     is_checked = row.revision and row.releases is None and row.state == State.OPEN and not row.may_lose_values
+    # All slices of an epoch follow the rules with which it began.
+    is_strict = row.state == State.OPEN and row.decoder_version == key_exemptions.STRICT_DECODER
     return SliceWork(
         token=SliceToken(
             row.pipeline, row.txid, row.epoch, current.slice, current.try_number, row.revision, current.nonce
@@ -246,6 +254,7 @@ def _work(conn: Connection, spec: Pipeline, row: Transaction, current: SliceRow)
         source=source,
         lineages=lineages(conn, row.pipeline, source),
         releases=row.releases,
+        exempt_key_fields={} if is_strict else key_exemptions.exempt_fields(conn, spec, row.txid),
         cutoff=cutoffs.applicable(spec, row.cutoff),
         limits=RowLimits.from_json(row.row_limits),
         was_committed=row.revision > 0 or row.state == State.COMMITTED,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import cache
 
 import pyarrow as pa
@@ -12,7 +12,7 @@ from ratchet.errors import IncompleteRead, SettingsError
 from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row, needs_whole_key
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, OffsetRange, SliceWork, divided
+from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SliceWork, divided
 from ratchet.source.coalescing import coalesce
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
@@ -46,6 +46,7 @@ class Intake:
     was_committed: bool = False
     repeat_value: bool = True
     whole_key: bool = False
+    exempt_key_fields: ExemptKeyFields = field(default_factory=dict)
     cutoff: Cutoff | None = None
     routes: Mapping[str, Intake] | None = None
     """The decoding settings of each route, by topic."""
@@ -86,6 +87,7 @@ class Intake:
             self,
             was_committed=work.was_committed,
             cutoff=work.cutoff,
+            exempt_key_fields=work.exempt_key_fields,
             replay=work if work.baseline else None,
             routes={topic: route.for_work(work) for topic, route in (self.routes or {}).items()},
         )
@@ -183,6 +185,7 @@ class Intake:
             self.topic,
             key_required=self.key_required,
             whole_key=self.whole_key,
+            exempt_key_fields=self.exempt_key_fields,
             private=self.private,
             endpoints=self.servers.endpoints,
             topics_of=self._topic_names,

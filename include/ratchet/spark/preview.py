@@ -59,7 +59,7 @@ def _run_locally(spec: Pipeline, work: SliceWork, servers: Servers) -> dict[str,
     if reason:
         raise SettingsError(f"{spec.name}: this requires Spark because {reason}. Set RATCHET_SPARK=sc://HOST:15002")
     parts = parts_of(work.ranges)
-    intake = Intake.of(spec, work.topics, servers, parts)
+    intake = Intake.of(spec, work.topics, servers, parts).for_work(work)
     numbers = pa.record_batch([pa.array(range(len(parts)), pa.int64())], ["id"])
     tables: dict[str, pa.Table] = {}
     for sink in sinks_of(spec):

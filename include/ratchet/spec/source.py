@@ -33,7 +33,7 @@ _MOST_PARTITIONS, _MOST_OFFSETS = 1_000_000, 2**63
 _MOST_TOPICS = 2_000
 _NAME = re.compile(r"[a-zA-Z0-9._-]{1,249}")
 
-DECODER_VERSION = 4
+DECODER_VERSION = 5
 """Stored with each epoch. Raise it when a decoder's rows or errors change, and add a ledger revision in the same
 release, so that older processes cannot vote in a newer epoch."""
 

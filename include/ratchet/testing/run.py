@@ -124,6 +124,7 @@ def outputs_of(
         spec.source,
         key_required=key_required,
         whole_key=needs_whole_key(spec),
+        exempt_key_fields=work.exempt_key_fields if work else {},
         private=spec.private,
         endpoints=endpoints,
         deletions=spec.deletion_columns,

@@ -196,6 +196,8 @@ class Status:
     """The destinations that lack totals which a migration has recomputed. Set by `ratchet status`."""
     dead_letters: Unreleased | None = None
     """Set if the pipeline has unreleased dead letters."""
+    key_warning: str | None = None
+    """Set by `ratchet status` if the pipeline loads undeclared fields of the Kafka key."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:

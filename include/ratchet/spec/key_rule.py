@@ -1,0 +1,34 @@
+"""The sources whose Kafka keys must be declared in full, and the names of their key fields."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from hashlib import sha256
+
+from ratchet.spec.columns import FieldPath
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.source import Topic
+
+DIGEST_PREFIX = "sha256:"
+
+
+def checked_sources(spec: Pipeline) -> list[Topic]:
+    """Return the sources in which an undeclared key field could merge different rows in a sink."""
+    return [
+        branch.source
+        for branch in spec.branches
+        if branch.source.has_primary_key and any(sink.mirrors_keys_of(branch.source) for sink in branch.sinks)
+    ]
+
+
+def declared_fields(*sources: Topic) -> set[str]:
+    return {".".join(c.source.names) for each in sources for c in each.key_columns if isinstance(c.source, FieldPath)}
+
+
+def exempt_in(source: Topic, by_topic: Mapping[str, Sequence[str]]) -> set[str]:
+    return {name for topic, names in by_topic.items() if source.wants(topic) for name in names}
+
+
+def digest(field: str) -> str:
+    """Return the stored form of a field name that is private or not printable."""
+    return DIGEST_PREFIX + sha256(field.encode(errors="surrogatepass")).hexdigest()
