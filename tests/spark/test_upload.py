@@ -138,6 +138,7 @@ def test_edited_code_and_data_take_effect(rig, stock, package, uploads, function
         before = (package / name).stat()
         (package / name).write_text(text)
         os.utime(package / name, ns=(before.st_atime_ns, before.st_mtime_ns))
+        importlib.reload(sys.modules[f"{package.name}.prices"])
         assert values(rig, stock, spec) == expected
     assert uploads == []
 

@@ -69,7 +69,9 @@ def preview(
     url = optional_spark_url()
     with ExitStack() as stack:
         stack.enter_context(progress(f"{spec.name}: reading and transforming"))
-        session = stack.enter_context(session_for(spec, url, connections.kafka)) if url and work.ranges else None
+        session = None
+        if url and work.ranges:
+            session = stack.enter_context(session_for(spec, url, connections.kafka, preview=True))
         result = run(spec, work, connections, session)
     if as_json:
         print_json({**asdict(result), "sinks": {name: [*map(_plain, rows)] for name, rows in result.sinks.items()}})

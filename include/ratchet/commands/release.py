@@ -77,7 +77,7 @@ def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *
     with ExitStack() as stack:
         ledger = stack.enter_context(ledger_of_environment())
         reporter = stack.enter_context(progress(f"{spec.name}: processing dead letters"))
-        session = stack.enter_context(session_for(spec, url)) if url else None
+        session = stack.enter_context(session_for(spec, url, preview=True)) if url else None
         reprocess = partial(failing, spec, ledger_url=ledger.url, endpoints=endpoints(spec), spark=session)
         reports = row_limits.ask(spec, partial(connection_of, spec))
         for trial in trials(ledger, spec, reprocess, first, last, errors, reports, late=late):

@@ -83,5 +83,5 @@ def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str
     from ratchet.spark.slice import recompute
 
     connections = servers(spec)
-    with session_for(spec, spark_url(), connections.kafka) as session:
+    with session_for(spec, spark_url(), connections.kafka, preview=True) as session:
         return run(ledger, spec, lambda works: recompute(session, spec, works, connections), since, report)

@@ -2,3 +2,8 @@
 
 Imports: destinations, errors, extras, formats, ledger, logs, protocol, sinks, source, spec, transforms, values.
 """
+
+import warnings
+
+# ratchet supports pandas 3 and sends Spark only Arrow data. PySpark repeats this warning on import and per UDF.
+warnings.filterwarnings("ignore", "PySpark does not yet fully support pandas", FutureWarning)

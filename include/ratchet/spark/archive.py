@@ -105,7 +105,7 @@ def imports_for(specs: Sequence[Pipeline], include: Iterable[str] = ()) -> Impor
         if module in seen or top in code.PROVIDED:
             continue
         seen.add(module)
-        paths = _paths_of(top)
+        paths = paths_of(top)
         if not paths:
             continue
         if top not in local | installed:
@@ -141,7 +141,7 @@ def resolve(imports: Imports, extras: Sequence[str]) -> Contents:
 def _owners(module: str) -> Iterator[str]:
     """Yield the distributions that install a module. `packages_distributions` is too slow for every job."""
     top = module.partition(".")[0]
-    for distribution in metadata.distributions(path=[str(path.parent) for path in _paths_of(top)]):
+    for distribution in metadata.distributions(path=[str(path.parent) for path in paths_of(top)]):
         if record := distribution.read_text("RECORD"):
             is_owner = re.search(rf"\n{module.replace('.', '/')}[/.]", f"\n{record}")
         else:
@@ -188,7 +188,8 @@ def _closure(pending: list[Requirement]) -> dict[str, metadata.Distribution]:
     return distributions
 
 
-def _paths_of(top: str) -> list[Path]:
+def paths_of(top: str) -> list[Path]:
+    """Return the folders of a top-level package, or the file of a top-level module."""
     spec = find_spec(top) if code.exists(top) else None
     return project.folders_of(top) or ([Path(spec.origin)] if spec and spec.has_location and spec.origin else [])
 
@@ -214,7 +215,7 @@ def distribution_files(distributions: dict[str, metadata.Distribution]) -> Itera
 def package_files(packages: Iterable[str]) -> Iterator[tuple[str, Path]]:
     """Yield the files of top-level packages and modules, each with its name on the import path."""
     for package in packages:
-        for path in _paths_of(package):
+        for path in paths_of(package):
             yield from _tree(package if path.is_dir() else path.name, path)
 
 

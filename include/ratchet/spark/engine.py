@@ -18,10 +18,13 @@ from ratchet.errors import EngineUnreachable, SettingsError
 from ratchet.source.properties import login_modules
 from ratchet.spark import failure
 from ratchet.spark.sessions import Registry, shared_ids
+from ratchet.spark.shipping.sender import send_with_session
+from ratchet.spark.shipping.snapshot import modules_for, packages_of
 from ratchet.spark.upload.layers import Environment
 from ratchet.spark.upload.probe import bare_executors
 from ratchet.spark.upload.uploader import Uploader
 from ratchet.spec.code import library_hash
+from ratchet.spec.imported import require_unchanged
 from ratchet.spec.pipeline import Pipeline
 from ratchet.transforms.kinds import Kind, kind_of
 
@@ -92,11 +95,14 @@ def shared_session(url: str, pipeline: str, code_hash: str) -> Iterator[SparkSes
 
 
 @contextmanager
-def session_for(spec: Pipeline, url: str, kafka: Mapping[str, str] | None = None) -> Iterator[SparkSession]:
+def session_for(
+    spec: Pipeline, url: str, kafka: Mapping[str, str] | None = None, *, preview: bool = False
+) -> Iterator[SparkSession]:
     """The session in which a pipeline's slices are processed, shared where its lane leaves nothing behind.
 
     Executors without ratchet are sent it, the project, the modules for the login in `kafka`, and their dependencies.
-    Each version of those files has its own sessions, and so its own Python workers.
+    Each version of those files has its own sessions, and so its own Python workers. Other executors get the
+    project's code with each task. Pass `preview` for code that may not be deployed, to keep it apart from live runs.
     """
     with _registry(url, spec.name) as registry:
         uploader, version, temporary = None, "", partial(_temporary_session, url, spec.name)
@@ -105,14 +111,21 @@ def session_for(spec: Pipeline, url: str, kafka: Mapping[str, str] | None = None
                 environment = Environment(spec, login_modules(kafka or {}))
                 uploader = Uploader(environment, executors, registry, temporary)
                 version = environment.key
+            packages = [] if uploader else packages_of(modules_for(spec, login_modules(kafka or {})))
+        # A standard server never ends a session's Python daemon, so previews do not get a session per version.
+        common = "preview" if preview and not uploader else ""
         if kind_of(spec) is Kind.FRAMES:
-            opening = _lent_session(registry, url, spec.name, spec.code_hash + version)
+            # This transform runs here, not in the workers.
+            require_unchanged(spec.name, modules_for(spec))
+            opening = _lent_session(registry, url, spec.name, common or spec.code_hash + version)
         else:
-            opening = shared_session(url, spec.name, version or spec.worker_code_hash)
+            opening = shared_session(url, spec.name, common or version or spec.worker_code_hash)
         with opening as session, uploader.watching() if uploader else nullcontext():
             if uploader:
                 with _preparing(url, spec.name):
                     uploader.prepare(session)
+            else:
+                send_with_session(session, packages, preview=preview)
             yield session
 
 

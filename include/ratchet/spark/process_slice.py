@@ -28,6 +28,7 @@ from ratchet.logs import about, choose_form, get_logger
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import load_work
+from ratchet.source.properties import login_modules
 from ratchet.spark.servers import Servers
 from ratchet.spec.code import library_hash
 from ratchet.spec.loading import load_pipeline
@@ -46,11 +47,14 @@ def main(arguments: list[str]) -> None:
                 raise SettingsError(f"spark-submit belongs to Spark {pyspark.__version__}. Use Spark 4.0 or later.")
             # Spark 3 cannot import these.
             from ratchet.spark.engine import driver_session
+            from ratchet.spark.shipping.sender import send_with_application
+            from ratchet.spark.shipping.snapshot import modules_for, packages_of
             from ratchet.spark.slice import run_slice
 
             spec = load_pipeline(token.pipeline)
         with kept_out(spec.private), errors_recorded(ledger, token):
             work = load_work(ledger, spec, token)
+            send_with_application(packages_of(modules_for(spec, login_modules(servers.kafka))))
             spark = driver_session(f"{token.pipeline} {token.dotted}", quiet=spec.private)
             try:
                 with about(token):

@@ -21,19 +21,11 @@ UPLOADED = "uploaded"
 _REMEDY = "Install the driver's version on every executor, or rebuild the archive with `ratchet archive`."
 
 
-def checked(
-    task: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]], spec: Pipeline | None = None
-) -> Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]:
-    """Wrap a function for `mapInArrow` so that it raises OtherCode on an executor with different code.
+def library_check() -> Callable[[], None]:
+    """Return a function, pickled by value, that raises OtherCode in a process with another version of ratchet."""
+    expected = library_hash()
 
-    Spark pickles the wrapper by value, and the task is unpickled only after the check. The check therefore also works
-    on executors too old to have it. With `spec`, an archive must hold the driver's transform and its imports.
-    """
-    payload, expected = cloudpickle.dumps(task), library_hash()
-    modules = spec.worker_modules if spec else []
-    sources = {name: source_hash(name) for module in modules for name in sorted(local_modules(module))}
-
-    def run(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+    def check() -> None:
         try:
             from ratchet.errors import OtherCode
             from ratchet.spec import code
@@ -44,6 +36,27 @@ def checked(
         if code.library_hash() != expected:
             hashes = f"executor {code.library_hash()[:12]}, driver {expected[:12]}"
             raise OtherCode(f"A Spark executor has a different version of ratchet ({hashes}). {_REMEDY}")
+
+    return check
+
+
+def checked(
+    task: Callable[[Iterator[pa.RecordBatch]], Iterator[pa.RecordBatch]], spec: Pipeline | None = None
+) -> Callable[[Iterable[pa.RecordBatch]], Iterator[pa.RecordBatch]]:
+    """Wrap a function for `mapInArrow` so that it raises OtherCode on an executor with different code.
+
+    Spark pickles the wrapper by value, and the task is unpickled only after the check. The check therefore also works
+    on executors too old to have it. With `spec`, an archive must hold the driver's transform and its imports.
+    """
+    payload, check = cloudpickle.dumps(task), library_check()
+    modules = spec.worker_modules if spec else []
+    sources = {name: source_hash(name) for module in modules for name in sorted(local_modules(module))}
+
+    def run(batches: Iterable[pa.RecordBatch]) -> Iterator[pa.RecordBatch]:
+        check()
+        from ratchet.errors import OtherCode
+        from ratchet.spec import code
+
         for name, digest in sources.items() if IN_ARCHIVE in os.environ else ():
             if code.source_hash(name) != digest:
                 if os.environ[IN_ARCHIVE] == UPLOADED:

@@ -1,8 +1,8 @@
 """A Spark worker daemon that preloads libraries, so that its forks start quickly and share memory.
 
 Enable it with `spark.python.daemon.module=ratchet.spark.workers`. Workers serve several sessions and must not run stale
-code. If a loaded file has changed before a task, the worker executes a new interpreter, which keeps the process and its
-connection to Spark.
+code. If a loaded file has changed before a task, or the task brings another version of the project, the worker executes
+a new interpreter, which keeps the process and its connection to Spark.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from typing import Any, BinaryIO, cast
 
 from pyspark import daemon
 
+from ratchet.spark.shipping.importer import IMPORTER
 from ratchet.spark.version_check import RELOADS
 
 LIBRARIES = ("pandas", "ratchet.spark.frame_lane", "ratchet.spark.worker_lane", "ratchet.source.fetch.reader")
@@ -101,6 +102,8 @@ class ReloadingMain:
     def __init__(self, module: str, worker_main: Main, started: int, *, is_new: bool):
         self._module, self._main, self._started = module, worker_main, started
         self._is_new, self._has_worked = is_new, False
+        # A new interpreter would inherit whatever the previous code has changed of these.
+        self._environment, self._directory = dict(os.environ), os.getcwd()
 
     def __call__(self, infile: BinaryIO, outfile: BinaryIO) -> None:
         """Run one task. A restart happens before any of the task's input is read."""
@@ -108,17 +111,28 @@ class ReloadingMain:
             # Code may change while a worker is idle, so wait for the task. A new worker gets one at once.
             select.select([infile], [], [])
         self._is_new = False
-        if changed_since(self._started):
+        if changed_since(self._started) or (IMPORTER.is_used and IMPORTER.conflicts_with(_peek(infile))):
             connection = infile.fileno()
             os.set_inheritable(connection, True)
             command = ["-m", "ratchet.spark.workers", self._module, str(connection), str(_now())]
-            os.execv(sys.executable, [sys.executable, *command])
+            os.chdir(self._directory)
+            os.execve(sys.executable, [sys.executable, *command], self._environment)
         self._main(infile, outfile)
+        IMPORTER.deactivate()
         if not self._has_worked:
             self._has_worked = True
             # Spark collects garbage after every task, and scanning the imported modules cost over a tenth of a task.
             gc.collect()
             gc.freeze()
+
+
+def _peek(infile: BinaryIO) -> bytes:
+    """Return the start of the waiting task without consuming it. Spark writes the header and the function together."""
+    is_blocking = os.get_blocking(infile.fileno())
+    with socket.socket(fileno=os.dup(infile.fileno())) as connection:
+        # If a transform has set a default timeout, creating the socket has changed the mode.
+        connection.setblocking(is_blocking)
+        return connection.recv(2**17, socket.MSG_PEEK)
 
 
 def changed_since(timestamp: int) -> bool:

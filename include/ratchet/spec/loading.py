@@ -12,6 +12,7 @@ from typing import cast
 
 from ratchet.errors import SpecError
 from ratchet.spec import project
+from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
 
 _LITERAL_NAME = re.compile(rb"""^PIPELINE = Pipeline\(\s*name=["']([\w.-]+)["'],""", re.MULTILINE)
@@ -106,7 +107,8 @@ def modules() -> list[str]:
 def _read(where: str) -> list[Pipeline]:
     """A module's PIPELINE, or else its PIPELINES; SpecError if they have other types, or it cannot be imported."""
     try:
-        module = importlib.import_module(where)
+        with recording_imports():
+            module = importlib.import_module(where)
         spec, listed = getattr(module, "PIPELINE", None), getattr(module, "PIPELINES", ())
     except SpecError:
         raise

@@ -8,6 +8,7 @@ from enum import StrEnum
 from typing import Any, get_type_hints
 
 from ratchet.errors import SpecError
+from ratchet.spec.imported import recording_imports
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.sql import Sql
 
@@ -56,7 +57,8 @@ def kind_of(spec: Pipeline) -> Kind:
     if isinstance(spec.transform, Sql):
         kind = Kind.SQL
     else:
-        function = spec.load_transform()
+        with recording_imports():
+            function = spec.load_transform()
         kind = Kind.NONE if function is None else kind_of_function(function, str(spec.transform))
     for sink in spec.sinks if kind.only_spark else ():
         if sink.is_direct and sink.destinations[0].is_log:

@@ -1,0 +1,92 @@
+"""Attaches the project's code to every Python function that a session sends to Spark, including a transform's UDFs.
+
+Spark pickles functions by name. Its own `addArtifacts` and `addPyFile` cannot replace a module that a worker has
+imported, and on a server with shared workers they would affect every session. PySpark has no hook for pickling, so this
+module wraps the methods that do it.
+"""
+
+from __future__ import annotations
+
+import importlib
+import pickle
+import zlib
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cache
+from typing import Any, cast
+from weakref import WeakKeyDictionary
+
+from pyspark import cloudpickle
+from pyspark.serializers import CloudPickleSerializer
+from pyspark.sql import SparkSession
+
+from ratchet.spark.shipping.importer import label_of
+from ratchet.spark.shipping.snapshot import Package
+from ratchet.spark.version_check import library_check
+
+Wrap = Callable[[bytes], bytes]
+_CLIENTS: WeakKeyDictionary[object, Wrap] = WeakKeyDictionary()
+
+
+def send_with_session(session: SparkSession, packages: Sequence[Package], *, preview: bool) -> None:
+    """Send the packages with this Connect client's functions. Other clients of the same session are not affected."""
+    _hook_connect()
+    _CLIENTS[session.client] = wrapper(packages, preview=preview)
+
+
+def send_with_application(packages: Sequence[Package]) -> None:
+    """Send the packages with all functions of this submitted application."""
+    wrap = wrapper(packages, preview=False)
+
+    class Serializer(CloudPickleSerializer):
+        def dumps(self, obj: object) -> bytes:
+            return wrap(cast(Any, super()).dumps(obj))
+
+    # The module uses this name only for functions, and another one for rows.
+    cast(Any, importlib.import_module("pyspark.core.rdd")).CloudPickleSerializer = Serializer
+
+
+def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
+    """Return a function that changes a pickle, so that loading it first activates the packages."""
+    check, label = library_check(), label_of(packages, preview=preview)
+    packed = zlib.compress(pickle.dumps(list(packages)), 1)
+
+    # A nested function is pickled by value, so the check also runs on executors with an older ratchet.
+    def load(label: bytes, packed: bytes, command: bytes) -> object:
+        check()
+        from ratchet.spark.shipping.importer import IMPORTER
+
+        IMPORTER.activate(label, packed, preview=preview)
+        return pickle.loads(command)
+
+    return lambda command: cloudpickle.dumps(_Call(load, (label, packed, command)))
+
+
+@dataclass(frozen=True)
+class _Call:
+    """Unpickles as the function's result."""
+
+    function: Callable[..., object]
+    arguments: tuple[bytes, ...]
+
+    def __reduce__(self) -> tuple[Callable[..., object], tuple[bytes, ...]]:
+        return self.function, self.arguments
+
+
+@cache
+def _hook_connect() -> None:
+    from pyspark.sql.connect.expressions import PythonUDF
+    from pyspark.sql.connect.plan import PythonDataSource, PythonUDTF
+
+    for kind in (PythonUDF, PythonUDTF, PythonDataSource):
+        cast(Any, kind).to_plan = _wrapping(kind.to_plan)
+
+
+def _wrapping(original: Callable[[Any, Any], Any]) -> Callable[[Any, Any], Any]:
+    def to_plan(self: object, session: object) -> object:
+        message = original(self, session)
+        if session in _CLIENTS:
+            message.command = _CLIENTS[session](message.command)
+        return message
+
+    return to_plan

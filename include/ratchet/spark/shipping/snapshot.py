@@ -1,0 +1,110 @@
+"""Reads the user's packages that a pipeline's Spark tasks import."""
+
+from __future__ import annotations
+
+import io
+import pickle
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from hashlib import sha256
+from itertools import islice
+from pathlib import Path
+from types import FunctionType
+from typing import Any
+
+from pyspark import cloudpickle
+
+from ratchet.spark import archive
+from ratchet.spec import code, project
+from ratchet.spec.pipeline import Pipeline
+
+MAX_BYTES = 4_000_000
+"""The limit per package, because every task carries the files. Imported modules are always included."""
+MAX_FILES = 5_000
+
+
+@dataclass(frozen=True, repr=False)
+class Package:
+    """A top-level package or module, as the driver has it."""
+
+    name: str
+    paths: list[Path]
+    """Its folders on the driver, or its file."""
+    files: dict[str, bytes]
+    """Contents by name on the import path, such as `jobs/fees.py`."""
+    imported: list[str]
+    """The files that the pipeline's import statements reach."""
+    digest: str
+    """Identifies the version. It is the same for all pipelines, so that they can share a worker's modules."""
+    is_complete: bool
+
+
+def modules_for(spec: Pipeline, include: Iterable[str] = ()) -> set[str]:
+    """Return the modules of the transforms, of the spec's custom classes and of `include`, with their local imports."""
+    references = _References(io.BytesIO())
+    references.dump(spec)
+    local = filter(_is_local, {*references.modules, *include} - {"__main__"})
+    return {name for module in {*spec.worker_modules, *local} for name in code.local_modules(module)}
+
+
+def packages_of(modules: set[str]) -> list[Package]:
+    """Read the packages that contain these modules. A package in a zip file is left out."""
+    packages = (_read(top, modules) for top in sorted({module.partition(".")[0] for module in modules}))
+    return [package for package in packages if package.imported]
+
+
+def source_names(module: str) -> tuple[str, str]:
+    """Return the names that a module's source file can have, in Python's order of preference."""
+    stem = module.replace(".", "/")
+    return f"{stem}/__init__.py", f"{stem}.py"
+
+
+def read_file(paths: list[Path], name: str) -> bytes | None:
+    """Return a file of the package at `paths`, or None if it is missing or unreadable."""
+    for path in paths:
+        with suppress(OSError):
+            return (path / name.partition("/")[2]).read_bytes()
+    return None
+
+
+def _read(top: str, modules: set[str]) -> Package:
+    paths = [path.absolute() for path in archive.paths_of(top)]
+    sizes: dict[str, int] = {}
+    is_listed = False
+    with suppress(OSError):
+        listing = (each for each in archive.package_files([top]) if each[1].parent.name != "__pycache__")
+        sizes.update((name, file.stat().st_size) for name, file in islice(listing, MAX_FILES) if file.is_file())
+        is_listed = next(listing, None) is None
+    files: dict[str, bytes] = {}
+    total = 0
+    for name in sorted(sizes, key=lambda name: (not name.endswith(".py"), sizes[name], name)):
+        total += sizes[name]
+        # A compiled module may be for another platform.
+        if total <= MAX_BYTES and not name.endswith(".so") and (content := read_file(paths, name)) is not None:
+            files[name] = content
+    digest = sha256(ascii([(name, sha256(content).digest()) for name, content in files.items()]).encode())
+    names = sorted(name for module in modules if module.partition(".")[0] == top for name in source_names(module))
+    for name in names:
+        if name not in files and (content := read_file(paths, name)) is not None:
+            files[name] = content
+    imported = [name for name in names if name in files]
+    is_complete = is_listed and total <= MAX_BYTES and sizes.keys() == files.keys()
+    return Package(top, paths, files, imported, digest.hexdigest()[:24], is_complete)
+
+
+def _is_local(module: str) -> bool:
+    top = module.partition(".")[0]
+    return top not in code.PROVIDED and not all(map(project.is_installed, archive.paths_of(top)))
+
+
+class _References(cloudpickle.Pickler):
+    """Collects the modules that a worker imports when it unpickles an object."""
+
+    def __init__(self, file: io.BytesIO):
+        super().__init__(file, pickle.HIGHEST_PROTOCOL)
+        self.modules: set[str] = set()
+
+    def persistent_id(self, obj: Any) -> None:
+        if isinstance(obj, type | FunctionType) and obj.__module__:
+            self.modules.add(obj.__module__)
