@@ -82,4 +82,4 @@ def test_errors():
 def test_reasons(routed):
     records = [Record({"a": reason}, topic="orders") for reason in (MESSAGE, None, "", "no rate")]
     letters = run(spec_of("reject", routed=routed), records, endpoints={"rates": ENDPOINT}).dead_letters
-    assert [letter["error"] for letter in letters] == [MASKED, "given up by the transform", "", "no rate"]
+    assert list(letters.values()) == [MASKED, "given up by the transform", "", "no rate"]

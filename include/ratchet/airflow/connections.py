@@ -21,6 +21,7 @@ from ratchet.errors import SettingsError
 from ratchet.source.config import configured
 from ratchet.spark.servers import Servers
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import shell_word
 from ratchet.transforms.lookups import PREFIX
 from ratchet.values.endpoint import Endpoint
 
@@ -137,7 +138,7 @@ def lookups(spec: Pipeline) -> dict[str, Endpoint]:
 
 
 def _lookup(connection: str) -> Endpoint:
-    stored = _get(connection, "lookup", f"airflow connections add {connection} --conn-uri TYPE://HOST")
+    stored = _get(connection, "lookup", f"airflow connections add {shell_word(connection)} --conn-uri TYPE://HOST")
     fields = _fields(stored)
     if stored.conn_type in ("postgres", "postgresql"):
         return Endpoint(_libpq_url(stored), extra=fields.extra)
@@ -171,7 +172,9 @@ class _AirflowConnections:
 
     def get(self, connection: str, expected: ConnectionType) -> ConnectionFields:
         label = f"connection {connection!r}"
-        command = f"airflow connections add {connection} --conn-type {expected.name} {expected.airflow_example}"
+        command = (
+            f"airflow connections add {shell_word(connection)} --conn-type {expected.name} {expected.airflow_example}"
+        )
         stored = _get(connection, expected.role, command)
         if stored.conn_type not in (expected.name, GENERIC) and not expected.any_type:
             raise SettingsError(

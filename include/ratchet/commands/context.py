@@ -279,7 +279,7 @@ def endpoint(name: str, user: str, example: str) -> Endpoint:
     if name not in entries:
         raise SettingsError(
             f"{user}: connection {name!r} is not in {CONNECTIONS}. Set that variable to a JSON object of endpoints, "
-            f'for example {{"{name}": {example}}}'
+            f"for example {{{json.dumps(name)}: {example}}}"
         )
     return entries[name]
 

@@ -26,6 +26,7 @@ from ratchet.commands.output import print_parts
 from ratchet.commands.progress import progress
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import counted
+from ratchet.spec.quoting import printable
 
 if TYPE_CHECKING:
     from ratchet.ledger.work import SliceWork
@@ -115,7 +116,7 @@ def _cell(value: object, limit: int = 500) -> Text:
     text = str(_plain_value(value))
     if len(text) > limit:
         text = f"{text[:limit]}… (--json shows all {len(text):,} characters)"
-    return Text("".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text))
+    return Text(printable(text))
 
 
 def _plain(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -84,4 +84,11 @@ def _recompute(ledger: Ledger, spec: Pipeline, since: int, report: Callable[[str
 
     connections = servers(spec)
     with session_for(spec, spark_url(), connections.kafka, preview=True) as session:
-        return run(ledger, spec, lambda works: recompute(session, spec, works, connections), since, report)
+        return run(
+            ledger,
+            spec,
+            lambda works: recompute(session, spec, works, connections),
+            since,
+            report,
+            connections.endpoints,
+        )

@@ -14,9 +14,9 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
 from ratchet.operate.direct_sinks import transactions_named
 from ratchet.protocol.applied import voted
-from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.ownership import is_known
 from ratchet.sinks.port import Sink
+from ratchet.spec.quoting import command_for
 
 
 @dataclass(frozen=True)

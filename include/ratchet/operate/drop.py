@@ -24,9 +24,9 @@ from ratchet.ledger.work import counted, utc
 from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
-from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import erasures, stage
 from ratchet.sinks.schema import ownership
+from ratchet.spec.quoting import command_for
 
 
 @dataclass(frozen=True)

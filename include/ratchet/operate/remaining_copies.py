@@ -14,13 +14,12 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import chunks, events
 from ratchet.operate.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
-from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.spec.quoting import shell_word, sql_name
+from ratchet.spec.quoting import command_for, shell_word, sql_name
 
 
 @dataclass(frozen=True)

@@ -29,9 +29,9 @@ from ratchet.operate.naming import resolve_partition
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, find_declaration, find_refused
 from ratchet.protocol.delivery.refused_row import references
-from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 MOVE = "skip-row"
 MAX_ROWS = 1_000

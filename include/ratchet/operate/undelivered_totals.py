@@ -14,8 +14,8 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import events
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
-from ratchet.protocol.halt_report import command_for
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 REBUILT_AFTER = "recomputation"
 """The field of an attach event that names the migration event whose totals it has sent."""

@@ -33,9 +33,9 @@ from ratchet.page.pipelines import Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
 from ratchet.page.runs import request_view
-from ratchet.protocol.halt_report import command_for
 from ratchet.source.topics import Topics
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 SECONDS = 10
 """The timeout of a row search, which may scan a large table without an index."""

@@ -35,10 +35,10 @@ from ratchet.protocol import cleanup_errors, ownership
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.refused_row import identify
 from ratchet.protocol.delivery.report import DeliveryReport
-from ratchet.protocol.halt_report import command_for
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 SEARCH_SECONDS = 30
 """The search for a refused row stops this long after the failed delivery began."""
