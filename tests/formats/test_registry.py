@@ -75,6 +75,8 @@ class _Handler(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.server.requests.append((self.path, self.headers.get("Authorization")))
         answer = self.server.answers.pop(0) if len(self.server.answers) > 1 else self.server.answers[0]
+        if callable(answer):
+            answer = answer(self.path)
         if answer is None:
             self.server.over.wait(30)
             return

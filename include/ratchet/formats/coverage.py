@@ -19,7 +19,8 @@ class Coverage:
         self._elements: Coverage | None = None
         for column in columns:
             if isinstance(column.source, FieldPath):
-                self._include(column.source.names, column.type)
+                for path in (column.source, *column.earlier):
+                    self._include(path.names, column.type)
 
     def _include(self, path: Path, kind: Type) -> None:
         if path:

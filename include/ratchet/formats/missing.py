@@ -12,7 +12,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from ratchet.formats.cells import elements_of, members_of
-from ratchet.formats.json.paths import RowsOf, path_of, raw_field
+from ratchet.formats.json.paths import RowsOf, path_of, paths_of, raw_field
 from ratchet.formats.port import Decoded
 from ratchet.spec.columns import Column
 from ratchet.values.unfit import Unfit
@@ -39,7 +39,7 @@ def found_and_beside(
     empty = [c for c, array in zip(columns, decoded.columns.columns, strict=True) if array.null_count == count]
     absent = [column for column in empty if column.name not in present]
     beside: dict[str, frozenset[str]] = {}
-    if absent and not any(_NEEDS_ESCAPE.search(name) for column in empty for name in path_of(column)):
+    if absent and not any(_NEEDS_ESCAPE.search(name) for c in empty for path in paths_of(c) for name in path):
         valid = pc.indices_nonzero(decoded.errors.is_null()).slice(0, _SAMPLE_SIZE)
         names = cache(partial(_names, rows=rows, values=values.take(valid).to_pylist()))
         beside = {column.name: names(path_of(column)[:-1]) for column in absent}

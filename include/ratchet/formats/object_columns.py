@@ -5,17 +5,18 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from datetime import date, datetime
 from decimal import Decimal as Exact
-from functools import cache
+from functools import cache, partial
 from typing import Any, cast
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from ratchet.formats.alternatives import choose
 from ratchet.formats.cells import Cell
 from ratchet.formats.columnar.arrays import Rows, Vector, epoch_timestamps, within_years
 from ratchet.formats.columnar.fallback import ValueRows, fallback_indexes, merge_with_fallback
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
@@ -78,7 +79,7 @@ class ObjectColumns:
 
     def _cell(self, objects: Objects, column: Column, path: tuple[str, ...], value: dict[str, Any]) -> Cell:
         try:
-            found = field_at(value, path)
+            found = field_at(value, chosen_path(value, paths_of(column)) if column.earlier else path)
             cell = objects.cell(column.type, None if found is ABSENT else found)
         except Unfit as unfit:
             raise NoRow(unfit.said(f"column {column.name}")) from None
@@ -88,13 +89,14 @@ class ObjectColumns:
         return cell
 
     def _vector(self, column: Column, path: tuple[str, ...], objects: list[dict[str, Any]]) -> Vector:
-        if len(path) == 1:
+        if len(path) == 1 and not column.earlier:
             return vector(column.type, [value.get(path[0]) for value in objects])
+        paths = paths_of(column)
         cells: list[Any] = []
         declined: list[int] = []
         for row, value in enumerate(objects):
             try:
-                found = field_at(value, path)
+                found = field_at(value, chosen_path(value, paths) if column.earlier else path)
             except Unfit:
                 declined.append(row)
                 found = None
@@ -122,8 +124,9 @@ class ObjectColumns:
 
         beside: dict[str, frozenset[str]] = {}
         for number, (column, path) in enumerate(zip(self._columns, self._paths, strict=True)):
+            paths = paths_of(column)
             if rows.column(number).null_count == rows.num_rows and all(
-                field_at(good(i), path) is ABSENT for i in parents
+                field_at(good(i), each) is ABSENT for i in parents for each in paths
             ):
                 beside[column.name] = names_at(path[:-1])
         found = frozenset(c.name for c in self._columns if c.name not in beside)
@@ -195,6 +198,11 @@ def _convert_each(kind: Type, cells: list[Any]) -> Vector:
         cut += [row] * (objects.cut - before)
         found.append(cell)
     return Vector(pa.array(found, arrow_type(kind)), np.array(declined, np.int64), np.array(cut, np.int64))
+
+
+def chosen_path(value: dict[str, Any], paths: Sequence[tuple[str, ...]]) -> tuple[str, ...]:
+    """Return the one of a column's paths from which this value is read."""
+    return choose(paths, partial(field_at, value), ABSENT, None)
 
 
 def field_at(value: dict[str, Any], path: tuple[str, ...]) -> Any:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Literal, Protocol
+from typing import TYPE_CHECKING, ClassVar, Literal, Protocol
+
+from pydantic import model_validator
 
 from ratchet.errors import SettingsError
 from ratchet.spec.columns import Column
@@ -90,6 +92,19 @@ class Format(DeclaredFormat, ABC, frozen=True):
 
     Specs are loaded without pyarrow, so import it, and modules that need it, only inside `decoder`.
     """
+
+    reads_earlier_names: ClassVar[bool] = False
+    """Whether the decoder reads `Column.earlier`. If not, a declaration with `from … or …` is rejected."""
+
+    @model_validator(mode="after")
+    def _check_earlier_names(self) -> Format:
+        if not self.reads_earlier_names:
+            for column in filter(lambda each: each.earlier, self.fields):
+                raise ValueError(
+                    f"columns: column {column.name!r}: {type(self).__name__} does not read earlier names. Declare a "
+                    "column for each name, and combine them in a transform"
+                )
+        return self
 
     @abstractmethod
     def decoder(self, use: Use) -> Decoder:

@@ -1,6 +1,6 @@
 """Declared columns: one small DDL for the spec, Spark and PostgreSQL alike, and its only parser.
 
-    name type [from source] [not null], ...
+    name type [from source [or source ...]] [not null], ...
 
 A type is `string`, `boolean`, `smallint`, `int`, `bigint`, `float`, `double`, `decimal(p,s)`, `date`, `time`,
 `timestamp`, `timestamp(seconds|millis|micros|nanos)`, either with `strict` behind it, `binary`, `uuid`, `json`,
@@ -8,7 +8,7 @@ A type is `string`, `boolean`, `smallint`, `int`, `bigint`, `float`, `double`, `
 
 A source is the path of a field in the message, `order.id` or `"@meta"."user-id"`, each name exactly as it is sent;
 without one it is the field with the column's name. `_timestamp`, `_topic`, `_key`, `_headers` and `_headers.name`
-without quotes are parts of the record.
+without quotes are parts of the record. The sources after `or` are earlier names of the field.
 """
 
 from __future__ import annotations
@@ -82,6 +82,13 @@ class Column:
     type: Type
     nullable: bool = True
     origin: FieldPath | RecordPart | None = None
+    earlier: tuple[FieldPath, ...] = ()
+    """The field's earlier names. A row is read from the first of `sources` that is neither missing nor null."""
+
+    @property
+    def sources(self) -> tuple[FieldPath | RecordPart, ...]:
+        """`source`, followed by `earlier`."""
+        return self.source, *self.earlier
 
     @property
     def source(self) -> FieldPath | RecordPart:
@@ -98,7 +105,7 @@ class Column:
         return isinstance(self.type, Floating)
 
     def __str__(self) -> str:
-        said = "" if self.origin is None else f" from {self.origin}"
+        said = f" from {' or '.join(map(str, self.sources))}" if self.origin or self.earlier else ""
         return f"{self.name} {self.type}{said}" + ("" if self.nullable else " not null")
 
 
@@ -130,6 +137,7 @@ def column_errors(ddl: str) -> list[str]:
 
 _TOKEN = re.compile(r'\s*(?:(?P<quoted>"(?:[^"]|"")*")|(?P<word>[^\s,().<>:"]+)|(?P<sign>[,().<>:"]))', re.DOTALL)
 _HALF = re.compile("[\ud800-\udfff]")
+_COMBINE = "Declare a column for each, and combine them in a transform"
 _NUMBER = re.compile(r"0|[1-9][0-9]?")
 
 
@@ -190,6 +198,7 @@ class _Parser:
             )
         name, kind = first.text, self._declared_type(first.text)
         nullable, origin = True, None
+        earlier: tuple[FieldPath, ...] = ()
         while (token := self._peek()) is not None and not token.says(","):
             if nullable and token.says("not"):
                 self._not_null(name)
@@ -197,12 +206,33 @@ class _Parser:
             elif origin is None and token.says("from"):
                 self._at += 1
                 origin = self._source(name, kind)
+                earlier = self._earlier(name, kind, origin)
             else:
                 raise SpecError(
                     f"column {name!r}: syntax error at {self._rest(token.start)!r}. Use the form: name type [from "
-                    "source] [not null]"
+                    "source [or source]] [not null]"
                 )
-        return Column(name, kind, nullable, None if origin == FieldPath((name,)) else origin)
+        return Column(name, kind, nullable, None if origin == FieldPath((name,)) and not earlier else origin, earlier)
+
+    def _earlier(self, column: str, kind: Type, current: FieldPath | RecordPart) -> tuple[FieldPath, ...]:
+        """Parse the `or` clauses after a column's source."""
+        paths: list[FieldPath] = []
+        while (token := self._peek()) is not None and token.says("or"):
+            self._at += 1
+            path = self._source(column, kind)
+            if not (isinstance(current, FieldPath) and isinstance(path, FieldPath)):
+                part = path if isinstance(path, RecordPart) else current
+                raise SpecError(f'column {column!r}: "or" takes only fields of the message, not {part}. {_COMBINE}')
+            for other in (current, *paths):
+                if other == path:
+                    raise SpecError(f"column {column!r} names the field {path} twice. Remove one")
+                if other.names[: len(path.names)] == path.names[: len(other.names)]:
+                    raise SpecError(
+                        f"column {column!r}: one of {other} and {path} contains the other. Declare the outer field as "
+                        "json, and extract the value in a transform"
+                    )
+            paths.append(path)
+        return tuple(paths)
 
     def _declared_type(self, name: str) -> Type:
         start = self._at
@@ -300,6 +330,11 @@ class _Parser:
                 nullable = False
             members[token.name.lower()] = Member(token.name, kind, nullable)
             following = self._take()
+            if following.says("from"):
+                raise SpecError(
+                    f"struct member {token.name!r} cannot have a from clause. Give it a column of its own, or declare "
+                    "a member for each name and combine them in a transform"
+                )
             if following.says(">"):
                 return Struct(tuple(members.values()))
             if not following.says(","):

@@ -90,9 +90,14 @@ class Drift:
         for each in self.vanished:
             yield (
                 f"topic {self.topic} has no field {each.field} in the last {each.rows:,} row{'s' * (each.rows != 1)}, "
-                f"so column {each.column} is null. Check the producer, or set Topic(ignored_fields=…) if the field is "
-                "optional"
+                f"so column {each.column} is null. {rename_advice(each.field)}. Otherwise check the producer, or set "
+                "Topic(ignored_fields=…) if the field is optional"
             )
+
+
+def rename_advice(field: str) -> str:
+    """Return the remedy for a declared field that the records have under another name."""
+    return f"If the field was renamed, add its other name to the column: `from OTHER_NAME or {python_fragment(field)}`"
 
 
 def combine(reports: Iterable[Drift]) -> tuple[Drift, ...]:

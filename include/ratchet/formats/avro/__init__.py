@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import warnings
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import field_validator, model_validator
 
@@ -27,6 +27,7 @@ class Avro(Format, frozen=True):
     If the schema is not a record, declare a single column, which receives the whole value.
     """
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["avro"] = "avro"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
     """The schema as JSON, or the name of a file in the spec package, such as `"orders.avsc"`. Without `registry` this
@@ -57,6 +58,12 @@ class Avro(Format, frozen=True):
     def _check_schema_source(self) -> Avro:
         if self.schema is None and self.registry is None:
             raise ValueError("set schema (the writer's schema) or registry (a schema registry connection)")
+        for column in self.written:
+            if column.earlier and self.schema is not None and self.registry is not None:
+                raise ValueError(
+                    f"columns: column {column.name!r} cannot have earlier names, because the reader's schema decides "
+                    "which fields a record has. List them in the field's aliases in that schema, or remove schema"
+                )
         for step in self.unwrap:
             if step in FRAMINGS and self.registry is None:
                 raise ValueError(

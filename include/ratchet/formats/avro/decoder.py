@@ -24,7 +24,7 @@ from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import Batch, ScanningDecoder, ScanResult, Schemas, ValueReader
 from ratchet.formats.connect import schema as connect
 from ratchet.formats.connect.columns import ConnectColumns, Record
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.object_columns import ObjectColumns
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId
@@ -55,16 +55,31 @@ class SchemaReader:
         self._wrap = only[0] if len(only) == 1 and not read.is_record else None
         root = connect.from_avro(schema, reader)
         self.connect_schema = root if self._wrap is None else connect.Schema("struct", fields={self._wrap: root})
-        self.converts = any(_needs_conversion(c.type, self.connect_schema.at(path_of(c))) for c in columns)
+        self.converts = any(
+            _needs_conversion(c.type, self.connect_schema.at(path)) for c in columns for path in paths_of(c)
+        )
         """Whether a column takes a field that has a logical type of Kafka Connect."""
         self._leaves = self._vectorized_leaves() if reader is None and (schema.is_record or self._wrap) else None
 
     def _vectorized_leaves(self) -> list[Leaf | None] | None:
         """Return each column's leaf (None for a missing field), or None if any column needs fastavro."""
-        paths = [() if self._wrap else path_of(column) for column in self._columns]
+        paths = [path for column in self._columns if (path := self._only_path(column)) is not None]
+        if len(paths) < len(self._columns):
+            return None
         leaves = [self.program.leaf(path) for path in paths]
         needs_fastavro = any(leaf is None and self.program.has(path) for leaf, path in zip(leaves, paths, strict=True))
         return None if needs_fastavro else leaves
+
+    def _only_path(self, column: Column) -> tuple[str, ...] | None:
+        """Return the path from which this schema's values are read, or None if that depends on the value."""
+        if self._wrap or not column.earlier:
+            return () if self._wrap else path_of(column)
+        paths = paths_of(column)
+        parents = (path[:end] for path in paths for end in range(1, len(path)))
+        if any(self.program.has(each) and self.connect_schema.at(each).type != "struct" for each in parents):
+            return None
+        first, *others = [path for path in paths if self.program.has(path)] or paths[:1]
+        return None if others else first
 
     def scan(self, data: NDArray[np.uint8], starts: Rows, ends: Rows) -> ScanResult:
         return self.program.scan(data, starts, ends)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field, InstanceOf, SerializeAsAny, model_validator
 
@@ -22,6 +22,7 @@ class CloudEvents(Format, frozen=True):
     the event data.
     """
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["cloudevents"] = "cloudevents"
     columns: str = Field(kw_only=False)
     """The columns read from event attributes, including extension attributes, such as
@@ -34,8 +35,7 @@ class CloudEvents(Format, frozen=True):
     def _columns_are_attributes(self) -> CloudEvents:
         if not self.attributes:
             raise ValueError('columns: declare an attribute, for example CloudEvents("id string", data=Json(…))')
-        for column in self.attributes:
-            path = column.source
+        for column, path in ((each, source) for each in self.attributes for source in each.sources):
             assert isinstance(path, FieldPath)
             name, *inner = path.names
             if not inner and name in _DATA:

@@ -28,8 +28,9 @@ from ratchet.formats.columnar import text as texts
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.headers import last
 from ratchet.formats.json.decoder import JsonDecoder
+from ratchet.formats.json.paths import paths_of
 from ratchet.formats.port import Decoded, Decoder, NoRow
-from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.columns import Column
 from ratchet.spec.types import BINARY, STRING
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
@@ -201,7 +202,7 @@ class CloudEventsDecoder:
         row_errors: dict[int, str] = {}
         cut = 0
         for column in self._attributes:
-            payloads = last(taken, _header_of(column))
+            payloads = pc.coalesce(*(last(taken, _header_of(path[0])) for path in paths_of(column)))
             read = texts.column(column, payloads, "column", base64=True)
             if not column.nullable:
                 message = f"column {column.name}: found nothing, wanted {column.type} not null"
@@ -269,9 +270,7 @@ def _is_structured(headers: pa.ListArray) -> np.ndarray[tuple[int], np.dtype[np.
     return bare.to_numpy(zero_copy_only=False) | np.array(named, bool)
 
 
-def _header_of(column: Column) -> str:
-    assert isinstance(column.source, FieldPath)
-    (name,) = column.source.names
+def _header_of(name: str) -> str:
     return "content-type" if name == "datacontenttype" else f"ce_{name}"
 
 

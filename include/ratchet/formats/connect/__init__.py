@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -19,6 +19,7 @@ class KafkaConnect(Format, frozen=True):
     Use it for JDBC sources, for change events flattened by `ExtractNewRecordState`, and for Debezium's keys.
     """
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["kafka_connect"] = "kafka_connect"
     columns: str = Field(default="", kw_only=False)
     """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""

@@ -8,11 +8,12 @@ from typing import Any
 
 import pyarrow as pa
 
+from ratchet.formats.alternatives import choose
 from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.logical_types import Converter
 from ratchet.formats.connect.placeholders import Placeholder
 from ratchet.formats.connect.schema import UNKNOWN, Schema, other_spelling
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import paths_of
 from ratchet.formats.object_columns import ABSENT, ObjectColumns, field_at
 from ratchet.formats.objects import Objects, shown
 from ratchet.formats.port import Decoded, NoRow
@@ -54,14 +55,18 @@ class ConnectColumns:
         self._documents = documents
         scales = settings.scales if settings else {}
         self._fields = [
-            (column, path_of(column), None if column.name in verbatim else Converter(settings, scales.get(column.name)))
+            (
+                column,
+                paths_of(column),
+                None if column.name in verbatim else Converter(settings, scales.get(column.name)),
+            )
             for column in columns
         ]
         self._placeholder = Placeholder(settings) if settings else None
-        self._declared = {path[: depth + 1] for _, path, _ in self._fields for depth in range(len(path))}
+        self._declared = {path[: depth + 1] for c in columns for path in paths_of(c) for depth in range(len(path))}
         self._deletes, self._deletions = deletions is not None, deletions or DeletionColumns()
         self._original = ObjectColumns(columns, wanted)
-        flat = tuple(replace(column, origin=None) for column in columns)
+        flat = tuple(replace(column, origin=None, earlier=()) for column in columns)
         strict = {*self._deletions.required, *verbatim} - self._deletions.unused
         relaxed = tuple(column if column.name in strict else replace(column, nullable=True) for column in flat)
         self._readers = {False: ObjectColumns(flat, wanted), True: ObjectColumns(relaxed, wanted)}
@@ -85,8 +90,9 @@ class ConnectColumns:
         if not isinstance(record.payload, dict):
             return record.payload
         row: dict[str, object] = {}
-        for column, path, converter in self._fields:
+        for column, paths, converter in self._fields:
             try:
+                path = self._choose(column, paths, record) if column.earlier else paths[0]
                 value = field_at(record.payload, path)
                 if value is not ABSENT:
                     row[column.name] = self._cell(column, converter, value, record.schema.at(path), record.deleted)
@@ -97,6 +103,17 @@ class ConnectColumns:
             except RecursionError:
                 return NoRow(f"column {column.name}: found a value that is nested too deeply, wanted {column.type}")
         return row
+
+    def _choose(self, column: Column, paths: Sequence[tuple[str, ...]], record: Record) -> tuple[str, ...]:
+        """Choose among a column's paths. One that is unavailable or misspelled is not skipped."""
+
+        def read(path: tuple[str, ...]) -> object:
+            value = field_at(record.payload, path)
+            if value is ABSENT and self._placeholder:
+                self._check_absent(column, path, record)
+            return value
+
+        return choose(paths, read, ABSENT, None)
 
     def _check_absent(self, column: Column, path: tuple[str, ...], record: Record) -> None:
         """Raise Unfit if a field is missing because its parent is unavailable, or spells it in another case."""

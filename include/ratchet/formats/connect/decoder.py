@@ -11,7 +11,7 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import is_change_event
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.spec.columns import Column
@@ -32,7 +32,9 @@ class ConnectDecoder:
         deleted: str | None = None,
     ):
         self.columns, self._deleted, self._is_key = columns, deleted, use.part == "key"
-        self._names = {name for column in columns for name in path_of(column)[:1]}
+        self._fields = sorted([path[0] for path in paths_of(column)] for column in columns if path_of(column))
+        """The top-level names of each column's field."""
+        self._names = {name for names in self._fields for name in names}
         self._documents = {column.name for column in columns if not path_of(column)}
         self._parse = parser(registry, use, WANTED)
         self._rows = ConnectColumns(columns, WANTED, settings, use.deletions if deleted else None, (), self._documents)
@@ -57,14 +59,15 @@ class ConnectDecoder:
             if len(self.columns) - len(self._documents) != 1 or payload is None:
                 return record
             # ExtractField leaves a bare value, typically as the key.
-            (name,) = self._names
+            name = self._fields[0][0]
             return Record({name: payload}, Schema("struct", fields={name: record.schema}))
         if is_change_event(payload) and self._names.isdisjoint(("before", "after", "op")):
             return NoRow(f"the value: found a whole change event, wanted {WANTED}; read it with Debezium(…)")
         if self._is_key:
             # A misspelled key column would be null in every record, and an Upsert would keep only one row.
-            for name in sorted(self._names - payload.keys()):
-                return NoRow(f"the value: found the fields {shown(', '.join(payload))}, wanted a field {shown(name)}")
+            for names in filter(payload.keys().isdisjoint, self._fields):
+                wanted = " or ".join(map(shown, dict.fromkeys(names)))
+                return NoRow(f"the value: found the fields {shown(', '.join(payload))}, wanted a field {wanted}")
         if self._deleted is not None:
             marker = payload.get(self._deleted)
             if marker not in _TRUE + _FALSE:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -13,6 +13,7 @@ from ratchet.spec.columns import FieldPath
 class CsvConfig(Format, frozen=True):
     """The fields of `Csv` and their validation."""
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["csv"] = "csv"
     rows: Literal["line", "lines"] = "line"
     """With `"line"`, each value is one line and produces one row. With `"lines"`, a value has any number of lines, and
@@ -52,8 +53,7 @@ class CsvConfig(Format, frozen=True):
         if self.null is not None and self.separator in self.null:
             raise ValueError(f"null: {self.null!r} contains the separator")
         names = None if self.names is None else set(split(self.names))
-        for column in self.written:
-            path = column.source
+        for column, path in ((each, source) for each in self.written for source in each.sources):
             assert isinstance(path, FieldPath)
             if names is None and not self.header and column.origin is not None:
                 raise ValueError(

@@ -19,7 +19,7 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from itertools import dropwhile
+from itertools import accumulate, dropwhile, pairwise
 from typing import Any
 
 import numpy as np
@@ -27,14 +27,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import csv as arrow
 
+from ratchet.formats.alternatives import choose
 from ratchet.formats.cells import Cell, Cells
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.fallback import Row, ValueRows, fallback_indexes, merge_with_fallback
 from ratchet.formats.columnar.text import vector
 from ratchet.formats.csv.config import CsvConfig, split
 from ratchet.formats.csv.header import likely_cause, positions
+from ratchet.formats.json.paths import paths_of
 from ratchet.formats.port import Decoded, NoRow
-from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.columns import Column
 from ratchet.values.arrow import arrow_schema
 from ratchet.values.unfit import Unfit, excerpt
 
@@ -65,6 +67,9 @@ class CsvDecoder:
         indexes = {name: index for index, name in enumerate(fields)}
         self._count, self._positions = len(fields), [indexes[name] for name in names]
         self._names, self._fields = names, fields
+        bounds = accumulate((len(column.sources) for column in self.columns), initial=0)
+        self._slices = [slice(*pair) for pair in pairwise(bounds)]
+        """Each column's part of `_names`, and of a list of their positions."""
         self._syntax = _Syntax(declared.separator)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
@@ -98,7 +103,7 @@ class CsvDecoder:
         return Decoded(decoded.columns, decoded.parents, decoded.errors, found, beside, decoded.cut)
 
     def all_fields(self, values: pa.BinaryArray, headers: pa.ListArray | None) -> list[object]:
-        if len(set(self._positions)) == self._count:
+        if len(set(self._positions)) == self._count and len(self._names) == len(self.columns):
             return [dict.fromkeys(self._fields, True)] * len(values)
         lines = (zip(self._fields, self._lines_of(value)[0], strict=True) for value in values.to_pylist())
         return [{name: text for name, (text, quoted) in line if quoted or text != self._null} for line in lines]
@@ -133,8 +138,10 @@ class CsvDecoder:
             if len(line) != count:
                 raise NoRow(f"{where}: found {len(line)} field{'s'[: len(line) != 1]}, wanted {count}")
             about = f"row {number}, column" if self._lines else "column"
-            cells = zip(self.columns, indexes, strict=True)
-            rows.append([self._cell(reader, c, None if at is None else line[at], about) for c, at in cells])
+            tokens = [None if at is None else line[at] for at in indexes]
+            if len(tokens) > len(self.columns):
+                tokens = [choose(tokens[part], lambda token: token, None, (self._null, False)) for part in self._slices]
+            rows.append([self._cell(reader, c, token, about) for c, token in zip(self.columns, tokens, strict=True)])
         return ValueRows(rows, reader.cut), names
 
     def _lines_of(self, value: bytes) -> list[list[tuple[str, bool]]]:
@@ -218,6 +225,8 @@ class CsvDecoder:
         assert len(table) == rows.sum(), "Arrow counts lines as the pattern does"
         nulls = pa.nulls(len(table), pa.binary())
         fields = [nulls if n is None else table.column(str(n)).combine_chunks() for n in indexes]
+        if len(fields) > len(self.columns):
+            fields = [pc.coalesce(*fields[part]) for part in self._slices]
         vectors = [vector(c.type, item, base64=True) for c, item in zip(self.columns, fields, strict=True)]
         return vectors, np.repeat(np.arange(len(bodies)), rows)
 
@@ -248,7 +257,8 @@ class CsvDecoder:
         headers = dict.fromkeys(named[item] for item in dict.fromkeys(decoded.parents.to_pylist()))
         beside = frozenset(list({name: None for header in headers for name in header})[:_MAX_NAMES])
         indexes = [positions(self._names, header) for header in headers]
-        absent = {c.name: beside for i, c in enumerate(self.columns) if all(each[i] is None for each in indexes)}
+        parts = zip(self.columns, self._slices, strict=True)
+        absent = {c.name: beside for c, part in parts if all(at is None for each in indexes for at in each[part])}
         return frozenset(c.name for c in self.columns if c.name not in absent), absent
 
 
@@ -309,7 +319,7 @@ def _is_blank(line: list[tuple[str, bool]]) -> bool:
 
 
 def _names(columns: tuple[Column, ...]) -> tuple[str, ...]:
-    return tuple(column.source.names[0] for column in columns if isinstance(column.source, FieldPath))
+    return tuple(path[0] for column in columns for path in paths_of(column))
 
 
 def _common_header(values: pa.BinaryArray, separator: str) -> tuple[pa.BinaryArray, tuple[str, ...], list[int]]:

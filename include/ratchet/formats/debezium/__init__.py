@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import Field, field_validator, model_validator
 
@@ -20,6 +20,7 @@ class Debezium(Format, frozen=True):
     message events produce no row. A truncate event becomes a dead letter.
     """
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["debezium"] = "debezium"
     columns: str = Field(default="", kw_only=False)
     """The declared columns. Omit them in a value if the Kafka key has all columns of the source table."""

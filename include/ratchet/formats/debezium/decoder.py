@@ -14,7 +14,7 @@ from ratchet.formats.connect.config import Settings
 from ratchet.formats.connect.producers import TRUNCATION, other_producer
 from ratchet.formats.connect.records import parser
 from ratchet.formats.connect.schema import Schema
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import path_of, paths_of
 from ratchet.formats.objects import shown
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.spec.columns import Column, FieldPath
@@ -34,7 +34,7 @@ class DebeziumDecoder:
         self.columns = (*row, *envelope)
         self._parse = parser(registry, use, WANTED)
         columns = (*(_within(_ROW, column) for column in row), *(_within(_EVENT, column) for column in envelope))
-        metadata = {column.name for column in envelope if path_of(column)[0] not in ("before", "after")}
+        metadata = {c.name for c in envelope if all(path[0] not in ("before", "after") for path in paths_of(c))}
         documents = {column.name for column in row if not path_of(column)}
         self._rows = ConnectColumns(columns, WANTED, settings, use.deletions, metadata, documents)
 
@@ -51,7 +51,8 @@ class DebeziumDecoder:
 
 
 def _within(part: str, column: Column) -> Column:
-    return replace(column, origin=FieldPath((part, *path_of(column))))
+    origin, *earlier = (FieldPath((part, *path)) for path in paths_of(column))
+    return replace(column, origin=origin, earlier=tuple(earlier))
 
 
 def _change(event: Record) -> Record | NoRow | None:

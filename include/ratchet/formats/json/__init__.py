@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from pydantic import model_validator
 
@@ -14,6 +14,7 @@ from ratchet.spec.columns import Column
 class Json(Format, frozen=True):
     """Each value is JSON in UTF-8."""
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["json"] = "json"
     rows: Literal["object", "array"] = "object"
     """With `"object"`, each value is one object and produces one row. With `"array"`, each value is an array of

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import re
 import sys
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -23,10 +23,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from msgspec import Raw
 
-from ratchet.formats.cells import Cell, Cells, elements_of, members_of, raw_of
+from ratchet.formats.alternatives import choose
+from ratchet.formats.cells import NULL, Cell, Cells, elements_of, members_of, raw_of
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.fallback import Row, ValueRows, merge_with_fallback
-from ratchet.formats.json.paths import RowsOf, path_of, raw_field
+from ratchet.formats.json.paths import RowsOf, path_of, paths_of, raw_field
 from ratchet.formats.missing import found_and_beside
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.spec.columns import Column
@@ -197,6 +198,8 @@ def _cell(
     reader: _JsonCells, column: Column, path: tuple[str, ...], row: bytes, members: dict[str, Raw], where: str
 ) -> Cell:
     """Read one column from an object. Raises NoRow if the field does not fit."""
+    if column.earlier:
+        path = choose(paths_of(column), partial(raw_field, row), None, NULL)
     try:
         parsed = row
         if path:

@@ -13,8 +13,8 @@ from ratchet.formats.connect.columns import Record
 from ratchet.formats.connect.logical_types import parse_json
 from ratchet.formats.connect.records import json_record, split_embedded
 from ratchet.formats.connect.schema import UNKNOWN, Schema
-from ratchet.formats.json.paths import path_of
-from ratchet.formats.object_columns import ABSENT, field_at
+from ratchet.formats.json.paths import path_of, paths_of
+from ratchet.formats.object_columns import ABSENT, chosen_path, field_at
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge
 from ratchet.spec.types import Array, Decimal, Floating, Integer, Map, Struct, Timestamp, Type
@@ -29,8 +29,8 @@ class GuardedJson:
     def __init__(self, decoder: Decoder):
         self.columns, self._decoder = decoder.columns, decoder
         self._fields = [column for column in self.columns if path_of(column)]
-        self._payload = [column for column in self._fields if path_of(column)[0] == "payload"]
-        self._reads_envelope = any(path_of(column)[0] in ("schema", "payload") for column in self._fields)
+        self._payload = [column for column in self._fields if any(path[0] == "payload" for path in paths_of(column))]
+        self._reads_envelope = any(path[0] in ("schema", "payload") for c in self._fields for path in paths_of(c))
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
         if pc.any(pc.starts_with(values, BOM_UTF8)).as_py():
@@ -68,7 +68,7 @@ class GuardedJson:
         if not isinstance(record, Record):
             return None
         for column in self._payload:
-            path = path_of(column)[1:]
+            path = chosen_path(record.payload, [path[1:] for path in paths_of(column) if path[0] == "payload"])
             try:
                 field = field_at(record.payload, path)
             except Unfit:

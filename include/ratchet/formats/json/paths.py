@@ -17,6 +17,11 @@ def path_of(column: Column) -> tuple[str, ...]:
     return column.source.names
 
 
+def paths_of(column: Column) -> tuple[tuple[str, ...], ...]:
+    """Return the path of a column's field, followed by its earlier paths."""
+    return path_of(column), *(each.names for each in column.earlier)
+
+
 def raw_field(raw: bytes, names: tuple[str, ...]) -> bytes | None:
     """Return the raw JSON at a path, or None if a key is missing or a parent is null."""
     for depth, name in enumerate(names):

@@ -6,16 +6,17 @@ Importing this module loads or compiles machine code.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import islice
 
 import numpy as np
 import pyarrow as pa
 
 from ratchet.formats.columnar.arrays import Rows, Vector
-from ratchet.formats.columnar.scan import buffers_of
+from ratchet.formats.columnar.scan import Data, buffers_of
 from ratchet.formats.json import scalars
 from ratchet.formats.json.columns import convert, is_compiled, split
-from ratchet.formats.json.keys import KeyTree
-from ratchet.formats.json.paths import RowsOf, path_of
+from ratchet.formats.json.keys import KeyTree, Spans
+from ratchet.formats.json.paths import RowsOf, paths_of
 from ratchet.spec.columns import Column
 
 
@@ -38,7 +39,7 @@ class Program:
     def __init__(self, columns: tuple[Column, ...], rows: RowsOf, quoted_numbers: bool, max_depth: int):
         self._columns, self._rows, self._quoted_numbers = columns, rows, quoted_numbers
         # An array of rows is itself one level.
-        self._keys = KeyTree([path_of(column) for column in columns], max_depth - (rows == "array"))
+        self._keys = KeyTree([path for column in columns for path in paths_of(column)], max_depth - (rows == "array"))
         # Slow columns go last, so that they can skip the rows that other columns declined.
         self._order = sorted(range(len(columns)), key=lambda number: not is_compiled(columns[number].type))
 
@@ -50,7 +51,9 @@ class Program:
         if self._rows == "array":
             states, offsets, spans, _ = split(data, spans, of_rows=True)
             parents, doubtful = np.repeat(parents, np.diff(offsets)), states != scalars.VALID
-        fields, invalid = self._keys.locate(data, spans)
+        located, invalid = self._keys.locate(data, spans)
+        remaining = iter(located)
+        fields = [_choose(data, *islice(remaining, 1 + len(column.earlier))) for column in self._columns]
         doubtful[parents[invalid]] = True
         vectors: dict[int, Vector] = {}
         for number in self._order:
@@ -71,3 +74,12 @@ class Program:
         }
         ordered = [vectors[number] for number in range(len(vectors))]
         return Scan(ordered, parents, set(doubtful.nonzero()[0].tolist()), present)
+
+
+def _choose(data: Data, spans: Spans, *earlier: Spans) -> Spans:
+    """Apply the rule of `alternatives.choose` to all rows at once."""
+    for other in earlier:
+        has_value = spans[:, 1] > spans[:, 0]
+        has_value[has_value] = data[spans[has_value, 0]] != ord("n")
+        spans = np.where((has_value | (other[:, 1] == other[:, 0]))[:, None], spans, other)
+    return spans

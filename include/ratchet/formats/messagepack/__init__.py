@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from ratchet.formats.port import Decoder, Format, Use
 
@@ -10,6 +10,7 @@ from ratchet.formats.port import Decoder, Format, Use
 class MessagePack(Format, frozen=True):
     """Each value is one MessagePack map with string keys. Undeclared fields are ignored."""
 
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["messagepack"] = "messagepack"
 
     @property

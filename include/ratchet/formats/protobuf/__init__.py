@@ -26,6 +26,7 @@ class Protobuf(Format, frozen=True):
     """Each value is one Protobuf message. Undeclared and unknown fields are ignored."""
 
     ratchet_extra: ClassVar[str | None] = "protobuf"
+    reads_earlier_names: ClassVar[bool] = True
     kind: Literal["protobuf"] = "protobuf"
     schema: str | None = None  # pyright: ignore[reportIncompatibleMethodOverride]
     """The text of a .proto file, or the name of a file in the spec package: either a source file such as
@@ -70,6 +71,12 @@ class Protobuf(Format, frozen=True):
             route = route_of(message, column.source.names)
             if isinstance(route, UnresolvedPath):
                 raise ValueError(f"columns: column {column.name!r}: {route}")
+            for path in column.earlier:
+                if isinstance(route := route_of(message, path.names), UnresolvedPath):
+                    raise ValueError(
+                        f"columns: column {column.name!r}: {route}. Remove the earlier name if the field has kept its "
+                        "number, or else keep both fields in the schema"
+                    )
         return self
 
     @property

@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.columnar.arrays import Rows, Vector
 from ratchet.formats.columnar.scan import ScanningDecoder, ScanResult, Schemas, ValueReader
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import paths_of
 from ratchet.formats.object_columns import ObjectColumns, vector
 from ratchet.formats.port import Decoded, NoRow
 from ratchet.formats.protobuf.columns import column_builder, null_column
@@ -33,7 +33,7 @@ from ratchet.formats.protobuf.schema import Schema, from_registry
 from ratchet.formats.protobuf.well_known import InvalidValue
 from ratchet.formats.registry.client import RegisteredSchema, Registry, SchemaId
 from ratchet.formats.value_types import UNREADABLE
-from ratchet.spec.columns import Column, FieldPath
+from ratchet.spec.columns import Column
 from ratchet.spec.types import JSON, Integer, String
 from ratchet.values.unfit import excerpt
 
@@ -55,9 +55,7 @@ class MessageReader:
         self._has_required = _has_required(message)
         self._program = Program(message)
         readers = Readers()
-        self._columns = [
-            _Field(column, route_of(message, path_of(column)), readers, self._program) for column in columns
-        ]
+        self._columns = [_Field(column, message, readers, self._program) for column in columns]
         self.names = {each.name: each.siblings for each in self._columns if each.siblings is not None}
         """For each column whose field the type lacks, the field names available at that level."""
 
@@ -143,14 +141,16 @@ class MessageReader:
 class _Field:
     """Reads one column from the scan or from parsed messages, or as nulls if the type lacks the field."""
 
-    def __init__(self, column: Column, route: Route | UnresolvedPath, readers: Readers, program: Program):
+    def __init__(self, column: Column, message: Descriptor, readers: Readers, program: Program):
         self.name, self._kind = column.name, column.type
-        is_present = isinstance(route, Route)
-        self.siblings = None if is_present else frozenset(route.names)
-        self.read = readers.column(column.type, route) if is_present else None
-        self._vectorized = column_builder(column.type, program, route) if is_present else None
+        candidates = [route_of(message, path) for path in paths_of(column)]
+        routes = [each for each in candidates if isinstance(each, Route)]
+        current = candidates[0]
+        self.siblings = frozenset(current.names) if isinstance(current, UnresolvedPath) and not routes else None
+        self.read = readers.first_of(column.type, routes) if routes else None
+        self._vectorized = column_builder(column.type, program, routes[0]) if len(routes) == 1 else None
         is_plain = self._vectorized is not None and isinstance(column.type, Integer | String)
-        self.is_enum = is_present and is_plain and route.fields[-1].enum_type is not None
+        self.is_enum = is_plain and routes[0].fields[-1].enum_type is not None
 
     @property
     def is_slow(self) -> bool:
@@ -178,7 +178,7 @@ class MessageColumns(ObjectColumns):
 
     def __init__(self, columns: tuple[Column, ...]):
         # The reader has already resolved the field paths.
-        super().__init__(tuple(replace(column, origin=FieldPath((column.name,))) for column in columns), WANTED)
+        super().__init__(tuple(replace(column, origin=None, earlier=()) for column in columns), WANTED)
         self._all = columns
 
     def named(self, decoded: Decoded, value: Callable[[int], object]) -> Decoded:

@@ -10,9 +10,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from google.protobuf.message_factory import GetMessageClass
+
+from ratchet.formats.alternatives import choose
 from ratchet.formats.objects import shown
 from ratchet.formats.protobuf.routes import Route, entry_of
 from ratchet.formats.protobuf.types import BOOL, ENUM
@@ -56,6 +59,29 @@ class Readers:
     def __init__(self) -> None:
         self._has: Callable[[Any, str], bool] = message_base().HasField
         self._messages: dict[str, Read] = {}
+
+    def first_of(self, kind: Type, routes: Sequence[Route]) -> Read:
+        """Return an accessor for the first of these fields that was sent. An implicit default ranks as null."""
+        defaults = {self.column(kind, route): self._default(kind, route) for route in routes}
+        accessors = list(defaults)
+        if len(accessors) == 1:
+            return accessors[0]
+
+        def read_first(message: Any) -> Any:
+            values = {read: read(message) for read in accessors}
+
+            def is_sent(read: Read) -> bool | None:
+                return None if values[read] is None else values[read] != defaults[read]
+
+            return values[choose(accessors, is_sent, None, False)]
+
+        return read_first
+
+    def _default(self, kind: Type, route: Route) -> Any:
+        """Return the value of a field that was not sent."""
+        last = route.fields[-1]
+        assert last.containing_type is not None
+        return self.column(kind, Route((last,), route.rest))(GetMessageClass(last.containing_type)())
 
     def column(self, kind: Type, route: Route) -> Read:
         """Return an accessor for a column, given the top-level message. It returns None if a parent is unset."""

@@ -10,6 +10,7 @@ from ratchet.errors import SettingsError, SpecError
 from ratchet.formats.avro import Avro
 from ratchet.formats.binary import InvalidSchema
 from ratchet.formats.json import Json
+from ratchet.formats.json.paths import paths_of
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.inference import InferredSchema, Path, UnsupportedType, column_name
@@ -178,7 +179,10 @@ def _compare_part(
 ) -> Compared:
     inferred = infer_schema(newest, _message(declared))
     written = (column for column in declared.written if column.name not in declared.documents)
-    columns = {column.source.names: column for column in written if isinstance(column.source, FieldPath)}
+    columns: dict[Path, Column] = {}
+    for column in written:
+        paths = paths_of(column)
+        columns |= dict.fromkeys([p for p in paths if inferred.at(p) or inferred.leaves_out(p)] or paths[:1], column)
     drifts = [drift for path, column in columns.items() if (drift := _drift(inferred, path, column, declared))]
 
     new = [

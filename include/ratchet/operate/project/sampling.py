@@ -63,7 +63,7 @@ def suggest(keys: Sequence[bytes], values: Sequence[bytes], columns: str | None,
         note = "The values have a schema header and are not JSON. Use --registry, or declare Avro or Protobuf by hand."
         return Suggestion(columns, notes=(note,) if framed else ())
     declared = parse_columns(columns) if columns else ()
-    chosen = {str(column.source).partition(".")[0] for column in declared}
+    chosen = {str(source).partition(".")[0] for column in declared for source in column.sources}
     kind = "Json" if is_array else _format(records, chosen, sink)
     options = {"rows": "array"} if is_array else {}
     notes = _format_notes(kind, records, chosen)
