@@ -177,7 +177,8 @@ class SubmitJob:
                 f"{token.epoch} is discarded"
             )
         if row.state == State.ABORTED:
-            return Refused(f"{where} is aborted: {clause(row.reason)}; the next run retries it")
+            then = "the previous result remains" if row.revision else "the next run retries it"
+            return Refused(f"{where} is aborted: {clause(row.reason)}; {then}")
         return recorded
 
 

@@ -164,6 +164,7 @@ def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) ->
             who(),
             voided=selection.voided,
             accept_loss=selection.accept_loss,
+            offsets=partial(retained_offsets, spec),
         )
     with ledger.snapshot() as conn:
         planned = plan(conn, spec, selection, partial(retained_offsets, spec))

@@ -56,7 +56,7 @@ def _compare(
     connections = servers(spec)
     with (
         progress(f"{spec.name}: reprocessing", len(txids)) as reporter,
-        session_for(spec, spark, connections.kafka) as session,
+        session_for(spec, spark, connections.kafka, preview=True) as session,
     ):
         again = partial(encode, session, spec, servers=connections)
         for txid in txids:

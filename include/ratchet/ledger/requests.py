@@ -50,6 +50,12 @@ class Request:
         return self.unplanned is None and self.until_txid <= head
 
 
+def is_selected(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
+    """Return `column IN txids`, with bounds that keep any query plan from reading the whole history."""
+    bounds = column.between(min(txids), max(txids))
+    return bounds if isinstance(txids, range) else bounds & among(column, txids)
+
+
 def among(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
     """Return `column IN txids` with a single parameter, because a request can have any number of txids."""
     return column.in_(select(func.unnest(literal(list(txids), ARRAY(BigInteger)))))

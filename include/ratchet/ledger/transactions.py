@@ -144,16 +144,6 @@ def is_repair_row() -> ColumnElement[bool]:
     return transactions.c.applied.path_exists(literal_column("'$.*.repair'::jsonpath"))
 
 
-def instead_of(row: Transaction) -> str:
-    """What a person can do about a transaction that is final; of a revision they look at the transaction first."""
-    again = f"ratchet replay {row.pipeline} --from {row.txid}"
-    if row.state == State.COMMITTED and not row.revision:
-        return f". Run `{again} --reason …` to reprocess its records with the current code"
-    if row.state == State.VOIDED and not row.revision:
-        return f". Run `{again} --voided --reason …` to process its records"
-    return ""
-
-
 def move(
     conn: Connection,
     row: Transaction,
@@ -172,7 +162,7 @@ def move(
     """
     came_from = row.state
     if came_from not in predecessors(to):
-        raise IllegalMove(f"{row.pipeline}: {row} is {came_from}; it cannot become {to}{instead_of(row)}")
+        raise IllegalMove(f"{row.pipeline}: {row} is {came_from}; it cannot become {to}")
     found = conn.execute(
         update(transactions)
         .where(

@@ -14,7 +14,6 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.topics import number_of, of_kafka
 from ratchet.ledger.transactions import (
-    instead_of,
     is_in,
     is_row,
     move,
@@ -36,6 +35,7 @@ from ratchet.operate.decisions import (
 from ratchet.operate.outcome import Change, Left, Move, Opened, Outcome, Start, left_lines, losses_of, opened_lines
 from ratchet.protocol import claims, due, halts, plan, tombstones
 from ratchet.protocol.begin import KafkaOffsets
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.offsets.generations import Cause
@@ -89,6 +89,9 @@ def void(ledger: Ledger, spec: Pipeline, txid: int, reason: str, who: str, *, dr
         if before.state == State.VOIDED:
             done = (changed(before, State.VOIDED, before.reason),)
             return Outcome(Move.VOID, spec.name, done, line.head, pause=line.pause), False
+        if before.state == State.COMMITTED:
+            advice = Eligibility(conn, spec, line).advice(txid)
+            raise IllegalMove(f"{_named(before)} is COMMITTED; it cannot become VOIDED{advice}")
         row = move(conn, before, State.VOIDED, who=who, why=reason, reason=reason, halted_at=None, claim_ended=True)
         change = changed(row, before.state, reason, plan.ranges_of(conn, spec.name, txid))
         return advance_head(conn, spec, Move.VOID, [change], line, dry_run=dry_run)
@@ -167,7 +170,8 @@ def _unfinished(conn: Connection, spec: Pipeline, txid: int) -> Transaction:
     row = read_transaction(conn, spec.name, txid, newest.revision, lock=True)
     if not row.is_unfinished:
         nothing = "which is final; there is nothing to retry or abort"
-        raise IllegalMove(f"{_named(row)} is {row.state}, {nothing}{instead_of(row)}")
+        advice = "" if row.revision else Eligibility(conn, spec, lock(conn, spec)).advice(txid)
+        raise IllegalMove(f"{_named(row)} is {row.state}, {nothing}{advice}")
     return row
 
 

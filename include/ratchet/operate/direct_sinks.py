@@ -16,9 +16,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.abandoned_commits import retired_with_commits
 from ratchet.protocol.applied import newest_whole
+from ratchet.protocol.eligibility import SURPLUS
 from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.pause import DETACHED
-from ratchet.protocol.revise import SURPLUS
 from ratchet.spec.pipeline import Pipeline
 
 LOST = "lost"

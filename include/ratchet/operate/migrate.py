@@ -23,14 +23,20 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import direct_schemas, missing_history, source_scales, table_widths, undelivered_totals
+from ratchet.operate import (
+    direct_schemas,
+    missing_history,
+    replay_advice,
+    source_scales,
+    table_widths,
+    undelivered_totals,
+)
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.roles import Granted, check_owner, grant
-from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.operate.totals import migrate_totals
 from ratchet.protocol import code_versions
 from ratchet.protocol.delivery.deliver import Open
@@ -70,6 +76,8 @@ class Migrated:
     """(pipeline, sink) for each new sink, or sink with new columns, that earlier transactions have not filled."""
     undelivered_totals: tuple[tuple[str, str], ...] = ()
     """(pipeline, address) for each destination that lacks recomputed totals."""
+    advice: tuple[str, ...] = ()
+    """How to bring earlier transactions up to date with the changes."""
 
     @property
     def indexes(self) -> list[tuple[str, str]]:
@@ -96,16 +104,7 @@ def lines_of(done: Migrated) -> list[str]:
     else:
         ledger = "up to date" if done.before == done.after else f"{would}upgraded from {done.before} to {done.after}"
     said = [f"ledger: {ledger}", *(each.describe(dry_run=done.dry_run) for each in (*done.sinks, *done.roles))]
-    said += [
-        f"{pipeline}: {sink}: the new sink or columns have no data for earlier transactions. To backfill them, deploy "
-        f"the spec and run `{stale_command(pipeline)}`"
-        for pipeline, sink in done.incomplete
-    ]
-    said += [
-        f"{pipeline}: to load the dead letters that did not fit the old types, deploy the spec and run "
-        f"`{stale_command(pipeline)}`"
-        for pipeline in dict.fromkeys(made.pipeline for made in done.sinks if made.widened)
-    ]
+    said += done.advice
     said += [f"{name}: {undelivered_totals.describe(name, address)}" for name, address in done.undelivered_totals]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
@@ -187,6 +186,7 @@ def _migrate(
     made: list[Made] = []
     refused: list[Refused] = []
     incomplete: list[tuple[str, str]] = []
+    advice: list[str] = []
     for spec in specs:
         try:
             if spec.name in too_wide:
@@ -199,6 +199,9 @@ def _migrate(
                 # Earlier releases did not record this. A migration does not otherwise need the transform's files.
                 with suppress(SpecError):
                     code_versions.record(conn, spec, spec.code_hash)
+                advice += replay_advice.after_additions(conn, spec, sinks)
+                if any(each.widened for each in changes):
+                    advice += replay_advice.after_widening(conn, spec)
             made += changes
             incomplete += [(spec.name, sink) for sink in sinks]
         except (NotMigrated, psycopg.Error, SQLAlchemyError) as error:
@@ -216,7 +219,7 @@ def _migrate(
     granted = grant(conn, specs, pipeline_role, reader_role)
     undelivered = tuple((spec.name, address) for spec in specs for address in undelivered_totals.addresses(conn, spec))
     done = Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
-    return replace(done, incomplete=tuple(incomplete), undelivered_totals=undelivered)
+    return replace(done, incomplete=tuple(incomplete), undelivered_totals=undelivered, advice=tuple(advice))
 
 
 def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:

@@ -16,7 +16,7 @@ from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replay import spans
 from ratchet.protocol import replays, row_limits
-from ratchet.protocol.revise import check_release
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.votes import work_of
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
@@ -165,7 +165,7 @@ def trials(
             with ledger.snapshot() as conn:
                 line = read_line(conn, spec.name)
                 assert line is not None, "it has dead letters"
-                applied, number = check_release(conn, spec, line, txid, errors)
+                applied, number = Eligibility(conn, spec, line).check_release(txid, errors)
                 limits = row_limits.for_release(conn, spec, reports)
                 works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
         except NotRevisable as error:
@@ -206,7 +206,7 @@ def _releasable(
     left_out: list[tuple[int, str]] = []
     for txid in txids:
         try:
-            _, wanted[txid] = check_release(conn, spec, line, txid, errors)
+            _, wanted[txid] = Eligibility(conn, spec, line).check_release(txid, errors)
         except NotRevisable as error:
             left_out.append((txid, _skip_reason(spec, txid, error)))
     return wanted, left_out

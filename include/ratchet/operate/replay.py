@@ -12,17 +12,17 @@ from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger import history, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
+from ratchet.ledger.requests import is_selected
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import lock_pipeline, newest_revision
+from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
-from ratchet.operate.snapshot.versions import batches, is_selected, summaries
+from ratchet.operate.snapshot.versions import batches, summaries
 from ratchet.protocol import replays
-from ratchet.protocol.repair import detached_sinks
-from ratchet.protocol.revise import check_cut, check_place, check_sent, erased_of
+from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
 
 STEP = 200
@@ -130,6 +130,7 @@ def ask(
     voided: bool = False,
     dry_run: bool = False,
     accept_loss: bool = False,
+    offsets: Offsets | None = None,
 ) -> Asked:
     """Queue a replay of each transaction from `first` to `last`.
 
@@ -137,7 +138,15 @@ def ask(
     queues nothing, if the range passes the head, is partly compacted or expired, or has nothing to replay.
     """
     result = queue_each(
-        ledger, spec, range(first, last + 1), reason, who, voided=voided, dry_run=dry_run, accept_loss=accept_loss
+        ledger,
+        spec,
+        range(first, last + 1),
+        reason,
+        who,
+        voided=voided,
+        dry_run=dry_run,
+        accept_loss=accept_loss,
+        offsets=offsets,
     )
     if not result.txids and not result.before:
         why = "; ".join(f"transaction {txid} is skipped: {why}" for txid, why in result.left_out[:3])
@@ -156,6 +165,7 @@ def queue_each(
     stale: bool = False,
     dry_run: bool = False,
     accept_loss: bool = False,
+    offsets: Offsets | None = None,
 ) -> Asked:
     """Queue a replay of each of the sorted txids. With `stale`, omit those that the current code has taken up."""
     txids: list[int] = []
@@ -165,15 +175,16 @@ def queue_each(
     with ledger.begin() as conn:
         since = None if stale else conn.execute(select(func.clock_timestamp())).scalar_one()
         waiting = replays.waiting(conn, spec.name)
+        line = read_line(conn, spec.name) if offsets else None
+    # Kafka must not be contacted while the commit lock is held.
+    retained = offsets(line) if offsets and line else None
     for part in batches(selected, STEP):
         with ledger.begin(dry_run=dry_run) as conn:
-            line = _lock(conn, spec)
-            check_place(conn, spec, line, selected[0])
-            check_place(conn, spec, line, selected[-1])
-            wanted, refused = _revisable(conn, spec, part, voided=voided)
+            eligibility = Eligibility(conn, spec, _lock(conn, spec), lambda _: retained)
+            eligibility.check_range(selected[0], selected[-1])
+            wanted, refused = _revisable(eligibility, part, voided=voided)
             needed = _still_stale(conn, spec, wanted) if stale else wanted
-            if detached_sinks(conn, spec):
-                repairs.update(sink for txid in wanted for sink in check_sent(conn, spec, txid))
+            repairs.update(sink for txid in wanted for sink in eligibility.repairs(txid))
             queued = replays.enqueue(conn, spec, needed, who, reason, accept_loss=accept_loss)
             waiting = replays.waiting(conn, spec.name)
         txids += queued
@@ -237,36 +248,28 @@ def cancel_each(
 
 
 def revisable(
-    conn: Connection, spec: Pipeline, line: Line, first: int, last: int, *, voided: bool = False
+    eligibility: Eligibility, first: int, last: int, *, voided: bool = False
 ) -> tuple[list[int], list[tuple[int, str]]]:
     """Return the replayable txids of a range, and the reasons for skipping the others.
 
     Raises NotRevisable if the range passes the head or is partly compacted.
     """
-    check_place(conn, spec, line, first)
-    check_place(conn, spec, line, last)
-    return _revisable(conn, spec, range(first, last + 1), voided=voided)
+    eligibility.check_range(first, last)
+    return _revisable(eligibility, range(first, last + 1), voided=voided)
 
 
 def _revisable(
-    conn: Connection, spec: Pipeline, part: Sequence[int], *, voided: bool
+    eligibility: Eligibility, part: Sequence[int], *, voided: bool
 ) -> tuple[list[int], list[tuple[int, str]]]:
-    c = transactions.c
-    erased = erased_of(conn, spec, part[0], part[-1])
+    conn, spec, c = eligibility.conn, eligibility.spec, transactions.c
+    refusals = eligibility.refusals(part)
     query = select(c.txid, c.state, c.reason).where(c.pipeline == spec.name, c.revision == 0, is_selected(c.txid, part))
     wanted: list[int] = []
     left_out: list[tuple[int, str]] = []
     for txid, state, reason in conn.execute(query.order_by(c.txid)).all():
-        if txid in erased:
-            left_out.append((txid, erased[txid]))
-            continue
-        try:
-            check_sent(conn, spec, txid)
-            check_cut(conn, newest_revision(conn, spec.name, txid))
-        except NotRevisable as error:
-            left_out.append((txid, str(error).partition(": ")[2]))
-            continue
-        if state == State.VOIDED and not voided:
+        if txid in refusals:
+            left_out.append((txid, refusals[txid].message.removeprefix(f"transaction {txid}: ")))
+        elif state == State.VOIDED and not voided:
             left_out.append((txid, f"it is voided: {reason}; use --voided to replay it too"))
         else:
             wanted.append(txid)

@@ -25,8 +25,8 @@ from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate import replay
 from ratchet.protocol import code_versions, row_limits
 from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import first_line
-from ratchet.protocol.revise import check, check_sent
 from ratchet.protocol.votes import work_of
 from ratchet.sinks import comparison
 from ratchet.sinks.comparison import SinkDifference
@@ -94,7 +94,7 @@ def differences(
         line = read_line(conn, spec.name)
         if line is None:
             raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
-        wanted, left_out = replay.revisable(conn, spec, line, first, last, voided=voided)
+        wanted, left_out = replay.revisable(Eligibility(conn, spec, line), first, last, voided=voided)
     yield from left_out
     for txid in wanted:
         try:
@@ -118,7 +118,7 @@ def _compare_transaction(
         work = [replace(part, limits=limits) for part in work_of(conn, spec, row)]
         if not accept_loss:
             work = [replace(part, baseline=code_versions.baseline(conn, spec, txid, part.token.slice)) for part in work]
-        repairs = check_sent(conn, spec, txid)
+        repairs = _eligibility(conn, spec).repairs(txid)
         affected = [sink for sink in sinks_of(spec) if not repairs or sink.name in repairs]
         sinks = [sink for sink in affected if not sink.is_direct]
         temporary = {sink.name: comparison.create_candidate_table(conn, sink, txid) for sink in sinks}
@@ -162,10 +162,14 @@ def _replaced(
     }
 
 
-def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
-    """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
+def _eligibility(conn: Connection, spec: Pipeline) -> Eligibility:
     line = read_line(conn, spec.name)
     assert line is not None, "the pipeline has committed transactions"
-    check(conn, spec, line, txid)
+    return Eligibility(conn, spec, line)
+
+
+def _check_unchanged(conn: Connection, spec: Pipeline, txid: int, applied: int | None) -> None:
+    """Raise NotRevisable if the deltas were compacted, expired or replaced during the comparison."""
+    _eligibility(conn, spec).check_commit(txid)
     if newest_applied(conn, spec.name, txid) != applied:
         raise NotRevisable(f"{spec.name}: transaction {txid} changed during the comparison. Repeat the dry run.")

@@ -19,16 +19,17 @@ from ratchet.ledger.work import counted
 from ratchet.operate import replay
 from ratchet.operate.replay import Asked, spans
 from ratchet.operate.replay_diff import Difference
-from ratchet.operate.snapshot.replay_limits import Offsets, ReplayLimits
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.eligibility import Eligibility, Offsets
+from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 LISTED = 100
+UNCOMMITTED = "records from this period are processed but not yet committed"
 KAFKA_UNCHECKED = "not checked: whether Kafka still has the records"
 
 
@@ -70,16 +71,16 @@ class ReplayPlan:
 def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offsets | None = None) -> ReplayPlan:
     """Preview a replay from the ledger. Raises NotRevisable if the period or txid range has no transactions."""
     line, timezone = _line(conn, spec), selection.timezone or spec.timezone
-    candidates, notes, problems = _candidates(conn, spec, line, selection)
-    limits = ReplayLimits(conn, spec, line, offsets, allow_repairs=not selection.stale)
+    eligibility = Eligibility(conn, spec, line, offsets)
+    candidates, notes, problems = _candidates(eligibility, selection)
     by_reason: dict[str | None, list[int]] = {}
-    for txid, reason in _examine(limits, candidates, stale=selection.stale):
+    for txid, reason in _examine(eligibility, candidates, selection):
         by_reason.setdefault(reason, []).append(txid)
     txids = by_reason.pop(None, [])
     problems += [
         f"{spans(some)} cannot be replayed, because {why}; the old rows remain" for why, some in by_reason.items()
     ]
-    if txids and not limits.kafka_checked:
+    if txids and not eligibility.kafka_checked:
         notes.append(KAFKA_UNCHECKED)
     return ReplayPlan(
         spec.name,
@@ -173,14 +174,13 @@ def _line(conn: Connection, spec: Pipeline) -> Line:
     raise IllegalMove(f"pipeline {spec.name} is not in the ledger yet")
 
 
-def _candidates(
-    conn: Connection, spec: Pipeline, line: Line, selection: Selection
-) -> tuple[Sequence[int], list[str], list[str]]:
+def _candidates(eligibility: Eligibility, selection: Selection) -> tuple[Sequence[int], list[str], list[str]]:
     """Return the selected txids in order, notes, and problems."""
+    line = eligibility.line
     if selection.period:
-        return _of_period(conn, spec, line, selection, selection.period)
+        return _of_period(eligibility, selection, selection.period)
     if txids := selection.txids:
-        wanted, left_out = replay.revisable(conn, spec, line, txids[0], txids[-1], voided=selection.voided)
+        wanted, left_out = replay.revisable(eligibility, txids[0], txids[-1], voided=selection.voided)
         if selection.stale:
             return txids, [], []
         return wanted, [f"transaction {txid} is left out: {why}" for txid, why in left_out], []
@@ -189,11 +189,13 @@ def _candidates(
 
 
 def _of_period(
-    conn: Connection, spec: Pipeline, line: Line, selection: Selection, period: Period
+    eligibility: Eligibility, selection: Selection, period: Period
 ) -> tuple[Sequence[int], list[str], list[str]]:
+    conn, spec, line = eligibility.conn, eligibility.spec, eligibility.line
     overlap, notes, problems = overlapping(conn, spec, line, period), list[str](), list[str]()
     undated = _undated_voids(conn, line, period)
-    if overlap == Overlap() and not undated:
+    processed, started = ([], []) if selection.stale else in_flight(conn, spec, line, period)
+    if overlap == Overlap() and not undated and not processed:
         raise NotRevisable(
             f"{spec.name}: no committed transaction has records from "
             f"{period.describe(selection.timezone or spec.timezone)}. Check the dates against "
@@ -204,10 +206,17 @@ def _of_period(
         unknown = [txid for txid, each in summaries(conn, spec, unknown).items() if each.stale]
     if overlap.pruned:
         problems.append("pruned transactions may have records from this period, and their rows remain; start later")
+    if processed:
+        problems.append(
+            f"{UNCOMMITTED} in {spans(processed)}; after the commit, "
+            f"run `ratchet replay {spec.name} --from {processed[0]} --to {processed[-1]} --reason …`"
+        )
+    if started:
+        notes.append(f"not included: {spans(started)}, still being processed and possibly from this period")
     if unknown:
-        problems.append(_why_unknown(spec, unknown))
+        problems.append(_why_undated(eligibility, unknown))
     if selection.voided:
-        problems += [_why_unknown(spec, undated, " --voided")] if undated else []
+        problems += [_why_undated(eligibility, undated, " --voided")] if undated else []
         return sorted((*overlap.committed, *overlap.voided)), notes, problems
     if voided := {*overlap.voided, *undated}:
         (notes if overlap.committed else problems).append(f"left out as voided: {spans(voided)}")
@@ -230,14 +239,26 @@ def _why_unknown(spec: Pipeline, txids: Sequence[int], option: str = "") -> str:
     )
 
 
-def _examine(limits: ReplayLimits, txids: Sequence[int], *, stale: bool) -> Iterator[tuple[int, str | None]]:
+def _why_undated(eligibility: Eligibility, txids: Sequence[int], option: str = "") -> str:
+    refusals = eligibility.refusals(txids)
+    parts = [_why_unknown(eligibility.spec, rest, option)] if (rest := sorted({*txids} - {*refusals})) else []
+    if reasons := dict.fromkeys(each.reason.value for each in refusals.values()):
+        parts.append(
+            f"the time range of {spans(refusals)} is unknown and may overlap this period, but a replay is impossible "
+            f"because {' or '.join(reasons)}"
+        )
+    return "; ".join(parts)
+
+
+def _examine(eligibility: Eligibility, txids: Sequence[int], selection: Selection) -> Iterator[tuple[int, str | None]]:
     """Yield each transaction to replay, with the reason if that is impossible."""
-    if stale:
-        yield from ((span.first, span.why_not) for span in stale_transactions(limits, txids))
+    if selection.stale:
+        stale = stale_transactions(eligibility, txids, accept_loss=selection.accept_loss)
+        yield from ((span.first, span.why_not) for span in stale)
         return
     for batch in batches(txids):
-        reasons = limits.reasons(batch, summaries(limits.conn, limits.spec, batch))
-        yield from ((txid, reasons.get(txid)) for txid in batch)
+        refusals = eligibility.refusals(batch)
+        yield from ((txid, refusals[txid].reason.value if txid in refusals else None) for txid in batch)
 
 
 def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[str, int]:

@@ -14,7 +14,6 @@ from ratchet.ledger.work import clause
 from ratchet.operate.replay import spans
 from ratchet.operate.requests.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
-from ratchet.operate.snapshot.versions import summaries
 from ratchet.operate.snapshot.words import describe_destination, maintenance_warning
 from ratchet.protocol import replays
 from ratchet.protocol.halt_report import why_refused
@@ -43,10 +42,7 @@ class ReplayProgress:
 
 def progress(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime | None) -> ReplayProgress:
     """Report on the replays that were requested at `since`. Without it, any result of the current code counts."""
-    if since:
-        done = up_to_date(conn, spec, txids, since)
-    else:
-        done = {txid for txid, each in summaries(conn, spec, txids).items() if not each.stale}
+    done = up_to_date(conn, spec, txids, since)
     remaining = sorted(set(txids) - done)
     pending = set(replays.queued(conn, spec.name, remaining))
     pending |= {row.txid for row in replays.running(conn, spec.name, remaining) if row.releases is None}

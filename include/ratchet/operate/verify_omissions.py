@@ -10,7 +10,6 @@ from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.operate.replay import spans
-from ratchet.operate.snapshot.staleness import stale_command
 from ratchet.protocol.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
@@ -40,7 +39,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
         if missing := conn.execute(lacking).scalars().all():
             yield (
                 f"{sink.name}: the rows of {spans(missing)}, which it lacks because it was not in the spec then; "
-                f"`{stale_command(spec.name)}` adds those that can be replayed"
+                f"`ratchet status {spec.name}` shows which can be replayed"
             )
     written = select(func.jsonb_object_keys(applied)).where(*are_applied(spec.name, since, line.head))
     names = set(conn.execute(written.where(func.jsonb_typeof(applied) == "object").distinct()).scalars())

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, replace
+from functools import partial
 from hashlib import sha256
 from typing import Any, Self
 
@@ -171,7 +172,8 @@ def ask_for_replay(request: Request, dag_id: str, user: User, body: OfReplay) ->
         return _replay_selection(request, dag_id, user.get_name(), body)
 
     def act(ledger: Ledger, spec: Pipeline, reason: str, who: str, dry_run: bool) -> replay.Asked:
-        return replay.ask(ledger, spec, first, last, reason, who, voided=body.voided, dry_run=dry_run)
+        offsets = partial(replays.retained_offsets, spec)
+        return replay.ask(ledger, spec, first, last, reason, who, voided=body.voided, dry_run=dry_run, offsets=offsets)
 
     def details(ledger: Ledger, spec: Pipeline, preview: ActionResult) -> tuple[list[str], list[str]]:
         assert isinstance(preview, replay.Asked), "it is what `act` returns"
@@ -189,7 +191,9 @@ def _replay_selection(request: Request, dag_id: str, who: str, body: OfReplay) -
     period = None if body.from_time is None else parse_period(body.from_time, body.to_time, spec.timezone, baseline.at)
     selection = replay_plan.Selection(period, body.stale, body.voided)
     plan = replays.plan(ledger, spec, selection, baseline.head, scan=body.dry_run)
-    confirm = _digest(spec, body, [plan.txids, plan.problems, plan.code]) + baseline.suffix
+    # On a busy topic, other transactions are in flight by the time of the confirmation.
+    lasting = [each for each in plan.problems if not each.startswith(replay_plan.UNCOMMITTED)]
+    confirm = _digest(spec, body, [plan.txids, lasting, plan.code]) + baseline.suffix
     if body.dry_run:
         summary = summarize_plan(plan, replays.dry_run_command(spec.name, selection))
         text = {"said": replay_plan.describe(plan), "summary": summary}

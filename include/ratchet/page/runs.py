@@ -13,10 +13,10 @@ from typing import Any, Literal
 from sqlalchemy import Connection, Row, select
 
 from ratchet.ledger import schema
-from ratchet.ledger.requests import Kind, Request
+from ratchet.ledger.requests import Kind, Request, is_selected
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
-from ratchet.operate.snapshot.versions import TimeRange, is_selected, time_ranges_of
+from ratchet.operate.snapshot.versions import TimeRange, time_ranges_of
 from ratchet.protocol import replays
 from ratchet.spec.pipeline import Pipeline
 

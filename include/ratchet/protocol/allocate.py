@@ -16,6 +16,7 @@ from ratchet.ledger.transactions import next_txid
 from ratchet.ledger.work import Run, counted, utc
 from ratchet.protocol import claims, due, halts, tombstones
 from ratchet.protocol.begin_result import Begun, Skip, Skipped, build_result
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.halt_report import why_halted
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.offsets import start as start_offsets
@@ -186,7 +187,7 @@ def _allocate(
     planned = plan(course.previous, offsets, cap, course.limit(offsets, wanted))
     if not planned:
         start = start_offsets.of_first(conn, line)
-        why = "; ".join((_explain_empty_plan(conn, line, offsets, wants), *([str(start)] if start else [])))
+        why = "; ".join((_explain_empty_plan(conn, spec, line, offsets, wants), *([str(start)] if start else [])))
         if due.is_tracked(spec) and plan(course.previous, offsets, 1, course.limit(offsets, None)):
             why = (
                 "all records requested by a scheduled or manual run are already planned; newer records wait for the "
@@ -213,7 +214,7 @@ def _allocate(
     return build_result(conn, spec, row.token, "allocated", "; ".join(("allocated", *warnings, *notes)))
 
 
-def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wants: RunLimits) -> str:
+def _explain_empty_plan(conn: Connection, spec: Pipeline, line: Line, offsets: TopicOffsets, wants: RunLimits) -> str:
     """Explain why there are no records to plan."""
     held = offsets.held_back()
     suffix = f"; {held}" if held else ""
@@ -221,11 +222,9 @@ def _explain_empty_plan(conn: Connection, line: Line, offsets: TopicOffsets, wan
         return f"no records are waiting in {offsets.title} below its last stable offset{suffix}"
     txid = taken_by(conn, line, offsets.wanted)
     message = f"no records from before {utc(wants.interval_end)} are waiting in {offsets.title}"
-    return (
-        (
-            f"{message}: they belong to transactions up to {txid}, and this run reprocesses nothing. To reprocess "
-            f"them, start a backfill or run `ratchet replay {line.pipeline} --from TXID --to {txid} --reason …`"
-        )
-        if txid
-        else message
-    ) + suffix
+    if txid:
+        message += f": they belong to transactions up to {txid}, and this run reprocesses nothing"
+        if not Eligibility(conn, spec, line).obstacles([txid]):
+            command = f"ratchet replay {line.pipeline} --from TXID --to {txid} --reason …"
+            message += f". To reprocess them, start a backfill or run `{command}`"
+    return message + suffix

@@ -39,10 +39,11 @@ from ratchet.protocol.allocate import (
 from ratchet.protocol.begin_result import Begun, How, Skip, Skipped, build_result
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.deadlines import abort_overdue
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.offsets import generations
 from ratchet.protocol.offsets import start as start_offsets
 from ratchet.protocol.plan import end_of_interval, voted_and_gone
-from ratchet.protocol.revise import check, check_cut, check_sent, revise
+from ratchet.protocol.revise import revise
 from ratchet.protocol.turns import waits_for
 from ratchet.sinks.schema import validation
 from ratchet.source.interval import IntervalEnd
@@ -280,7 +281,7 @@ def _resume(
         return None
     if before.txid <= line.pruned:
         # Whatever has become of it: nothing is known but that it is done with.
-        check(conn, spec, line, before.txid)
+        Eligibility(conn, spec, line).check_start(before.txid)
     original = read_transaction(conn, spec.name, before.txid)
     newest = newest_revision(conn, spec.name, before.txid)
     where = f"{spec.name}: transaction {before.txid}"
@@ -294,11 +295,9 @@ def _resume(
             return Skipped(Skip.ADOPTED, f"{where} was adopted by run {original.run_id}, which is processing it")
         return _taken(conn, spec, line, original, run, kafka, "resumed", "resumed after a clear", afresh=True)
     if not is_mine:
-        return _committed_by_another(where, original)
+        return _committed_by_another(where, original, Eligibility(conn, spec, line))
     if replays.is_in_progress(conn, spec.name, besides=before.txid) or _is_requested(conn, newest):
-        check(conn, spec, line, before.txid)
-        check_sent(conn, spec, before.txid)
-        check_cut(conn, newest)
+        Eligibility(conn, spec, line).check_start(before.txid)
         if not replays.is_queued(conn, spec.name, before.txid):
             replays.enqueue(conn, spec, [before.txid], str(run), f"run {run.run_id} was cleared")
         # A begin that is repeated asks no second time.
@@ -352,16 +351,18 @@ def _repeated(conn: Connection, spec: Pipeline, line: Line, run: Run, mine: Bind
     if row.state == State.VOIDED:
         return Skipped(Skip.VOIDED, f"{what} is voided: {row.reason}")
     if (row.dag_id, row.run_id) != (run.dag_id, run.run_id):
-        return _committed_by_another(what, row)
+        return _committed_by_another(what, row, Eligibility(conn, spec, line))
     if replays.is_queued(conn, spec.name, row.txid):
         return _waits(conn, line, row.txid)
     why = f"{what} was already committed by this run or a deleted run with the same id, so it is not reprocessed"
-    advice = f"clear run {run.run_id} to replay it, or trigger a run with another id to load new records"
+    clear = "" if Eligibility(conn, spec, line).obstacles([row.txid]) else f"clear run {run.run_id} to replay it, or "
+    advice = f"{clear}trigger a run with another id to load new records"
     return Skipped(Skip.COMMITTED_BEFORE, f"{clause(why)}; {advice}")
 
 
-def _committed_by_another(what: str, row: Transaction) -> Skipped:
-    why = f"{what} was adopted and committed by run {row.run_id}. Clear that run to replay it"
+def _committed_by_another(what: str, row: Transaction, eligibility: Eligibility) -> Skipped:
+    clear = "" if eligibility.obstacles([row.txid]) else ". Clear that run to replay it"
+    why = f"{what} was adopted and committed by run {row.run_id}{clear}"
     return Skipped(Skip.COMMITTED_BY_ANOTHER, why)
 
 

@@ -38,11 +38,12 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, orphans, repair, revise
-from ratchet.protocol.applied import newest_applied, newest_whole
+from ratchet.protocol import cutoffs, decoders, direct, orphans, repair
+from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
 from ratchet.protocol.direct import Logs
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import commit_failed, first_line
 from ratchet.protocol.fold import Failed, check_constraints, decide, deltas, failing, updating_totals
 from ratchet.protocol.gates import is_passed, judge
@@ -510,13 +511,12 @@ def _check_replaceable(conn: Connection, spec: Pipeline, line: Line | None, row:
     assert line is not None, "a foreign key holds each transaction to its pipeline"
     repaired: tuple[str, ...] = ()
     try:
-        revise.check(conn, spec, line, row.txid)
+        eligibility = Eligibility(conn, spec, line)
         if row.releases is not None:
-            whole = newest_whole(conn, spec.name, row.txid, State.COMMITTED)
-            assert whole is not None, "a release adds to what is committed"
-            revise.check_adding(conn, spec, whole)
+            eligibility.check_adding(row.txid)
         else:
-            repaired = revise.check_sent(conn, spec, row.txid)
+            eligibility.check_commit(row.txid)
+            repaired = eligibility.repairs(row.txid)
     except NotRevisable as error:
         raise Failed from error
     newer = newest_applied(conn, spec.name, row.txid)

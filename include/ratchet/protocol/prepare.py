@@ -14,6 +14,8 @@ from ratchet.ledger.work import Absent, counted
 from ratchet.protocol import time_ranges
 from ratchet.spec.pipeline import Pipeline
 
+COMPACTED_AWAY = "compaction has removed some of its records"
+
 
 @dataclass(frozen=True)
 class Prepared:
@@ -43,10 +45,7 @@ def prepare_if_complete(conn: Connection, spec: Pipeline, row: Transaction) -> P
     records = int(voted)
     before = _previous_record_count(conn, row) if spec.source.compacted else None
     if before is not None and records != before:
-        why = (
-            f"compaction has removed some of its records: {records:,} were read, but the previous result was computed "
-            f"from {before:,}"
-        )
+        why = f"{COMPACTED_AWAY}: {records:,} were read, but the previous result was computed from {before:,}"
         now = func.clock_timestamp()
         row = move(conn, row, State.ABORTED, who=row.run_id, why=why, reason=why, halted_at=now, claim_ended=True)
         return Prepared(row, records, ())

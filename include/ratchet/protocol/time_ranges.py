@@ -54,6 +54,21 @@ def prune(conn: Connection, spec: Pipeline, progress: Prune, until: int) -> None
     conn.execute(delete(time_ranges).where(*batch))
 
 
+def in_flight(conn: Connection, spec: Pipeline, line: Line, period: Period) -> tuple[list[int], list[int]]:
+    """Return the uncommitted transactions with a result from the period, and the others that have a running slice."""
+    t, s = transactions.c, slices.c
+    limit = t.txn_time + spec.max_future
+    overlaps = and_(func.least(s.earliest, limit) < period.end, s.latest >= period.start, limit >= period.start)
+    query = (
+        select(t.txid, func.bool_or(overlaps), func.bool_or(s.voted_at.is_(None) & (s.try_number > 0)))
+        .join(slices, and_(s.pipeline == t.pipeline, s.txid == t.txid, s.epoch == t.epoch))
+        .where(t.pipeline == spec.name, t.txid > line.head)
+        .where(t.state.in_([State.OPEN, State.PREPARED]))
+    )
+    rows = conn.execute(query.group_by(t.txid).order_by(t.txid)).all()
+    return [txid for txid, voted, _ in rows if voted], [txid for txid, voted, running in rows if running and not voted]
+
+
 def overlapping(conn: Connection, spec: Pipeline, line: Line, period: Period, after: int = 0) -> Overlap:
     """Find a period's transactions with a txid above `after`.
 

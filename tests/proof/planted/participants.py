@@ -35,7 +35,7 @@ PLANTS = [
     ),
     bug(
         "a committer that is not revisable is replayed",
-        "protocol/revise.py",
+        "protocol/eligibility.py",
         "if not committer.revisable:",
         "if False:",
     ),

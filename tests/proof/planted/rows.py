@@ -127,9 +127,9 @@ PLANTS = [
     ),
     plant(
         "what has expired is revised",
-        "protocol/revise.py",
-        "    if txid <= expired:",
-        "    if False:",
+        "protocol/eligibility.py",
+        "elif txid in expired:",
+        "elif False:",
     ),
     plant(
         "a release takes the older rows of an Append away",

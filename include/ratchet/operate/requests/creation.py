@@ -18,9 +18,10 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replay import STEP, spans
-from ratchet.operate.requests.progress import up_to_date, why_not_replayable
+from ratchet.operate.requests.progress import up_to_date
 from ratchet.protocol import claims, replays
-from ratchet.protocol.time_ranges import Overlap, overlapping
+from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.spec.pipeline import Pipeline
 
 BATCH_TRANSACTIONS, BATCH_RECORDS = 100, 1_000_000
@@ -40,7 +41,7 @@ def for_period(
     line = read_line(conn, spec.name)
     overlap = overlapping(conn, spec, line, period) if line else Overlap()
     txids, notes = set(overlap.committed), list[str]()
-    prepared = _last_prepared(conn, line, period) if line else 0
+    prepared = max(in_flight(conn, spec, line, period)[0], default=0) if line else 0
     if load is None and overlap == Overlap() and not prepared:
         raise NotRevisable(
             f"{spec.name}: no committed transaction has records from {period.describe(spec.timezone)}. Check the "
@@ -137,19 +138,13 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
     return bool(added)
 
 
-def _last_prepared(conn: Connection, line: Line, period: Period) -> int:
-    """Return the last uncommitted transaction that is known to have records from the period, or 0."""
-    c = schema.time_ranges.c
-    overlaps = c.pipeline == line.pipeline, c.txid > line.head, c.earliest < period.end, c.latest >= period.start
-    return conn.execute(select(func.max(c.txid)).where(*overlaps)).scalar() or 0
-
-
 def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], since: datetime | None) -> list[int]:
     done = up_to_date(conn, spec, txids, since)
     for row in replays.running(conn, spec.name, txids):
         if row.releases is None and row.code_hash == spec.code_hash and (since is None or row.opened_at >= since):
             done.add(row.txid)
-    return [txid for txid in txids if txid not in done and why_not_replayable(conn, spec, line, txid) is None]
+    done.update(Eligibility(conn, spec, line).refusals(txids))
+    return [txid for txid in txids if txid not in done]
 
 
 def _new(
@@ -173,7 +168,7 @@ def _own_transaction(conn: Connection, line: Line, run: Run) -> set[int]:
 def _current_and_final(conn: Connection, spec: Pipeline, line: Line, txids: list[int], since: datetime) -> set[int]:
     """Select transactions that need not fail a date's first run in a pipeline that cannot replay."""
     older = up_to_date(conn, spec, txids, None) - up_to_date(conn, spec, txids, since)
-    return {txid for txid in older if why_not_replayable(conn, spec, line, txid)}
+    return set(Eligibility(conn, spec, line).refusals(sorted(older)))
 
 
 def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
@@ -182,6 +177,6 @@ def _why_incomplete(spec: Pipeline, overlap: Overlap) -> str | None:
     if overlap.unknown:
         return (
             f"Kafka no longer has all records of {spans(overlap.unknown)}, which may be from this period, so the old "
-            f"rows remain. Choose a later period, or select transactions with `ratchet replay {spec.name} --from`."
+            f"rows remain. Choose a later period, or select other txids with `ratchet replay {spec.name} --from`."
         )
     return None

@@ -17,9 +17,10 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause
 from ratchet.operate.replay import spans
-from ratchet.operate.requests.progress import problems, up_to_date, why_not_replayable
+from ratchet.operate.requests.progress import problems, up_to_date
 from ratchet.protocol import claims
 from ratchet.protocol.applied import voted
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -60,9 +61,8 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     lines = [f"{_title(spec, request)} covers {covered}."]
     if request.txids and (line := read_line(conn, spec.name)):
         lines.append(f"Rows before the replay: {_listed(_rows(conn, spec, request.txids))}.")
-        reasons = {txid: why for txid in request.txids if (why := why_not_replayable(conn, spec, line, txid))}
-        if reasons:
-            lines.append(f"Not replayable: {spans(reasons)} ({clause(reasons[min(reasons)])}).")
+        if refusals := Eligibility(conn, spec, line).refusals(request.txids):
+            lines.append(f"Not replayable: {spans(refusals)} ({clause(refusals[min(refusals)].message)}).")
     return [*lines, *request.notes, *filter(None, [request.failure])]
 
 

@@ -9,7 +9,6 @@ from itertools import islice
 
 from sqlalchemy import Connection, and_, func, select, true
 
-from ratchet.errors import NotRevisable
 from ratchet.ledger import schema, steps
 from ratchet.ledger.requests import Request, among
 from ratchet.ledger.rows import Line, Transaction
@@ -18,11 +17,12 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line, read_transaction
 from ratchet.ledger.work import clause
 from ratchet.operate.replay import spans
-from ratchet.protocol import replays, revise
+from ratchet.operate.snapshot.versions import summaries
+from ratchet.protocol import replays
 from ratchet.protocol.applied import newest_whole
+from ratchet.protocol.eligibility import Eligibility, lasting_cause
 from ratchet.protocol.halt_report import command_for, why_halted
 from ratchet.protocol.pause import why_paused
-from ratchet.protocol.repair import is_repair
 from ratchet.protocol.time_ranges import overlapping
 from ratchet.spec.pipeline import Pipeline
 
@@ -51,30 +51,21 @@ def up_to_date(conn: Connection, spec: Pipeline, txids: Sequence[int], since: da
 
     The code hash does not cover lookup data or libraries, so an older result is replayed even if its hash is current.
     """
+    if since is None:
+        return {txid for txid, each in summaries(conn, spec, txids).items() if not each.stale}
     c = transactions.c
     query = (
-        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at, c.applied)
+        select(c.txid, c.revision, c.code_hash, c.decoder_version, c.opened_at)
         .where(c.pipeline == spec.name, among(c.txid, txids), c.state == State.COMMITTED, c.releases.is_(None))
         .order_by(c.revision)
     )
-    # A repair rewrites only some sinks, so it counts only for the request that it was made for.
-    newest = {row.txid: row for row in conn.execute(query) if since or not is_repair(row.applied)}
+    newest = {row.txid: row for row in conn.execute(query)}
     code, decoder = spec.code_hash, spec.source.corrected_in
     return {
         txid
         for txid, row in newest.items()
-        if row.code_hash == code and row.decoder_version >= decoder
-        if since is None or row.opened_at >= since
+        if row.code_hash == code and row.decoder_version >= decoder and row.opened_at >= since
     }
-
-
-def why_not_replayable(conn: Connection, spec: Pipeline, line: Line, txid: int) -> str | None:
-    try:
-        revise.check(conn, spec, line, txid)
-        revise.check_sent(conn, spec, txid)
-    except NotRevisable as error:
-        return str(error).removeprefix(f"{spec.name}: ")
-    return None
 
 
 def progress_of(conn: Connection, spec: Pipeline, request: Request) -> Progress:
@@ -120,9 +111,8 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
             yield "Transactions were pruned during this run, so its result is unchecked. Increase keep_history."
         later = sorted(set(overlap.committed) - set(request.txids))
         earlier = set(later) - up_to_date(conn, spec, later, request.since)
-        stale = {
-            txid for txid in earlier if txid <= request.until_txid and not why_not_replayable(conn, spec, line, txid)
-        }
+        refusals = Eligibility(conn, spec, line).refusals(sorted(earlier))
+        stale = {txid for txid in earlier if txid <= request.until_txid and txid not in refusals}
         if stale := stale | (set(later) - up_to_date(conn, spec, later, None)):
             yield f"Other code or an earlier run loaded {spans(stale)}. Finish any deployment, and clear this run."
     yield from _undelivered(conn, spec, request)
@@ -137,17 +127,18 @@ def _why_stopped(conn: Connection, line: Line) -> str | None:
 
 
 def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
-    if reason := why_not_replayable(conn, spec, line, txid):
-        return f"A replay is not possible: {clause(reason)}."
+    if refusal := Eligibility(conn, spec, line).refusals([txid]).get(txid):
+        return f"A replay is not possible: {clause(refusal.message)}."
     newest = newest_revision(conn, spec.name, txid)
     if newest.revision and newest.halted_at:
-        return (
-            f"The replay of transaction {txid} was given up, and its old rows remain: {clause(newest.reason)}. If the "
-            "cause can be corrected, clear this run afterwards."
+        remedy = (
+            "" if lasting_cause(newest.reason or "") else " If the cause can be corrected, clear this run afterwards."
         )
+        cause = clause(newest.reason)
+        return f"The replay of transaction {txid} was given up, and its old rows remain: {cause}.{remedy}"
     result = newest_whole(conn, spec.name, txid, State.COMMITTED)
     if result is None:
-        return f"Transaction {txid} is voided. Load it with `ratchet replay {spec.name} --from {txid} --voided`."
+        return f"Transaction {txid} is voided. Load it with `ratchet replay {spec.name} --from {txid} --voided --reason …`."
     if txid > request.head or (request.since and result.opened_at >= request.since):
         return (
             f"Transaction {txid} was processed with code version {result.code_hash}, but this task has "

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import groupby
 
 from sqlalchemy import Connection, select
 
@@ -12,9 +13,9 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
-from ratchet.operate.snapshot.replay_limits import Offsets, ReplayLimits
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
 from ratchet.protocol import replays
+from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
 
 LIMIT = 10_000
@@ -65,30 +66,34 @@ def staleness(conn: Connection, spec: Pipeline, offsets: Offsets | None = None, 
         oldest = max(limit // 100, 1)
         parts = [txids[:oldest], txids[len(txids) - limit + oldest :]]
         unexamined = parts[0].stop, parts[1].start - 1
-    limits = ReplayLimits(conn, spec, line, offsets)
+    eligibility = Eligibility(conn, spec, line, offsets)
     spans: list[StaleSpan] = []
     missing = Counter[str]()
-    for span in (each for part in parts for each in stale_transactions(limits, part)):
+    for span in (each for part in parts for each in stale_transactions(eligibility, part)):
         missing.update(span.missing_sinks)
         if spans and spans[-1].last + 1 == span.first and _kind(spans[-1]) == _kind(span):
             spans[-1] = replace(spans[-1], last=span.last, time_range=_union(spans[-1].time_range, span.time_range))
         else:
             spans.append(span)
     return Staleness(
-        spec.code_hash, spec.timezone, tuple(spans), dict(missing), unexamined, line.pruned, limits.kafka_checked
+        spec.code_hash, spec.timezone, tuple(spans), dict(missing), unexamined, line.pruned, eligibility.kafka_checked
     )
 
 
-def stale_transactions(limits: ReplayLimits, txids: Sequence[int]) -> Iterator[StaleSpan]:
+def stale_transactions(
+    eligibility: Eligibility, txids: Sequence[int], *, accept_loss: bool = False
+) -> Iterator[StaleSpan]:
     """Yield a span for each of the sorted txids that is stale. Both `status` and `replay --stale` use this."""
-    conn, spec = limits.conn, limits.spec
+    conn, spec = eligibility.conn, eligibility.spec
     for batch in batches(txids):
         results = {txid: each for txid, each in summaries(conn, spec, batch).items() if each.stale}
         if not results:
             continue
         pending = {*replays.queued(conn, spec.name, list(results)), *running_now(conn, spec, list(results))}
         reasons = dict.fromkeys(_dismissed(conn, spec) - pending, "a replay with this code was given up and dismissed")
-        reasons |= limits.reasons(list(results), results)
+        for txid, reason in eligibility.obstacles(list(results), accept_loss=accept_loss).items():
+            if reason is not Reason.LOSES_VALUES or not (txid in pending or txid in reasons):
+                reasons[txid] = reason.value
         for txid, each in results.items():
             why_not = reasons.get(txid)
             yield StaleSpan(txid, txid, each.code, each.time_range, each.missing_sinks, why_not, txid in pending)
@@ -113,9 +118,9 @@ def describe(pipeline: str, result: Staleness) -> list[str]:
     lines += [
         f"STALE: {_describe(span, result)}{'; replay in progress' if span.pending else ''}" for span in replayable
     ]
-    if any(not span.pending for span in replayable):
+    if commands := stale_commands(pipeline, result):
         condition = "" if result.kafka_checked else ", if Kafka still has the records"
-        lines.append(f"run `{stale_command(pipeline)}` to apply code version {result.code}{condition}")
+        lines.append(f"run {commands} to apply code version {result.code}{condition}")
     lines += [
         f"STALE, not replayable: {_describe(span, result)}; {span.why_not}" for span in result.spans if span.why_not
     ]
@@ -127,8 +132,12 @@ def describe(pipeline: str, result: Staleness) -> list[str]:
     return lines
 
 
-def stale_command(pipeline: str) -> str:
-    return f"ratchet replay {pipeline} --stale --reason …"
+def stale_commands(pipeline: str, result: Staleness) -> str:
+    """Return the quoted commands that queue the remaining replays and avoid the impossible ones, if there are any."""
+    groups = [list(group) for _, group in groupby(result.spans, key=lambda span: span.why_not is None)]
+    wanted = [group for group in groups if any(not (span.why_not or span.pending) for span in group)]
+    options = [f" --from {group[0].first} --to {group[-1].last}" if len(groups) > 1 else "" for group in wanted]
+    return " and ".join(f"`ratchet replay {pipeline} --stale{each} --reason …`" for each in options)
 
 
 def _dismissed(conn: Connection, spec: Pipeline) -> set[int]:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import ColumnElement, Connection, Text, case, cast, select
-from sqlalchemy.dialects.postgresql import ARRAY, JSONPATH, array
+from sqlalchemy import Connection, Text, case, cast, select
+from sqlalchemy.dialects.postgresql import ARRAY, array
 
-from ratchet.ledger.requests import among
+from ratchet.ledger.requests import is_selected
 from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import is_repair_row
 from ratchet.ledger.work import counted
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.spec.pipeline import Pipeline
@@ -44,29 +45,32 @@ class Summary:
 def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[int, Summary]:
     """Summarize those of the transactions that are committed, in txid order.
 
-    Releases and repairs do not count, because they leave the earlier code's rows in place.
+    A release leaves the earlier rows in place, so it can make a result stale but not current. Repairs do not count.
     """
     if not txids:
         return {}
     c, names = transactions.c, [sink.name for sink in spec.sinks if not sink.derived_from]
     absent = [case((~c.applied.has_key(name), name)) for name in names]
     query = select(
-        c.txid, c.code_hash, c.decoder_version, c.records, cast(array(absent), ARRAY(Text)).label("absent")
+        c.txid, c.code_hash, c.decoder_version, c.records, c.releases, cast(array(absent), ARRAY(Text)).label("absent")
     ).where(
         c.pipeline == spec.name,
         is_selected(c.txid, txids),
         c.state == State.COMMITTED,
-        c.releases.is_(None),
-        ~c.applied.path_exists(cast("$.*.repair", JSONPATH)),
+        ~is_repair_row(),
     )
     times, code, decoder = time_ranges_of(conn, spec.name, txids), spec.code_hash, spec.source.corrected_in
     result: dict[int, Summary] = {}
     first = first_txids(conn, spec)
     for row in conn.execute(query.order_by(c.txid, c.revision)):
+        stale = row.code_hash != code or row.decoder_version < decoder
+        if row.releases is not None:
+            if stale and not result[row.txid].stale:
+                result[row.txid] = replace(result[row.txid], code=row.code_hash, stale=True)
+            continue
         # A revision from a spec without a sink leaves that sink's earlier rows.
         earlier = result[row.txid].missing_sinks if row.txid in result else names
         missing = tuple(name for name in earlier if name in row.absent and row.txid >= first.get(name, 1))
-        stale = row.code_hash != code or row.decoder_version < decoder
         result[row.txid] = Summary(row.txid, times.get(row.txid), row.code_hash, stale, missing, row.records or 0)
     return result
 
@@ -75,12 +79,6 @@ def time_ranges_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> dic
     c = time_ranges.c
     query = select(c.txid, c.earliest, c.latest).where(c.pipeline == pipeline, is_selected(c.txid, txids))
     return {txid: TimeRange(earliest, latest) for txid, earliest, latest in conn.execute(query)}
-
-
-def is_selected(column: ColumnElement[int], txids: Sequence[int]) -> ColumnElement[bool]:
-    """Return `column IN txids`, with bounds that keep any query plan from reading the whole history."""
-    bounds = column.between(min(txids), max(txids))
-    return bounds if isinstance(txids, range) else bounds & among(column, txids)
 
 
 def batches(txids: Sequence[int], size: int = 5_000) -> Iterator[Sequence[int]]:

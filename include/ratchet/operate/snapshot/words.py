@@ -13,6 +13,7 @@ from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
 from ratchet.operate.snapshot.versions import describe_summary
+from ratchet.protocol.eligibility import lasting_cause
 from ratchet.protocol.halt_report import command_for, why_halted, why_refused
 from ratchet.protocol.pause import pause_position, why_paused
 from ratchet.protocol.turns import describe_wait
@@ -63,7 +64,8 @@ def format_status(status: Status) -> list[str]:
 def describe_given_up(status: Status) -> Iterator[str]:
     """Describe each replay or release that was given up, with its remedies."""
     for each in status.given_up_replays:
-        retry = f"`ratchet retry {status.pipeline} {each.txid}` to retry it, or " if each.revision else ""
+        may_succeed = each.revision and not lasting_cause(each.reason)
+        retry = f"`ratchet retry {status.pipeline} {each.txid}` to retry it, or " if may_succeed else ""
         yield (
             f"the {'release' if each.is_release else 'replay'} of transaction {each.txid} was given up: "
             f"{clause(each.reason)}; the previous result remains, and the pipeline continues; run {retry}"

@@ -1,0 +1,73 @@
+"""Recommends replays and releases after a migration or a failed verification, as far as they are possible."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from sqlalchemy import Connection
+
+from ratchet.errors import NotRevisable, SpecError
+from ratchet.ledger import letters
+from ratchet.ledger.transactions import read_line
+from ratchet.operate.replay import spans
+from ratchet.operate.snapshot.staleness import stale_commands, staleness
+from ratchet.operate.snapshot.versions import batches
+from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
+from ratchet.spec.pipeline import Pipeline
+
+_EXAMINED = 1_000
+"""A migration holds table locks, so it examines only this many transactions."""
+
+
+def after_additions(conn: Connection, spec: Pipeline, sinks: Sequence[str]) -> Iterator[str]:
+    """Explain how to fill new sinks or columns."""
+    if not sinks:
+        return
+    try:
+        result = staleness(conn, spec, limit=_EXAMINED)
+    except SpecError:
+        result = None
+    remedies: list[str] = []
+    if result and (commands := stale_commands(spec.name, result)):
+        remedies.append(f"To backfill them, deploy the spec and run {commands}, if Kafka still has the records")
+    if result and (reasons := dict.fromkeys(span.why_not for span in result.spans if span.why_not)):
+        remedies.append(f"{'Some' if remedies else 'They'} cannot be replayed, because {' or '.join(reasons)}")
+    remedy = ". ".join(remedies) or f"Deploy the spec and see `ratchet status {spec.name}`"
+    for sink in sinks:
+        yield f"{spec.name}: {sink}: the new sink or columns have no data for earlier transactions. {remedy}"
+
+
+def after_widening(conn: Connection, spec: Pipeline) -> Iterator[str]:
+    """Explain how to load records that overflowed. A release needs no Kafka and leaves the other rows unchanged."""
+    line = read_line(conn, spec.name)
+    if line is None or not (txids := letters.txids(conn, spec.name, 1, line.head, "")):
+        return
+    try:
+        Eligibility(conn, spec, line).check_adding(txids[-1])
+    except NotRevisable as error:
+        yield str(error)
+    else:
+        yield (
+            f"{spec.name}: to load the dead letters that did not fit the old types, deploy the spec and run "
+            f"`ratchet release {spec.name} --reason …`"
+        )
+
+
+def after_faults(conn: Connection, spec: Pipeline, since: int, offsets: Offsets | None = None) -> str:
+    """Explain which of the transactions from `since` a replay can restore."""
+    by_reason: dict[Reason | None, list[int]] = {}
+    condition = ""
+    if line := read_line(conn, spec.name):
+        eligibility = Eligibility(conn, spec, line, offsets)
+        for batch in batches(range(max(since, line.pruned + 1), line.head + 1)):
+            obstacles = eligibility.obstacles(batch)
+            for txid in batch:
+                by_reason.setdefault(obstacles.get(txid), []).append(txid)
+        condition = "" if eligibility.kafka_checked else ", if Kafka still has their records"
+    by_reason.pop(Reason.ALL_LOST, None)
+    replay = f" and run `ratchet replay` for the affected transactions{condition}" if by_reason.pop(None, ()) else ""
+    sentences = [f"If a sink's rows were modified, stop the other writer{replay}."]
+    sentences += [
+        f"A replay cannot restore {spans(txids)}, because {why.value}." for why, txids in by_reason.items() if why
+    ]
+    return " ".join([*sentences, *(["Restore those rows from a backup."] if by_reason else [])])
