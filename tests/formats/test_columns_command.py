@@ -188,3 +188,14 @@ def test_columns_of_a_pipeline_without_a_registry_are_compared_with_nothing(run)
     assert run("init", "plain", "--columns", "a int", "--yes").exit_code == 0
     error = str(run("columns", "plain").exception)
     assert "uses no schema registry" in error and "set registry=" in error and "`ratchet preview plain`" in error
+
+
+def test_earlier_names_are_neither_new_nor_gone(run, apicurio):
+    topic = f"orders-{uuid4().hex[:6]}"
+    apicurio.register(f"{topic}-value", avro(("price", "int")))
+    options = "--topic", topic, "--registry", "schemas", "--columns", "cost int from cost or price", "--yes"
+    done = run("init", "orders", *options)
+    assert done.exit_code == 0, (done.output, done.exception)
+    for names, code in ((["price"], 0), (["cost", "price"], 0), (["cost"], 0), (["other"], 3)):
+        apicurio.register(f"{topic}-value", avro(*((name, "int") for name in names)))
+        assert run("columns", "orders").exit_code == code

@@ -8,7 +8,8 @@ from typing import Protocol, runtime_checkable
 
 import pyarrow as pa
 
-from ratchet.formats.json.paths import path_of
+from ratchet.formats.json.paths import path_of, paths_of
+from ratchet.formats.object_columns import chosen_path
 from ratchet.formats.port import Decoded, Decoder
 from ratchet.formats.regrouping import decode_part, errors_of, merge
 from ratchet.spec.key_rule import DIGEST_PREFIX, digest
@@ -37,8 +38,9 @@ class WholeKeyDecoder:
     ):
         self.columns, self._decoder, self._ignored = decoder.columns, decoder, ignored
         self._report, self._has_digests = report, any(name.startswith(DIGEST_PREFIX) for name in ignored)
-        self._paths = {path_of(column) for column in self.columns}
-        self._parents = {path[:length] for path in self._paths for length in range(1, len(path))}
+        self._paths = {path_of(column) for column in self.columns if not column.earlier}
+        self._alternatives = [paths_of(column) for column in self.columns if column.earlier]
+        self._parents = {path[:length] for c in self.columns for path in paths_of(c) for length in range(1, len(path))}
         self._top_level = {path[0] for path in self._paths if len(path) == 1}.union(ignored)
 
     def decode(self, values: pa.BinaryArray, headers: pa.ListArray | None = None) -> Decoded:
@@ -48,7 +50,9 @@ class WholeKeyDecoder:
         undeclared = {
             number: names
             for number, key in zip(valid.to_numpy().tolist(), keys, strict=True)
-            if isinstance(key, dict) and not key.keys() <= self._top_level and (names := [*self._undeclared(key, ())])
+            if isinstance(key, dict)
+            and not key.keys() <= self._top_level
+            and (names := [*self._undeclared(key, self._read(key))])
         }
         if not undeclared:
             return decoded
@@ -58,17 +62,23 @@ class WholeKeyDecoder:
         others = [number for number in valid.to_pylist() if number not in rejected]
         return merge([decode_part(self._decoder, values, headers, others)], len(values), errors_of(decoded) | rejected)
 
-    def _undeclared(self, fields: dict[object, object], parent: tuple[str, ...]) -> Iterator[str]:
+    def _read(self, key: dict[str, object]) -> set[tuple[str, ...]]:
+        """Return the paths that are read. If a key has two names of one column, the second counts as undeclared."""
+        return self._paths.union(chosen_path(key, paths) for paths in self._alternatives)
+
+    def _undeclared(
+        self, fields: dict[object, object], read: set[tuple[str, ...]], parent: tuple[str, ...] = ()
+    ) -> Iterator[str]:
         for name, value in fields.items():
             path = (*parent, str(name))
-            if value is None or path in self._paths or ".".join(path) in self._ignored:
+            if value is None or path in read or ".".join(path) in self._ignored:
                 continue
             if self._has_digests and digest(".".join(path)) in self._ignored:
                 continue
             if path not in self._parents:
                 yield ".".join(path)
             elif isinstance(value, dict):
-                yield from self._undeclared(value, path)
+                yield from self._undeclared(value, read, path)
 
 
 def _error(names: list[str]) -> str:

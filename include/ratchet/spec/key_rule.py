@@ -22,7 +22,8 @@ def checked_sources(spec: Pipeline) -> list[Topic]:
 
 
 def declared_fields(*sources: Topic) -> set[str]:
-    return {".".join(c.source.names) for each in sources for c in each.key_columns if isinstance(c.source, FieldPath)}
+    paths = (path for each in sources for column in each.key_columns for path in column.sources)
+    return {".".join(path.names) for path in paths if isinstance(path, FieldPath)}
 
 
 def exempt_in(source: Topic, by_topic: Mapping[str, Sequence[str]]) -> set[str]:
