@@ -48,7 +48,9 @@ class DriftDetector:
     def __init__(self, topic: Topic, *, private: bool):
         self._topic, self._private = topic, private
         patterns = (re.escape(each).replace(r"\*", ".*") for each in topic.ignored_fields)
-        self._is_ignored = re.compile("|".join(patterns), re.DOTALL).fullmatch
+        matches = re.compile("|".join(patterns), re.DOTALL).fullmatch
+        # A name that is reported as "user-agent" loses its quotes when it is pasted into the list.
+        self._is_ignored = lambda name: matches(name) or matches(name.replace('"', "") or name)
         self._expected = [column for column in topic.value.written if not self._is_ignored(str(column.source))]
         declared = [*map(str, topic.columns), topic.ignored_fields, private]
         self._declaration = sha256(repr(declared).encode()).hexdigest()[:8]

@@ -17,9 +17,9 @@ from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.abandoned_commits import retired_with_commits
 from ratchet.protocol.applied import newest_whole
 from ratchet.protocol.eligibility import SURPLUS
-from ratchet.protocol.halt_report import command_for
 from ratchet.protocol.pause import DETACHED
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 
 LOST = "lost"
 """The key under which an attach event lists the unpublished commits that it gave up."""
