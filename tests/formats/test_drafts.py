@@ -283,3 +283,9 @@ def test_a_draft_decodes_its_own_sample(init, data, shape):
             assert (stored[names[field]] is None) == (value is None)
             if type(value) in (int, float, Decimal):
                 assert Decimal(str(stored[names[field]])) == Decimal(str(value))
+
+
+def test_key_and_columns_with_earlier_names(init):
+    values = [change({"no": 1, "price": 10}), change({"id": 2, "cost": 20})]
+    options = "--key", "id int from id or no", "--columns", "cost int from cost or price"
+    assert init(values, *options, keys=[{"no": 1}, {"id": 2}]).rows == [{"id": 1, "cost": 10}, {"id": 2, "cost": 20}]

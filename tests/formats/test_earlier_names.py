@@ -16,7 +16,6 @@ from ratchet.formats.envelope import Envelope
 from ratchet.formats.json import decoder as json_decoder
 from ratchet.formats.port import Format
 from ratchet.formats.registry import client
-from ratchet.ledger.work import Absent
 from ratchet.spec.columns import FieldPath, parse_columns
 from ratchet.spec.source import DeletionColumns
 from ratchet.testing import Record
@@ -225,9 +224,8 @@ def test_protobuf_default_does_not_hide_a_value(read):
 def test_advice_for_a_vanished_field(read):
     drift = read(Json('cost int from "unit-price"'), [{"cost": 2}]).drift
     (warning,) = drift.describe_vanished()
-    for message in (warning, str(Absent("cost", drift.vanished[0].field))):
-        clause = message.split("`")[1].replace("OTHER_NAME", "cost")
-        assert costs(read(Json(ast.literal_eval(f'"cost int {clause}"')), [{"unit-price": 1}, {"cost": 2}])) == [1, 2]
+    clause = warning.split("`")[1].replace("OTHER_NAME", "cost")
+    assert costs(read(Json(ast.literal_eval(f'"cost int {clause}"')), [{"unit-price": 1}, {"cost": 2}])) == [1, 2]
 
 
 class Unaware(Format, frozen=True):

@@ -11,7 +11,7 @@ from ratchet.ledger.work import SliceWork, Vote, counted
 from ratchet.logs import get_logger
 from ratchet.protocol.votes import Cast, cast_vote, vote_no
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
-from ratchet.values.drift import Drift
+from ratchet.values.drift import Drift, rename_advice
 
 
 @dataclass(frozen=True)
@@ -57,7 +57,8 @@ def process_slice(ledger: Ledger, spec: Pipeline, work: SliceWork, run: Callable
     # A release reads only dead letters, which do not show that a field has vanished.
     if work.releases is None:
         # `absent` covers the vanished fields, unless the pipeline has routes.
-        messages += map(str, vote.absent or (message for drift in reports for message in drift.describe_vanished()))
+        absent = [f"{each}. {rename_advice(each.field)}" for each in vote.absent or ()]
+        messages += absent or [message for drift in reports for message in drift.describe_vanished()]
     for message in messages:
         get_logger().warning(f"{work.token}: {message}")
     for name, written in vote.sinks.items():

@@ -94,7 +94,7 @@ class Draft:
             return {"columns": Columns(_sink_columns(columns))}
         if not self.key:
             raise SettingsError(f"{self.sink} needs --key, such as --key 'id bigint'")
-        own_key = ", ".join(str(replace(column, origin=None)) for column in parse_columns(self.key))
+        own_key = ", ".join(str(replace(column, origin=None, earlier=())) for column in parse_columns(self.key))
         key = {"key": Columns(own_key)}
         if self.sink == "accumulate":
             total = {"sum": Columns(self.total)} if self.total else {}
