@@ -27,6 +27,7 @@ from ratchet.commands.context import (
     NAMES,
     REASON,
     TXID,
+    format_endpoints,
     kafka_properties,
     ledger_of_environment,
     ledger_url,
@@ -98,6 +99,7 @@ def migrate(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Create or upgrade the ledger, bring the tables of some or of all pipelines to their specs, and grant rights."""
+    from ratchet.operate.key_inspection import inspect_keys
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
     from ratchet.spec.loading import load_pipeline, none_found, read_specs
@@ -124,6 +126,7 @@ def migrate(
                 dry_run=dry_run,
                 no_upgrade=no_upgrade,
                 opener=opener,
+                inspect_keys=lambda *of: inspect_keys(*of, kafka_properties, format_endpoints, told.say),
             )
     except PartlyMigrated as error:
         done, refused = error.done, error

@@ -14,6 +14,7 @@ from sqlalchemy import make_url
 from ratchet.airflow import connections
 from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
+from ratchet.values.ignored_settings import WARNINGS
 
 words = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\x00"), min_size=1, max_size=12)
 hosts = st.sampled_from(["db", "db.example.com", "127.0.0.1", "::1", "/var/run/a b", "/tmp/ü"])
@@ -93,6 +94,7 @@ def test_any_connection_is_understood_or_a_settings_error_that_names_it(read, ki
         return
     if isinstance(found, dict):
         said = {name: value for name, value in json.loads(extra or "{}").items() if isinstance(value, str)}
+        said = {name: value for name, value in said.items() if all(repr(name) not in w for w in WARNINGS.remedies)}
         assert found.items() >= said.items() and found["bootstrap.servers"]
         assert all(isinstance(value, str) for value in found.values())
         assert not extra or all(not isinstance(value, list | dict | None) for value in json.loads(extra).values())

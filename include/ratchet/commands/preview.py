@@ -83,11 +83,12 @@ def preview(
 def _with_current_limits(spec: Pipeline, work: SliceWork) -> SliceWork:
     """Add the limits that the next run would apply. A preview by offset also works without a ledger."""
     from ratchet.ledger import migrations
-    from ratchet.protocol import row_limits
+    from ratchet.protocol import key_exemptions, row_limits
 
     reports = row_limits.ask(spec, partial(connection_of, spec))
     with suppress(RatchetError), ledger_of_environment() as ledger, ledger.snapshot() as conn:
         migrations.check(conn)
+        work = replace(work, exempt_key_fields=key_exemptions.exempt_fields(conn, spec))
         return replace(work, limits=row_limits.current(conn, spec, reports), ledger_url=ledger.url)
     return replace(work, limits=row_limits.current(None, spec, reports))
 

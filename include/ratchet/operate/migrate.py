@@ -38,7 +38,7 @@ from ratchet.operate.new_tables import inheriting_privileges
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.operate.totals import migrate_totals
-from ratchet.protocol import code_versions
+from ratchet.protocol import code_versions, key_exemptions
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
@@ -76,6 +76,8 @@ class Migrated:
     """(pipeline, sink) for each new sink, or sink with new columns, that earlier transactions have not filled."""
     undelivered_totals: tuple[tuple[str, str], ...] = ()
     """(pipeline, address) for each destination that lacks recomputed totals."""
+    key_warnings: tuple[tuple[str, str], ...] = ()
+    """(pipeline, message) for each pipeline that loads undeclared fields of the Kafka key."""
     advice: tuple[str, ...] = ()
     """How to bring earlier transactions up to date with the changes."""
 
@@ -106,6 +108,7 @@ def lines_of(done: Migrated) -> list[str]:
     said = [f"ledger: {ledger}", *(each.describe(dry_run=done.dry_run) for each in (*done.sinks, *done.roles))]
     said += done.advice
     said += [f"{name}: {undelivered_totals.describe(name, address)}" for name, address in done.undelivered_totals]
+    said += [f"{name}: WARNING: {message}" for name, message in done.key_warnings]
     return [*said, "this was a dry run: nothing was changed"] if done.dry_run else said
 
 
@@ -121,6 +124,7 @@ def migrate(
     tries: int | None = None,
     no_upgrade: str | None = None,
     opener: Callable[[Pipeline], Open] | None = None,
+    inspect_keys: Callable[[Ledger, Pipeline], None] | None = None,
 ) -> Migrated:
     """Upgrade the ledger, create what the specs declare, and grant each role its rights.
 
@@ -135,6 +139,7 @@ def migrate(
     An upgrade from format 1 also rewrites the sinks' tables. If it refuses any of `specs`, nothing is changed.
     With `no_upgrade`, a ledger that needs an upgrade is left alone, and NotMigrated gives this text as the remedy.
     `opener` gives access to the tables of direct sinks and to MariaDB, where columns are checked too.
+    `inspect_keys` is called after the migration, to find the undeclared key fields of earlier releases.
     """
     specs = list(specs)
     with Ledger(ledger_url, name="ratchet migrate", waits=False) as ledger:
@@ -154,8 +159,13 @@ def migrate(
             say=say,
         )
         done = replace(retry_on_lock(ledger.unchecked(), change, say, dry_run=dry_run, tries=tries), dry_run=dry_run)
+        refused = {each.pipeline for each in done.refused}
+        if inspect_keys and not dry_run:
+            for spec in (spec for spec in specs if spec.name not in refused):
+                inspect_keys(ledger, spec)
+            with ledger.snapshot() as conn:
+                done = replace(done, key_warnings=_key_warnings(conn, specs))
         if done.indexes and not dry_run:
-            refused = {each.pipeline for each in done.refused}
             _build_indexes(ledger, [spec for spec in specs if spec.name not in refused], say)
     if done.refused:
         raise PartlyMigrated(done)
@@ -219,7 +229,12 @@ def _migrate(
     granted = grant(conn, specs, pipeline_role, reader_role)
     undelivered = tuple((spec.name, address) for spec in specs for address in undelivered_totals.addresses(conn, spec))
     done = Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
+    done = replace(done, key_warnings=_key_warnings(conn, specs))
     return replace(done, incomplete=tuple(incomplete), undelivered_totals=undelivered, advice=tuple(advice))
+
+
+def _key_warnings(conn: Connection, specs: list[Pipeline]) -> tuple[tuple[str, str], ...]:
+    return tuple((spec.name, message) for spec in specs if (message := key_exemptions.warning(conn, spec)))
 
 
 def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str], None]) -> None:

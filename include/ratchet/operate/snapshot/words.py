@@ -40,6 +40,7 @@ def format_status(status: Status) -> list[str]:
         lines.append(f"  DEAD LETTERS: {status.dead_letters.describe(status.pipeline)}")
     if excess := status.excessive_runs:
         lines.append(f"  TOO MANY RUNS: {excess.message}. {excess.remedy}")
+    lines += [f"  WARNING: {status.key_warning}"] if status.key_warning else []
     for drift in status.drift:
         lines += [f"  SCHEMA DRIFT: {line}" for line in (*drift.describe_undeclared(), *drift.describe_vanished())]
     lines += [f"  {line}" for line in (maintenance_warning(status),) if line]
