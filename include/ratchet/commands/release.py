@@ -85,4 +85,6 @@ def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *
             results += [trial] if isinstance(trial, Trial) else []
             reporter.step()
             typer.echo("\n".join(lines), err=as_json)
-    print_tried(results, any(trial.fails for trial in results), as_json)
+    if not results:
+        typer.echo(f"{spec.name}: nothing would be released", err=True)
+    print_tried(results, not results or any(trial.fails for trial in results), as_json)

@@ -368,6 +368,10 @@ class Change(Content):
             sql.Identifier(*self.relation), self.txid, list(self.writers)
         )
 
+    def check_count(self) -> None:
+        """Raise the StageMismatch that reading the rows would raise."""
+        self._check(self.count())
+
     def _check(self, row_count: int) -> None:
         if row_count != self.rows:
             raise StageMismatch(

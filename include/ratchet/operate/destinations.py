@@ -21,11 +21,14 @@ from ratchet.operate import direct_sinks, undelivered_totals
 from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, exclude_deliveries, open_destination
-from ratchet.protocol.delivery.rows import all_rows
+from ratchet.protocol.delivery.rows import all_rows, check_backlog
+from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.halt_report import command_for
 from ratchet.sinks import retention
 from ratchet.sinks.port import Sink
 from ratchet.spec.pipeline import Pipeline
+
+UNCHECKED = "not checked: whether the destination accepts the rows"
 
 
 class How(StrEnum):
@@ -169,6 +172,9 @@ def attach(
                             f"{spec.name}: {address} is at sequence number {target.step} of {last}, and some of the "
                             f"missing commits have been pruned. {_restart_advice(destination)}"
                         )
+                    if dry_run and target.step < last:
+                        check_backlog(conn, destination, sink, declared, target)
+                        notes.append(UNCHECKED + (", and whether they are still staged" if destination.direct else ""))
                 else:
                     since = line.head if line else 0
                     # Before the first commit there is no token to reuse.
@@ -185,14 +191,14 @@ def attach(
                         if skipped := steps.unpublished(conn, spec.name, address):
                             lost = {direct_sinks.LOST: direct_sinks.as_lost(skipped, destination.sink)}
                             named = direct_sinks.transactions_named({row.txid for row in skipped})
-                            replay = "; `ratchet replay` writes them again if Kafka still has their records"
-                            replay += "" if destination.can_revise else " and the sink is made revisable"
+                            replay = _replay_advice(conn, spec, sorted({row.txid for row in skipped}))
                             notes += [
                                 f"WARNING: the unpublished rows of {named} {'would be' if dry_run else 'are'} recorded "
                                 f"as lost{'' if declared.is_log else replay}"
                             ]
                     if dry_run:
                         client.check_restart(marker, target, content)
+                        notes += [UNCHECKED] if content else []
                     elif not client.restart(marker, target, content):
                         say(f"{address}: the commit marker changed concurrently; retrying")
                         continue
@@ -335,3 +341,14 @@ def _record(
     detail = {"why": why, "destination": destination.destination, "step": destination.step, "of": line.step, **more}
     history.record(conn, row, who=who, move=move, detail=detail)
     notify(conn, line.pipeline)
+
+
+def _replay_advice(conn: Connection, spec: Pipeline, txids: list[int]) -> str:
+    """Say whether a replay can restore the lost rows of a direct sink."""
+    line = read_line(conn, spec.name)
+    assert line is not None, "the transactions are committed"
+    obstacles = Eligibility(conn, spec, line).obstacles(txids)
+    if not obstacles:
+        return "; `ratchet replay` writes them again if Kafka still has their records"
+    reasons = " or ".join(dict.fromkeys(reason.value for reason in obstacles.values()))
+    return f"; {direct_sinks.transactions_named(obstacles)} cannot be replayed, because {reasons}"

@@ -23,6 +23,7 @@ from ratchet.spec.pipeline import Pipeline
 
 STEP = 50
 """The number of transactions to queue per acquisition of the commit lock."""
+_BUSY = "a release of other dead letters is queued; repeat this command after it"
 
 Failing = Callable[[Sequence[SliceWork]], Mapping[str, int]]
 """Counts, by error, the dead letters in the given slices that would fail again."""
@@ -132,8 +133,7 @@ def ask(
             queued = replays.enqueue(conn, spec, wanted, who, reason, errors)
             if late:
                 queued = replays.admit_late(conn, spec.name, list(wanted), who, reason)
-                busy = "a release of other dead letters is queued; repeat this command after it"
-                refused += [(txid, busy) for txid in wanted if txid not in queued]
+                refused += [(txid, _BUSY) for txid in wanted if txid not in queued]
                 wanted = {txid: wanted[txid] for txid in queued}
             waiting = replays.waiting(conn, spec.name)
         released |= {txid: wanted[txid] for txid in queued}
@@ -166,6 +166,8 @@ def trials(
                 line = read_line(conn, spec.name)
                 assert line is not None, "it has dead letters"
                 applied, number = Eligibility(conn, spec, line).check_release(txid, errors)
+                if errors and replays.with_other_release(conn, spec.name, [txid], errors):
+                    raise NotRevisable(_BUSY)
                 limits = row_limits.for_release(conn, spec, reports)
                 works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
         except NotRevisable as error:

@@ -227,9 +227,10 @@ class Eligibility:
             return
         # A destination has nothing of a voided transaction to take back.
         exempt = () if self._committer(txids[0]) else self._voided(txids)
-        advice = "" if self._has_detached else repair.advice(self.spec)
         for txid in txids:
             if txid not in exempt and not (allow_repairs and self.repairs(txid)):
+                # This costs a query, and errors quote only the first few transactions.
+                advice = repair.advice(self.conn, self.spec, txid) if allow_repairs and txid in txids[:3] else ""
                 yield txid, Reason.NOT_REVISABLE, f"{self._irrevocable(txid)}{advice}"
 
     def _irrevocable(self, txid: int) -> str | None:

@@ -54,14 +54,19 @@ def detached_sinks(conn: Connection, spec: Pipeline) -> list[Sink]:
 
 def repairable(conn: Connection, spec: Pipeline, txid: int) -> tuple[str, ...]:
     """Return the names of the sinks that a repair of the transaction would rewrite."""
-    results = {sink.name: voted_of(conn, spec.name, sink, txid) for sink in detached_sinks(conn, spec)}
+    return tuple(sink.name for sink in detached_sinks(conn, spec) if _is_reproducible(conn, spec, sink, txid))
+
+
+def _is_reproducible(conn: Connection, spec: Pipeline, sink: Sink, txid: int) -> bool:
+    result = voted_of(conn, spec.name, sink, txid)
     # No single code version reproduces rows that were written with different columns.
-    return tuple(name for name, result in results.items() if result and result.applied and not result.releases)
+    return bool(result and result.applied and not result.releases)
 
 
-def advice(spec: Pipeline) -> str:
-    """Return the sentence that a refused replay appends if the pipeline has a sink that could be repaired."""
-    if not any(sink.is_direct and sink.destinations[0].can_revise for sink in spec.sinks):
+def advice(conn: Connection, spec: Pipeline, txid: int) -> str:
+    """Return the sentence that a refused replay appends if the transaction has a sink that could be repaired."""
+    sinks = (sink for sink in sinks_of(spec) if sink.is_direct and sink.destinations[0].can_revise)
+    if not any(_is_reproducible(conn, spec, sink, txid) for sink in sinks):
         return ""
     return ". To rewrite only the lost files of a direct sink, detach its destination and repeat the replay"
 

@@ -74,6 +74,16 @@ def enqueue(
     return added
 
 
+def with_other_release(conn: Connection, pipeline: str, txids: Sequence[int], errors: str) -> set[int]:
+    """Select the transactions whose queued release has another filter than `errors`."""
+    c = replays.c
+    return set(
+        conn.scalars(
+            select(c.txid).where(*_is_waiting(pipeline), among(c.txid, txids), c.releases.not_in(["", errors]))
+        )
+    )
+
+
 def admit_late(conn: Connection, pipeline: str, txids: Sequence[int], who: str, why: str) -> list[int]:
     """Let the queued entries that process all late records of these transactions load them. Returns their txids."""
     c = replays.c

@@ -323,7 +323,7 @@ class Sink(DeclaredSink, ABC, frozen=True):
         """Make the delta part of what readers see, together with the head that the caller moves."""
 
     def cannot_add_to(self, before: Voted) -> str | None:
-        """Why a release cannot add rows to what was committed of its transaction, in a line; None where it can."""
+        """Return None, because a release can add rows after any column change. Kept for compatibility."""
         return None
 
     @abstractmethod

@@ -231,3 +231,13 @@ def test_recompute_if_limits_change_before_a_late_release(postgres, is_relaxed):
         assert (check.checked, check.faults) == (2, ()) and "transaction 2, because" in check.unchecked[0]
         shop._records[3] = "bad"
         assert recomputed(shop).faults[0].startswith("transaction 3")
+
+
+@pytest.mark.slow
+def test_dry_run_of_a_refused_release_fails(shop, monkeypatch):
+    monkeypatch.setattr("ratchet.spec.loading.load_pipeline", lambda _: shop.spec)
+    shop.commit([sale(3, 8)])
+    options = ["--error period --reason other", "--late --dry-run", "--late --reason outage"]
+    results = [here(f"release sales {each}".split(), {"RATCHET_LEDGER_URL": shop.url}) for each in options]
+    assert [result[0] for result in results] == [0, 1, 1]
+    assert "a release of other dead letters is queued" in results[1][1]

@@ -74,6 +74,14 @@ def next_change(
     return Mark(last.step, last.token), _puts(conn, target, sink, line, at.step, last)
 
 
+def check_backlog(conn: Connection, target: DestinationRow, sink: Sink, destination: Destination, at: Mark) -> None:
+    """Raise StageMismatch if the ledger no longer has the data of a commit after `at`."""
+    while pending := next_change(conn, target, sink, destination, at):
+        at, change = pending
+        if isinstance(change, Change):
+            change.check_count()
+
+
 def staged_by(conn: Connection, row: Transaction, sink: Sink) -> Staged:
     """Return the files that the votes of a prepared or committed row name for a direct sink."""
     votes = [vote[sink.name] for _, _, vote in _votes_for(conn, row, sink)]
