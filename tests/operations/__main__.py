@@ -13,6 +13,7 @@ from multiprocessing import get_context
 
 from .choices import STEPS
 from .deployment import label
+from .dry_runs import dry_run_commands
 from .machine import APPLIED, OUTCOMES, Result, run_sequence
 from .servers import Servers, started
 from .specs import COMMITTERS, DESTINATIONS, DIRECT, SINKS
@@ -31,7 +32,8 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     available = {name: kind for name, kind in DESTINATIONS.items() if getattr(servers, kind.store.server)}
     uses = sorted({label(sink, name) for name, kind in available.items() for sink in kind.sinks})
     stores = [*(kind for kind in SINKS if kind != DIRECT), "dead letters", *COMMITTERS, *uses]
-    stores += ["documents and lookups", "undeclared fields", "vanished fields"]
+    stores += ["documents and lookups", "undeclared fields", "vanished fields", "releases with other columns"]
+    stores += ["stopped replays", "recommendations", "previewed rows", *dry_run_commands()]
     print(f"\n{'sink or destination':26}comparisons with rows")
     for store in stores:
         print(f"{store:34}{compared[store]:13,}")

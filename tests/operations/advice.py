@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING
 
 from ratchet.errors import RatchetError, StagedFilesUnusable
 
+from .recommendations import check_recommendations
+
 if TYPE_CHECKING:
     from .steps import Operator
 
@@ -26,6 +28,7 @@ def follow_advice(operator: Operator, action: Action, seen: list[str] | None = N
             action()
         except RatchetError as error:
             operator.trace.append(f"#   {error.code}: {error}")
+            check_recommendations(operator, str(error))
             seen.append(str(error))
             assert seen.count(str(error)) <= 3 and len(seen) < 40, f"the advice does not recover: {error}"
             remedies = _remedies(operator, error)
@@ -53,7 +56,9 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
         if "can no longer be replayed" in message:
             txid = int(re.search(r"--from (\d+)", message)[1])
             # Retention must wait for the unpublished files of a declared sink.
-            is_lost = operator.oracle.sink_of(store).was_retired and not operator.is_retained(txid)
+            sink = operator.oracle.sink_of(store)
+            is_lost = sink.was_retired and not operator.is_retained(txid)
+            is_lost |= len(sink.layouts[txid]) > 1 and not operator.oracle.is_revisable()
             commands = commands[-1:] if is_lost else commands[:-1]
         return [step for command in commands for step in _command(operator, command)]
 
@@ -62,6 +67,9 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
         return [partial(operator.delete_rows, store, sorted(txids))]
 
     phrases = {
+        r"declare the column as .note string from ([\w ]+)": lambda match: [
+            partial(operator.rename_field, tuple(match[1].split(" or ")))
+        ],
         _COMMAND: lambda match: _command(operator, match[1]),
         r"delete those rows": lambda _: delete_later(int(re.search(r"_txid > (\d+)", message)[1])),
         r"remove the later data and the commit marker": lambda _: [
@@ -98,6 +106,8 @@ def _command(operator: Operator, text: str) -> list[partial]:
         case ["replay", _, "--from", first, "--to", last, *options]:
             txids = range(int(first), int(last) + 1)
             return [partial(operator.replay, txid, voided="--voided" in options) for txid in txids]
+        case ["replay", _, "--from", txid, "--accept-loss"]:
+            return [partial(operator.replay_with_loss, int(txid))]
         case ["retry", _, *txid]:
             return [partial(operator.retry, int(txid[0]) if txid else None)]
         case ["resume", _]:

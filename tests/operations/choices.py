@@ -10,7 +10,8 @@ from collections.abc import Callable, Iterable
 from itertools import product
 
 from .oracle import KEYED, TOTALS
-from .specs import DESTINATIONS, DIRECT, EXISTING, EXPIRING, SINKS, is_wide
+from .records import BOTH_NAMES, RENAMED
+from .specs import DESTINATIONS, DIRECT, EXPIRING, SINKS, is_wide
 from .steps import Operator
 
 COUNTS = ((1, 1, 1), (2, 0, 1), (0, 3, 1), (2, 2, 2), (1, 0, 0))
@@ -84,6 +85,12 @@ def _replays(op: Operator) -> Options:
         yield from _when(weight, [txid], AFTER_REQUEST)
 
 
+def _release(op: Operator, txid: int) -> float:
+    sinks = op.oracle.written_sinks().values()
+    has_changed = any(sink.layouts.get(txid, set()) - {(sink.has_note, sink.is_wide)} for sink in sinks)
+    return (25 if has_changed else 4) if op.is_retained(txid) else 1
+
+
 def _erasures(op: Operator) -> Options:
     for name, sink in op.db.sinks.items():
         if sink.kind not in (DIRECT, *KEYED):
@@ -132,7 +139,9 @@ def _can_widen(op: Operator) -> bool:
         link.skipped or op.is_foreign(store) or not op.oracle.stores[store].rows for store, link in op.db.links.items()
     ):
         return False
-    return all(sink.declared and sink.kind not in (DIRECT, EXISTING) and sink.rows() for sink in op.db.sinks.values())
+    if any(op.is_direct(store) and op.kinds[store] != "KafkaTopic" for store in op.db.links):
+        return False
+    return all(sink.declared and sink.rows() for sink in op.db.sinks.values())
 
 
 def _prunable(op: Operator) -> bool:
@@ -164,10 +173,17 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "pause_at": lambda op: _when(bool(op.db.plans), (op.progress.head, op.progress.head + 1)),
     "resume": lambda op: _when(6 * (op.progress.paused_behind is not None)),
     "replay": _replays,
+    "replay_with_loss": lambda op: [
+        (12 if txid in dict(op.stopped) else weight / 3, (txid, then)) for weight, (txid, then) in _replays(op)
+    ],
+    "replay_day": lambda op: _when(op.dry_runs * bool(op.progress.head), range(3)),
+    "cancel_replays": lambda op: _when(3 * op.dry_runs * bool(op.db.requests)),
+    "accept_loss": lambda op: _when(op.dry_runs * (4 if op.oracle.unfinished() else 0.5), (-1, 0, 2)),
+    "repartitioned": lambda op: _when(2 * op.dry_runs * bool(op.db.plans and _sinks(op, ["Upsert"]))),
     "replay_stale": lambda op: _when(5 if op.stale_txids() else 0.3 * bool(op.progress.head)),
     "backfill": lambda op: _when(4 if op.db.plans else 0.5, BACKFILL_DAYS, ((0, 0, 0), (1, 0, 2))),
     "release": lambda op: [
-        (4 if op.can_revise(txid) else 1, (txid, then))
+        (_release(op, txid), (txid, then))
         for txid in sorted({letter.txid for letter in op.db.letters})
         for then in AFTER_REQUEST
     ],
@@ -204,6 +220,11 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "add_column": lambda op: _when(
         2, [sink for sink in _sinks(op, SINKS.keys() - {"Accumulate", *TOTALS}) if not op.db.sinks[sink].has_note]
     ),
+    "rename_field": lambda op: [
+        (weight * bool(op.progress.head), (names,))
+        for weight, names in ((4, RENAMED), (2, BOTH_NAMES))
+        if names != op.db.note_fields
+    ],
     "widen_column": lambda op: _when(4 * _can_widen(op)),
     "drop_and_recreate": lambda op: _when(1.2 * bool(op.db.plans)),
     "back_up_ledger": lambda op: _when(2.5 * (op.backup is None)),

@@ -6,8 +6,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
-from contextlib import ExitStack, suppress
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import astuple
 from datetime import datetime, timedelta
 from functools import partial
@@ -19,15 +19,16 @@ from unittest.mock import patch
 from uuid import uuid4
 
 import psycopg
+import pyarrow as pa
 from psycopg.rows import dict_row
 from sqlalchemy import make_url
 
 from ratchet.dev.stack.ports import HOST
+from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork
-from ratchet.operate.migrate import migrate
 from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.operate.snapshot.drift import recent_drift
@@ -41,13 +42,14 @@ from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spark.servers import Servers as Connections
+from ratchet.spark.tally import Tally
 from ratchet.values.endpoint import Endpoint
 from tests.mariadb import PASSWORD
 from tests.proof.timestamps import midnight
 
 from . import specs, user_code
 from .drift import Report, expected_drift
-from .job import run_job
+from .job import job_outputs, run_job
 from .oracle import KEYED, Oracle
 from .records import Row
 from .servers import Servers
@@ -90,6 +92,8 @@ class Deployment(ExitStack):
         self.destinations: dict[str, Any] = {}
         self.compared: Counter[str] = Counter()
         """The number of comparisons that involved rows, by kind of sink or destination."""
+        self.stopped: list[tuple[int, int]] = []
+        """The txid and revision of each replay that would have lost values."""
         self._runs = count(1)
         for name, value in SHORT_RETENTION.items():
             self.enter_context(patch(f"ratchet.{name}", value))
@@ -138,6 +142,16 @@ class Deployment(ExitStack):
         self._connect(backup)
         self.spec = specs.pipeline(self.oracle.db, self.destinations)
 
+    @contextmanager
+    def copy_of_ledger(self) -> Iterator[None]:
+        """Discard the block's changes to the ledger's database."""
+        original = self._database
+        self._connect(self.back_up())
+        try:
+            yield
+        finally:
+            self._connect(original)
+
     def query(self, statement: str, *parameters: object) -> list[dict[str, Any]]:
         cursor = self._reader.execute(statement, parameters or None)
         return cursor.fetchall() if cursor.description else []
@@ -151,16 +165,16 @@ class Deployment(ExitStack):
     def address(self, store: str) -> str:
         return self.destinations[store].address
 
-    def migrate(self) -> None:
-        """Deploy the spec that the oracle describes."""
-        spec = specs.pipeline(self.oracle.db, self.destinations)
-        migrate(self.ledger.url, [spec])
-        self.spec = spec
+    def kafka_offsets(self, *_: object) -> TopicOffsets:
+        ends = dict(enumerate(self.oracle.db.produced))
+        return TopicOffsets(Topics.one(NAME, "id"), dict.fromkeys(ends, 0), ends)
 
     def _new_run(self) -> Runner:
-        ends = dict(enumerate(self.oracle.db.produced))
-        offsets = TopicOffsets(Topics.one(NAME, "id"), dict.fromkeys(ends, 0), ends)
-        return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), lambda *_: offsets, lambda *_: True)
+        return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), self.kafka_offsets, lambda *_: True)
+
+    def outputs(self, work: SliceWork, oracle: Oracle, revision: int) -> dict[str, pa.Table]:
+        """Process a slice for a dry run."""
+        return job_outputs(self.ledger, self.spec, work, self.site, oracle, revision, Tally())
 
     def prepare(self, runs: ExitStack) -> Claim | None:
         """Start a DAG run, which ends with `runs`, and process its slices. Returns None if it has no work."""
@@ -183,7 +197,12 @@ class Deployment(ExitStack):
             work = take_try(self.ledger, self.spec, begun.claim, part.number)
             if isinstance(work, SliceWork):
                 job = partial(run_job, self.ledger, self.spec, work, self.open, self.site, self.oracle)
-                process_slice(self.ledger, self.spec, work, job)
+                try:
+                    process_slice(self.ledger, self.spec, work, job)
+                except ReplayLoss:
+                    self.stopped.append((begun.claim.txid, begun.claim.revision))
+                    self.compared["stopped replays"] += 1
+                    raise
 
     def run_backfill(self, day: int, since: datetime) -> Outcome:
         """Run all tasks of a Backfill's run for one day."""
@@ -204,8 +223,11 @@ class Deployment(ExitStack):
 
     def stale_txids(self) -> set[int]:
         rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by revision")
-        versions = {row["txid"]: row["code_hash"] for row in rows if row["releases"] is None}
-        return {txid for txid, version in versions.items() if version != self.spec.code_hash}
+        stale: dict[int, bool] = {}
+        for row in (row for row in rows if not any("repair" in each for each in (row["applied"] or {}).values())):
+            was_stale = row["releases"] is not None and stale[row["txid"]]
+            stale[row["txid"]] = was_stale or row["code_hash"] != self.spec.code_hash
+        return set(filter(stale.get, stale))
 
     def commit(self, claim: Claim, deliveries: int | None = None) -> bool:
         """Run the commit task, which dies after that many `deliveries`. Returns whether it committed and survived."""

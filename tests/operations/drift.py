@@ -12,7 +12,12 @@ from .oracle import Database
 from .records import optional_fields
 
 WINDOW = 20
-DECLARATIONS = {"coupon": "coupon string", "points": "points bigint"}
+DECLARATIONS = {
+    "coupon": "coupon string",
+    "note": "note_2 string from note",
+    "points": "points bigint",
+    "remark": "remark string",
+}
 
 
 class Report(NamedTuple):
@@ -26,14 +31,17 @@ def expected_drift(db: Database, head: int, pruned: int) -> list[Report]:
     revisions = dict(sorted(db.commits & db.decoded.keys()))
     recent = [db.decoded[txid, revisions[txid]] for txid in revisions if txid > max(head - WINDOW, pruned)]
     recent = [each for each in reversed(recent) if any(each.rows.values())]
+    if not recent:
+        return []
+    names = recent[0].note_fields
     transactions = [
-        [optional_fields(row) for row in each.rows.values() if row]
-        for each in takewhile(lambda each: each.is_wide == recent[0].is_wide, recent)
+        [optional_fields(row, db.note_field(row)) for row in each.rows.values() if row]
+        for each in takewhile(lambda each: (each.is_wide, each.note_fields) == (recent[0].is_wide, names), recent)
     ]
     values = [value for each in transactions for value in each]
-    counts = {name: sum(name in value for value in values) for name in DECLARATIONS}
+    counts = {name: sum(name in value for value in values) for name in DECLARATIONS if name not in names}
     undeclared = [(name, count, DECLARATIONS[name]) for name, count in counts.items() if count]
-    lacking = sum(map(len, takewhile(lambda each: all("note" not in value for value in each), transactions)))
-    vanished = [("note", "note", lacking)] if lacking else []
+    lacking = sum(map(len, takewhile(lambda each: all(value.keys().isdisjoint(names) for value in each), transactions)))
+    vanished = [(names[0], "note", lacking)] if lacking else []
     report = Report(len(values), len(undeclared), [] if db.variant.private else undeclared, vanished)
     return [report] if undeclared or vanished else []

@@ -7,6 +7,7 @@ from dataclasses import replace
 import pyarrow as pa
 
 from ratchet import Pipeline
+from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
 from ratchet.protocol import direct
@@ -15,7 +16,8 @@ from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.spark.tally import Tally
 from ratchet.spec.pipeline import DEAD_LETTERS
-from ratchet.testing.records import Record
+from ratchet.testing.losses import check_losses
+from ratchet.testing.records import Record, batch_of
 from ratchet.testing.run import outputs_of
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.staging import records_of
@@ -27,31 +29,49 @@ from .stores import Site, route
 
 
 def run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, opens: Open, site: Site, oracle: Oracle) -> Vote:
-    positions = sorted(records_of(ledger, work))
-    rows = [
-        oracle.process(work.token.txid, work.token.revision, work.releases is not None, position)
-        for position in positions
-    ]
-    messages = [_message(row, site) for row in rows]
-    if spec.close:
-        messages = [replace(each, timestamp=oracle.time_of(at)) for each, at in zip(messages, positions, strict=True)]
-    tally, endpoints = Tally(), {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
-    outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)
+    positions, tally = records_of(ledger, work), Tally()
+    outputs = job_outputs(ledger, spec, work, site, oracle, work.token.revision, tally)
     stagings, sinks = direct.stagings(ledger, spec, opens), sinks_of(spec)
     into = Into(ledger.url, work.token, work.ranges, work.relations, work.source, spec.private, stagings)
     with Writer(into, Tag(0, 0), sinks) as writer:
         for sink in sinks:
             if sink.name in outputs:
-                writer.write(sink, _with_metadata(outputs[sink.name], positions, rows))
+                writer.write(sink, outputs[sink.name])
         votes = {name: vote_for([result] if result.rows else []) for name, result in writer.finish().items()}
-    vote = Vote(len(rows), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
+    vote = Vote(len(positions), work.ranges, votes, votes[DEAD_LETTERS].rows, {}, spec.code_hash, "test", {})
     return replace(vote, drift=tally.stored_drift, **time_range(positions))
 
 
-def _message(row: Row | None, site: Site) -> Record:
+def job_outputs(
+    ledger: Ledger, spec: Pipeline, work: SliceWork, site: Site, oracle: Oracle, revision: int, tally: Tally
+) -> dict[str, pa.Table]:
+    """Return each sink's rows for the values that the records have in a revision."""
+    positions, txid, is_release = sorted(records_of(ledger, work)), work.token.txid, work.releases is not None
+    may_lose = not is_release and work.baseline is None
+    assert not (may_lose and txid in oracle.db.loaded_with) or txid in oracle.db.accepted_losses, (
+        f"transaction {txid} is replayed without a check for losses"
+    )
+    rows = [oracle.process(txid, revision, is_release, position, may_lose=may_lose) for position in positions]
+    messages = [_message(row, site, oracle) for row in rows]
+    if spec.close:
+        messages = [replace(each, timestamp=oracle.time_of(at)) for each, at in zip(messages, positions, strict=True)]
+    endpoints = {"warehouse": Endpoint(site.warehouse_url, extra={"sinks": [*oracle.written_sinks()]})}
+    lost = [at for at in positions if work.baseline and oracle.loses_note(txid, at)]
+    try:
+        check_losses(spec, work, _with_metadata(batch_of(messages), positions, rows), endpoints)
+    except ReplayLoss as error:
+        assert lost, f"a replay that loses nothing was stopped: {error}"
+        raise
+    assert not lost, f"the replay of transaction {txid} loses the notes of {lost}"
+    outputs = outputs_of(spec, messages, work.txn_time, None, endpoints, None, work, tally)
+    return {name: _with_metadata(table, positions, rows) for name, table in outputs.items()}
+
+
+def _message(row: Row | None, site: Site, oracle: Oracle) -> Record:
     if row is None:
         return Record({"amount": "zwölf", "unseen": 1}, key="nobody")
-    value = {"city": row.city, "amount": row.amount, "route": route(site, row.city), **optional_fields(row)}
+    optional = optional_fields(row, oracle.db.note_field(row))
+    value = {"city": row.city, "amount": row.amount, "route": route(site, row.city), **optional}
     return Record(row.raw or value, key=row.customer)
 
 

@@ -18,6 +18,7 @@ from ratchet.errors import RatchetError
 
 from .choices import STEPS, destinations_for
 from .periods import ClosingOperator
+from .recommendations import check_recommendations, status_text
 from .routed import RoutedOperator
 from .servers import Servers
 from .specs import COMMITTERS, DIRECT, SINKS
@@ -50,9 +51,12 @@ def perform(operator: Operator, step: str, *arguments: object) -> str:
     except RatchetError as error:
         outcome = REFUSED
         operator.trace.append(f"#   {error.code}: {error}")
+        check_recommendations(operator, str(error))
     operator.observe()
     operator.compare()
     operator.compare_drift()
+    if operator.dry_runs:
+        check_recommendations(operator, status_text(operator))
     return outcome
 
 
@@ -106,7 +110,7 @@ def run_sequence(servers: Servers, steps: int, seed: int, first: tuple[str, str]
     Hypothesis draws from seeded bytes. Its own search would spend many of these expensive examples on near-duplicates,
     and could not repeat one of them without those before it.
     """
-    dry_runs = seed % 4 == 0
+    dry_runs = seed % 4 != 3
     kind = {0: ClosingOperator, 4: RoutedOperator}.get(seed % 5, Operator)
     with capture_logs(), kind(servers, seed, dry_runs) as operator:
         operator.trace.append(f"operator = {kind.__name__}(servers, {seed}, {dry_runs})")

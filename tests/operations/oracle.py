@@ -10,8 +10,9 @@ from collections import Counter
 from collections.abc import Callable
 from copy import deepcopy
 from dataclasses import dataclass, field
+from decimal import Decimal
 
-from .records import CUSTOMERS, Position, Row, canonical, coded_value, is_deletion, record
+from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record
 
 
 def _unless_deleted(row: Row) -> Row | None:
@@ -46,6 +47,8 @@ class Sink:
     was_retired: bool = False
     txids: dict[int, bool] = field(default_factory=dict)
     """The transactions that it has received, and whether it had the added column then."""
+    layouts: dict[int, set[tuple[bool, bool]]] = field(default_factory=dict)
+    """`has_note` and `is_wide` of the commits that wrote each transaction's rows."""
     inputs: list[Row] = field(default_factory=list)
     removed: set[Row] = field(default_factory=set)
     """Erased and expired rows."""
@@ -121,9 +124,10 @@ class Variant:
 
 @dataclass
 class Decoded:
-    """The records that the jobs of one revision decoded, and whether the format had been widened."""
+    """The records that the jobs of one revision decoded, and the declaration of the format."""
 
     is_wide: bool = False
+    note_fields: tuple[str, ...] = ORIGINAL
     rows: dict[Position, Row | None] = field(default_factory=dict)
 
 
@@ -153,6 +157,19 @@ class Database:
     variant: Variant = field(default_factory=Variant)
     decoded: dict[tuple[int, int], Decoded] = field(default_factory=dict)
     """By txid and revision, without releases."""
+    sent: dict[tuple[int, Position], Row | None] = field(default_factory=dict)
+    """Like `processed`, but with the notes that the spec did not read."""
+    sources: dict[Position, Row | None] = field(default_factory=dict)
+    """The entries of `sent` that were committed."""
+    renamed_at: tuple[int, ...] | None = None
+    """The offsets from which the producer uses the note's new name."""
+    note_fields: tuple[str, ...] = ORIGINAL
+    loaded_with: dict[int, tuple[str, ...]] = field(default_factory=dict)
+    """The `note_fields` of each transaction's last load or replay."""
+    accepted_losses: set[int] = field(default_factory=set)
+
+    def note_field(self, row: Row) -> str:
+        return (RENAMED if self.renamed_at and row.offset >= self.renamed_at[row.partition] else ORIGINAL)[0]
 
     def totals_of(self, parent: str) -> list[str]:
         return [name for name, sink in self.sinks.items() if sink.parent == parent]
@@ -252,20 +269,32 @@ class Oracle:
         """Return the sinks to which a replay is limited, because it may only rewrite their files."""
         links = [link for link in self.db.links.values() if self._is_direct(link) and not link.attached]
         sinks = [link.sink for link in links if link.revisable and txid in self.db.sinks[link.sink].txids]
-        return [] if self.is_revisable() else sinks
+        return [] if self.is_revisable() else [name for name in sinks if len(self.db.sinks[name].layouts[txid]) < 2]
 
-    def process(self, txid: int, revision: int, is_release: bool, position: Position) -> Row | None:
+    def loses_note(self, txid: int, position: Position) -> bool:
+        """Whether the spec no longer reads a field that a loaded record has."""
+        db = self.db
+        row = db.committed.get(position) and db.sources[position]
+        return bool(row and row.note) and db.note_field(row) in set(db.loaded_with[txid]) - set(db.note_fields)
+
+    def process(self, txid: int, revision: int, is_release: bool, position: Position, *, may_lose: bool) -> Row | None:
         """Return a record's values for a job. A repair uses the code that was committed."""
-        is_repair = not is_release and self.repairs(txid)
-        row = self.db.committed[position] if is_repair else record(self.db.salt, revision, position)
-        if row and self.db.variant.enriched:
-            row = row._replace(raw=canonical(coded_value(row)))
-        self.db.processed[revision, position] = row
+        db, is_wide = self.db, any(sink.is_wide for sink in self.db.sinks.values())
+        row = record(db.salt, revision, position, may_be_bad=may_lose or not db.sources.get(position))
+        if not is_release and self.repairs(txid):
+            row = db.sources[position]
+        elif row and is_wide:
+            row = row._replace(amount=row.amount + Decimal("0.0001"))
+        if row and db.variant.enriched:
+            row = row._replace(raw=canonical(coded_value(row, db.note_field(row))))
+        db.sent[revision, position] = row
+        is_unread = row and db.note_field(row) not in db.note_fields
+        db.processed[revision, position] = row._replace(note=None) if is_unread else row
         if is_release:
             self.db.decoded.pop((txid, revision), None)
         else:
             decoded = self.db.decoded.setdefault((txid, revision), Decoded())
-            decoded.is_wide, decoded.rows[position] = any(sink.is_wide for sink in self.db.sinks.values()), row
+            decoded.is_wide, decoded.note_fields, decoded.rows[position] = is_wide, db.note_fields, row
         return row
 
     def commit(self, txid: int, revision: int, is_release: bool) -> None:
@@ -288,6 +317,10 @@ class Oracle:
         positions = sorted(letter[1:3] for letter in letters) if is_release else db.plans[txid]
         records = {position: db.processed[revision, position] for position in positions}
         db.committed |= records
+        db.sources |= {at: db.sent[revision, at] for at in positions if (revision, at) in db.sent}
+        if not is_release:
+            db.loaded_with[txid] = db.decoded.get((txid, revision), Decoded()).note_fields
+            db.accepted_losses -= {txid} - {each for each, _ in db.requests}
         db.letters = db.letters - letters | {Row(txid, *position) for position, row in records.items() if not row}
         rows = [row._replace(txid=txid) for row in records.values() if row]
         self._audit(-1)
@@ -309,7 +342,9 @@ class Oracle:
         new = [row if sink.has_note else row._replace(note=None) for row in rows]
         old = [row for row in sink.inputs if replaces and row.txid == txid]
         before, same_columns = set(sink.rows()), sink.txids.get(txid, sink.has_note) == sink.has_note
-        sink.txids[txid] = sink.has_note
+        kept = sink.layouts.get(txid, set()) if is_release else set()
+        sink.layouts[txid] = kept | {(sink.has_note, sink.is_wide) for _ in new}
+        sink.txids[txid] = sink.txids.get(txid, sink.has_note) if is_release else sink.has_note
         sink.inputs = [row for row in sink.inputs if row not in old] + new
         if sink.kind in KEYED:
             keys = set(map(sink.key, old + new))

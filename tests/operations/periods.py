@@ -9,14 +9,13 @@ from typing import Any
 from unittest.mock import patch
 
 from ratchet import Periods, Pipeline
-from ratchet.operate import release
 from ratchet.operate.periods import announcements, closing
 
 from . import specs
 from .oracle import Oracle
 from .records import Position, Row
 from .servers import Servers
-from .steps import AUDIT, Operator
+from .steps import Operator
 
 HOUR, START, NEVER = timedelta(hours=1), datetime(2024, 1, 1, tzinfo=UTC), datetime.min.replace(tzinfo=UTC)
 SUBSTITUTES = {
@@ -87,7 +86,7 @@ class ClosingOperator(Operator):
         model.timely.setdefault(now, set(self.oracle.unplanned()))
         is_idle = self.progress.head and not (self.oracle.unplanned() or self.awaited() or self._detached_direct())
         with self._refusal(False):
-            state = closing.advance(self.ledger, self.spec, self._new_run().kafka_offsets, now)
+            state = closing.advance(self.ledger, self.spec, self.kafka_offsets, now)
             if event := announcements.pending(self.ledger, self.spec.name):
                 announcements.confirm(self.ledger, self.spec.name, event["event_id"])
         assert not (is_idle and self.progress.head == len(self.db.plans) and state.closing_until), "closing is stuck"
@@ -99,11 +98,11 @@ class ClosingOperator(Operator):
         has_late = self.query("select 1 from ratchet.dead_letters where txid = %s and error ^@ 'late'", txid)
         if not (late or (has_late and self._random.random() < 0.7)):
             return super().release(txid, then)
-        self._command(release.ask, self.spec, txid, txid, "", *AUDIT, late=True, may_refuse=True)
+        preview = self._ask_release(txid, may_refuse=True, late=True)
         self.oracle.periods.requested.add(txid)
         self.trace.append("#   with --late")
         is_first = not self.db.requests
-        is_revised = self._revise(txid, True, then)
+        is_revised = self._revise(txid, True, then, preview)
         assert not (is_first and is_revised) or self.oracle.periods.cutoffs[txid] == NEVER, "late records remain"
         return is_revised
 

@@ -11,6 +11,8 @@ from typing import Any, NamedTuple
 CUSTOMERS = (("Ana", "Bjørn"), ("李雷", "ana "), ("O'Neil 🙂", "Åsa"))
 """By Kafka partition."""
 CITIES = ("Zoë", "東京", "São Paulo")
+ORIGINAL, RENAMED, BOTH_NAMES = ("note",), ("remark",), ("remark", "note")
+"""The fields from which a spec can read the note."""
 
 Position = tuple[int, int]
 """A partition and an offset."""
@@ -60,24 +62,27 @@ _COLUMNS = {
 }
 
 
-def record(salt: int, revision: int, position: Position) -> Row | None:
+def record(salt: int, revision: int, position: Position, *, may_be_bad: bool = True) -> Row | None:
     """Return a record's values, or None for a bad record.
 
-    The values differ in each revision, which stands in for a changed transform.
+    The values differ in each revision, which stands in for a changed transform. The note is constant, because a replay
+    stops if a field has disappeared.
     """
     random = Random(f"{salt} {revision} {position}")
-    if random.random() < 0.25:
+    if random.random() < 0.25 and may_be_bad:
         return None
     customer, city = random.choice(CUSTOMERS[position[0]]), random.choice(CITIES)
-    amount = Decimal(random.randint(-999, 999)).scaleb(-2)
-    return Row(None, *position, customer, city, amount, random.choice((None, 'é, "x"', "ü\nß")))
+    amount, note = Decimal(random.randint(-999, 999)).scaleb(-2), random.choice((None, 'é, "x"', "ü\nß"))
+    return Row(
+        None, *position, customer, city, amount, record(salt, 0, position, may_be_bad=False).note if revision else note
+    )
 
 
-def optional_fields(row: Row) -> dict[str, Any]:
-    """Return the fields that only some records have. The spec declares `note`, and ignores `trace`."""
+def optional_fields(row: Row, note_field: str) -> dict[str, Any]:
+    """Return the fields that only some records have. The spec declares the note, and ignores `trace`."""
     cents = int(row.amount * 100)
     fields = {
-        "note": row.note,
+        note_field: row.note,
         "coupon": 'été "5"' if cents % 4 == 0 else None,
         # Only with a coupon, because a private pipeline cannot tell the fields of different slices apart.
         "points": 2**53 + cents if cents % 8 == 0 else None,
@@ -86,9 +91,9 @@ def optional_fields(row: Row) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
 
 
-def coded_value(row: Row) -> dict[str, Any]:
+def coded_value(row: Row, note_field: str) -> dict[str, Any]:
     """Return a record's value for a pipeline that looks up the city."""
-    return {"city_id": CITIES.index(row.city), "amount": str(row.amount), **optional_fields(row)}
+    return {"city_id": CITIES.index(row.city), "amount": str(row.amount), **optional_fields(row, note_field)}
 
 
 def is_deletion(row: Row) -> bool:

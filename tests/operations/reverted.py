@@ -36,10 +36,10 @@ FAULTS = {
     "erased-rows": Fault(
         plant(
             "a replay restores the erased rows of a sink that was replaced",
-            "protocol/revise.py",
-            "erasures.affected_txids(conn, spec.name, first, last)",
-            "{txid for sink in sinks_of(spec) "
-            "for txid in erasures.sums_by_txid(conn, spec.name, sink.table, first, last)}",
+            "protocol/eligibility.py",
+            "erasures.affected_txids(self.conn, self.spec.name, txids[0], txids[-1])",
+            "{txid for sink in sinks_of(self.spec) "
+            "for txid in erasures.sums_by_txid(self.conn, self.spec.name, sink.table, txids[0], txids[-1])}",
         ),
         seed=21,
     ),
@@ -67,7 +67,7 @@ FAULTS = {
             "operate/erase.py",
             "    check_published(conn, spec.name, erased.keys())\n",
             "",
-            ("protocol/revise.py", "if sinks := repair.repairable(conn, spec, txid):", "if sinks := ():"),
+            ("protocol/eligibility.py", "repair.repairable(self.conn, self.spec, txid)", "()"),
         ),
         seed=13,
     ),

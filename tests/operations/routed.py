@@ -14,8 +14,7 @@ from unittest.mock import patch
 from ratchet import Append, Pipeline, Route, Text, Topic
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
-from ratchet.ledger.work import Run, SliceWork, Tag, Vote
-from ratchet.operate.requests.runner import Runner
+from ratchet.ledger.work import SliceWork, Tag, Vote
 from ratchet.sinks.lookup import sink_of
 from ratchet.sinks.writer import Into, Writer, vote_for
 from ratchet.source.offsets import TopicOffsets
@@ -42,12 +41,14 @@ class RoutedOperator(Operator):
         self.enter_context(patch.object(deployment, "run_job", _run_job))
         self.enter_context(patch.object(job, "outputs_of", _first_topic_outputs))
 
-    def _new_run(self) -> Runner:
+    def kafka_offsets(self, *_: object) -> TopicOffsets:
         names, ends = [NAME], dict(enumerate(self.db.produced))
         if ends[FOLLOWED]:
             names, ends = [NAME, RECEIPTS], ends | {PARTITION: ends[FOLLOWED]}
-        offsets = TopicOffsets(Topics(tuple(LineTopic(name, "id") for name in names)), dict.fromkeys(ends, 0), ends)
-        return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), lambda *_: offsets, lambda *_: True)
+        return TopicOffsets(Topics(tuple(LineTopic(name, "id") for name in names)), dict.fromkeys(ends, 0), ends)
+
+    def outputs(self, work: SliceWork, *arguments: Any) -> Any:
+        return super().outputs(_first_topic(work), *arguments)
 
     def _command(self, function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         named = ({**a, "_topic": NAME} if isinstance(a, dict) and "_partition" in a else a for a in arguments)
@@ -70,6 +71,10 @@ def _pipeline(*arguments: Any) -> Pipeline:
     return Pipeline(routes=[ROUTE, Route(spec.source, sinks=spec.sinks, transform=spec.transform)], **settings)
 
 
+def _first_topic(work: SliceWork) -> SliceWork:
+    return replace(work, ranges=tuple(r for r in work.ranges if r.topic == NAME))
+
+
 def _first_topic_outputs(spec: Pipeline, records: list[Record], *arguments: Any) -> Any:
     return outputs_of(spec, [replace(record, topic=NAME) for record in records], *arguments)
 
@@ -77,7 +82,7 @@ def _first_topic_outputs(spec: Pipeline, records: list[Record], *arguments: Any)
 def _run_job(ledger: Ledger, spec: Pipeline, work: SliceWork, *arguments: Any) -> Vote:
     """Process each topic's ranges as a separate task."""
     positions = records_of(ledger, work)
-    vote = run_job(ledger, spec, replace(work, ranges=tuple(r for r in work.ranges if r.topic == NAME)), *arguments)
+    vote = run_job(ledger, spec, _first_topic(work), *arguments)
     if offsets := [offset for partition, offset in positions if partition == PARTITION]:
         records, sink = [Record(-offset, topic=RECEIPTS) for offset in offsets], sink_of(spec, RECEIPTS)
         with Writer(

@@ -12,8 +12,11 @@ from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic,
 
 from . import stores, user_code
 from .oracle import COMMITTERS, DIRECT, KEYED, TOTALS, Database
+from .records import ORIGINAL
 
 NAME = "orders"
+AUDIT = ("a test", "operator")
+"""The reason and the user of every command."""
 CUSTOMER, CITY, AMOUNT = "customer string not null", "city string not null", "amount decimal(12,2)"
 COLUMNS = f"customer string, city string, {AMOUNT}"
 WIDENING = "(12,2)", "(20,4)"
@@ -115,10 +118,11 @@ def pipeline(db: Database, destinations: Mapping[str, Any]) -> Pipeline:
                 # The key of totals with destinations cannot be null.
                 sinks[-1] = sinks[-1].model_copy(update={"columns": sinks[-1].columns.replace("city string", CITY)})
     function = f"{user_code.__name__}:update_balances"
-    value = Json(f"city string, {AMOUNT}, note string, route string")
+    note = "note string" + f" from {' or '.join(db.note_fields)}" * (db.note_fields != ORIGINAL)
+    value = Json(f"city string, {AMOUNT}, {note}, route string")
     options = {}
     if db.variant.enriched:
-        value = Json(f"city_id int, {AMOUNT}, note string", document="raw")
+        value = Json(f"city_id int, {AMOUNT}, {note}", document="raw")
         options = {"transform": f"{user_code.__name__}:look_up_cities", "lookups": ["warehouse"]}
     if is_wide(db):
         value, sinks = _widened(value), [*map(_widened, sinks)]

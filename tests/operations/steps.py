@@ -13,12 +13,16 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from copy import deepcopy
-from dataclasses import astuple
+from dataclasses import astuple, replace
 from datetime import timedelta
+from functools import partial
 from itertools import count
 from typing import Any
 
-from ratchet.errors import Halted, RatchetError
+from ratchet import Pipeline
+from ratchet.errors import Halted, RatchetError, ReplayLoss
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.period import Period
 from ratchet.operate import (
     actions,
     auto_prune,
@@ -30,28 +34,39 @@ from ratchet.operate import (
     prune,
     release,
     repair,
+    repartition,
     replay,
     replay_plan,
     skip_row,
 )
+from ratchet.operate import migrate as migrations
 from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.operate.destinations import How
 from ratchet.operate.erase_direct import record_deletion
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
-from tests.proof.timestamps import spans_day
+from tests.proof.timestamps import midnight, spans_day
 
+from . import specs
 from .advice import follow_advice
 from .deployment import Deployment
-from .oracle import AUDITED, KEYED, TOTALS, Database, Sink, Variant
+from .dry_runs import check_prediction, predict
+from .oracle import AUDITED, COMMITTERS, KEYED, TOTALS, Database, Sink, Variant
+from .previews import Preview, check_committed, preview_release, preview_replay
+from .recommendations import check_recommendations
 from .records import CITIES, Row
 from .servers import Servers
-from .specs import DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME, WIDENING, is_wide
+from .specs import AUDIT, DESTINATIONS, DIRECT, EXISTING, EXISTING_TABLE, EXPIRING, NAME, WIDENING, is_wide
 from .stores import FOREIGN, PostgresTable, route
 
-AUDIT = ("a test", "operator")
-"""The reason and the user of every command."""
+_COMMANDS = {
+    replay.ask: "replay",
+    replay_plan.cancel: "replay",
+    release.ask: "release",
+    record_deletion: "erase",
+}
+"""The functions that are not named after their commands."""
 
 
 class Operator(Deployment):
@@ -108,23 +123,43 @@ class Operator(Deployment):
         try:
             yield
         except RatchetError as error:
-            assert allowed or isinstance(error, Halted), f"refused without cause: {error.code}: {error}"
+            # The job has compared a loss with the oracle.
+            assert allowed or isinstance(error, Halted | ReplayLoss), f"refused without cause: {error.code}: {error}"
             raise
 
     def _command(self, function: Callable[..., Any], *arguments: Any, may_refuse: object, **options: Any) -> Any:
-        """Run a command, which must leave the ledger unchanged in a dry run and when it refuses."""
+        """Run a command, which must do what its dry run predicts, and leave the ledger unchanged if it refuses."""
         before = self.ledger_state()
+        name = _COMMANDS.get(function, function.__name__.replace("_", "-"))
         try:
             with self._refusal(may_refuse):
-                if self.dry_runs:
-                    function(self.ledger, *arguments, **options, dry_run=True)
-                    assert self.ledger_state() == before, "the dry run changed the ledger"
-                    self.compare()
-                return function(self.ledger, *arguments, **options)
+                result = self._after_dry_run(name, partial(function, self.ledger, *arguments, **options))
         except RatchetError:
             # A plain attach records how far it has come.
             assert How.ON in arguments or self.ledger_state() == before, "the refused command changed the ledger"
             raise
+        check_recommendations(self, "\n".join([getattr(result, "said", ""), *getattr(result, "problems", ())]))
+        return result
+
+    def _after_dry_run(self, name: str, command: Callable[..., Any]) -> Any:
+        if not self.dry_runs:
+            return command()
+        predicted = predict(self, partial(command, dry_run=True))
+        try:
+            result = command()
+        except RatchetError as error:
+            check_prediction(predicted, error)
+            raise
+        check_prediction(predicted, result)
+        self.compared[f"{name} --dry-run"] += 1
+        return result
+
+    def migrate(self) -> None:
+        """Deploy the spec that the oracle describes."""
+        spec = specs.pipeline(self.db, self.destinations)
+        result = self._after_dry_run("migrate", partial(migrations.migrate, self.ledger.url, [spec]))
+        self.spec = spec
+        check_recommendations(self, "\n".join(migrations.lines_of(result)))
 
     # Runs
 
@@ -208,38 +243,87 @@ class Operator(Deployment):
     def is_retained(self, txid: int) -> bool:
         return txid > max(self.progress.compacted, self.progress.expired) and txid not in self.db.erased
 
-    def replay(self, txid: int, then: str = "run", voided: bool = True) -> bool:
-        self._command(replay.ask, self.spec, txid, txid, *AUDIT, voided=voided, may_refuse=not self.can_revise(txid))
-        return self._revise(txid, False, then)
+    def replay(self, txid: int, then: str = "run", voided: bool = True, accept_loss: bool = False) -> bool:
+        options = {"voided": voided, "accept_loss": accept_loss}
+        self.db.accepted_losses |= {txid} if accept_loss else set()
+        preview = preview_replay(self, txid, **options) if self.dry_runs else None
+        self._ask(preview, replay.ask, txid, txid, may_refuse=not self.can_revise(txid), **options)
+        return self._revise(txid, False, then, preview)
+
+    def replay_with_loss(self, txid: int, then: str = "run") -> bool:
+        return self.replay(txid, then, accept_loss=True)
 
     def release(self, txid: int, then: str = "run") -> bool:
-        self._command(release.ask, self.spec, txid, txid, "", *AUDIT, may_refuse=True)
-        return self._revise(txid, True, then)
+        is_limited = not self.is_retained(txid) or not COMMITTERS.get(self.db.committer, True)
+        # Rows that a replay or a restore has left behind could be duplicated.
+        may_duplicate = any(sink.was_retired for sink in self.oracle.declared_sinks().values()) or any(
+            store.unaudited for store in self.oracle.stores.values()
+        )
+        return self._revise(txid, True, then, self._ask_release(txid, may_refuse=is_limited or may_duplicate))
 
-    def _revise(self, txid: int, is_release: bool, then: str) -> bool:
+    def _ask_release(self, txid: int, *, may_refuse: bool, late: bool = False) -> Preview | None:
+        preview = preview_release(self, txid, late=late) if self.dry_runs else None
+        self._ask(preview, release.ask, txid, txid, "", late=late, may_refuse=may_refuse)
+        return preview
+
+    def _ask(self, preview: Preview | None, function: Callable[..., Any], *arguments: Any, **options: Any) -> None:
+        try:
+            self._command(function, self.spec, *arguments, *AUDIT, **options)
+        except RatchetError as error:
+            assert not (preview and preview.result), f"the dry run did not predict the refusal: {error}"
+            raise
+        assert not preview or preview.result, "only the dry run refused the transaction"
+
+    @contextmanager
+    def _predicted(self, previews: list[Preview]) -> Iterator[None]:
+        """Compare the revisions that the block ends with their previews, unless an earlier request was pending."""
+        known = len(self.stopped)
+        try:
+            yield
+        finally:
+            for each in (each for each in previews if each.txid not in dict(each.before.requests)):
+                if (each.txid, each.revision) in self.db.commits:
+                    check_committed(each, self.oracle)
+                    self.compared["previewed rows"] += 1
+                elif (each.txid, each.revision) in self.stopped[known:]:
+                    assert each.result.fails, f"the dry run did not predict the loss in transaction {each.txid}"
+
+    def _revise(self, txid: int, is_release: bool, then: str, preview: Preview | None) -> bool:
         self.db.requests.append((txid, is_release))
         before = set(self.db.commits)
         if then == "prepare":
             self.die_before_commit((0, 0, 0))
         elif then != "wait":
-            self.run(0 if then == "die" else None)
+            with self._predicted([preview] if preview else []):
+                self.run(0 if then == "die" else None)
         is_revised = any(each == txid for each, _ in self.db.commits - before)
         is_due = then == "run" and not self.oracle.unfinished() and not self.suspects
         assert is_revised or not is_due, "the accepted revision was never committed"
+        if is_release and any(len(sink.layouts.get(txid, ())) > 1 for sink in self.db.sinks.values()):
+            self.compared["releases with other columns"] += is_revised
         return is_revised
+
+    def queue_selection(
+        self, ledger: Ledger, spec: Pipeline, selection: replay_plan.Selection, dry_run: bool = False
+    ) -> replay.Asked:
+        with ledger.snapshot() as conn:
+            plan = replay_plan.plan(conn, spec, selection, self.kafka_offsets)
+        result = replay_plan.queue(ledger, spec, plan, *AUDIT, dry_run=dry_run)
+        assert set(plan.txids) == {*result.txids, *result.before}, f"the dry run shows {plan}, but not {result}"
+        return result
 
     def replay_stale(self) -> bool:
         if self.db.requests:
             self.run()
         stale, before = self.stale_txids(), set(self.db.commits)
-        with self.ledger.snapshot() as conn:
-            plan = replay_plan.plan(conn, self.spec, replay_plan.Selection(stale=True))
-        result = self._command(replay_plan.queue, self.spec, plan, *AUDIT, may_refuse=False)
+        previews = [preview_replay(self, txid) for txid in sorted(stale) if self.dry_runs]
+        result = self._command(self.queue_selection, self.spec, replay_plan.Selection(stale=True), may_refuse=False)
         queued = {*result.txids, *result.before}
         assert set(filter(self.can_revise, stale)) <= queued <= stale, f"{stale} are stale, but {queued} were queued"
         assert queued == stale or result.problems, "stale transactions were left out silently"
         self.db.requests += [(txid, False) for txid in result.txids]
-        self.run()
+        with self._predicted(previews):
+            self.run()
         if not self.oracle.unfinished() and not self.suspects:
             for name, sink in self.oracle.written_sinks().items():
                 assert all(sink.txids.get(txid) == sink.has_note for txid in queued), f"{name} is still stale"
@@ -261,6 +345,8 @@ class Operator(Deployment):
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             with self._refusal(may_fail):
                 outcome = self.run_backfill(day, since)
+            may_fail = may_fail or any(txid in covered for txid, _ in self.stopped)
+            check_recommendations(self, "\n".join(outcome.lines))
             self.trace.append(f"#   {' '.join(outcome.lines)}")
             assert outcome.succeeded or may_fail or "is halted" in outcome.lines[1], "the backfill failed without cause"
             if outcome.succeeded:
@@ -284,6 +370,29 @@ class Operator(Deployment):
         )
         finished = txids - {row["txid"] for row in rows}
         self.db.requests = [request for request in self.db.requests if request[0] not in finished]
+
+    # Commands that the oracle does not model. They run on a copy of the ledger, for comparison with their dry runs.
+
+    def replay_day(self, day: int) -> None:
+        self._on_copy(self.queue_selection, replay_plan.Selection(Period(midnight(day), midnight(day + 1))))
+
+    def cancel_replays(self) -> None:
+        self._on_copy(replay_plan.cancel, replay_plan.Selection(txids=range(1, self.progress.head + 1)), *AUDIT)
+
+    def accept_loss(self, beyond_end: int) -> None:
+        """Let Kafka delete the records of partition 0, up to an offset relative to its end."""
+        offsets, start = self.kafka_offsets(), max(self.db.produced[0] + beyond_end, 0)
+        damaged = replace(offsets, beginning={**offsets.beginning, 0: start}, stable={**offsets.stable, 0: start + 2})
+        self._on_copy(actions.accept_loss, lambda *_: damaged, *AUDIT)
+
+    def repartitioned(self) -> None:
+        offsets, added = self.kafka_offsets(), len(self.db.produced)
+        grown = replace(offsets, beginning={**offsets.beginning, added: 0}, stable={**offsets.stable, added: 0})
+        self._on_copy(repartition.repartitioned, lambda *_: grown, *AUDIT)
+
+    def _on_copy(self, function: Callable[..., Any], *arguments: Any) -> None:
+        with self.copy_of_ledger():
+            self._command(function, self.spec, *arguments, may_refuse=True)
 
     # Retention
 
@@ -508,6 +617,11 @@ class Operator(Deployment):
         with self._migration():
             self.db.sinks[sink].has_note = True
 
+    def rename_field(self, note_fields: tuple[str, ...]) -> None:
+        """Let the producer rename the note, if it has not yet, and deploy a spec that reads these fields."""
+        with self._migration():
+            self.db.renamed_at, self.db.note_fields = self.db.renamed_at or tuple(self.db.produced), note_fields
+
     def widen_column(self) -> None:
         """Widen `amount` everywhere, as the manual describes."""
         for store in self.db.links:
@@ -518,8 +632,10 @@ class Operator(Deployment):
 
     def widen_sinks(self) -> None:
         with self._migration(any(link.attached or link.skipped for link in self.db.links.values())):
-            for sink in self.db.sinks.values():
+            for name, sink in self.db.sinks.items():
                 sink.is_wide = True
+                if sink.kind == EXISTING:
+                    self.query(f"alter table {name} alter amount type numeric{WIDENING[1]}")
         # `recover` cannot narrow the stores for a restored spec.
         self.backup = None
 
@@ -537,7 +653,8 @@ class Operator(Deployment):
     def revert_columns(self, sink: str, txid: int) -> None:
         """Deploy the columns with which a transaction was committed."""
         with self._migration():
-            self.db.sinks[sink].has_note = self.db.sinks[sink].txids[txid]
+            model, self.db.note_fields = self.db.sinks[sink], self.db.loaded_with[txid]
+            model.has_note = any(has_note for has_note, _ in model.layouts[txid])
 
     # Loss of the ledger
 

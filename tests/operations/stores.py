@@ -297,7 +297,7 @@ class Topic(Store):
         self._settings = settings | {"enable.auto.commit": False, "isolation.level": "read_committed"}
         self._offsets = {(topic, partition): 0 for topic in self.topics for partition in range(2)}
         self._rows = {}
-        until("the topics have leaders", self._ends, 60)
+        until("the topics have leaders", self.ends, 60)
 
     def _names(self):
         return [f"{self.site.name}-{self.name}"]
@@ -306,14 +306,14 @@ class Topic(Store):
         is_changelog = any(isinstance(key, bytes) for key in self._rows)
         return row._replace(partition=None, offset=None) if is_changelog else row
 
-    def _ends(self):
+    def ends(self):
         """Return the high watermarks, because a commit returns before its transaction markers are written."""
         futures = self._admin.list_offsets({TopicPartition(*each): OffsetSpec.latest() for each in self._offsets})
         with suppress(KafkaException):
             return {(each.topic, each.partition): future.result(60).offset for each, future in futures.items()}
 
     def read(self):
-        ends = {each: end for each, end in self._ends().items() if end > self._offsets[each]}
+        ends = {each: end for each, end in self.ends().items() if end > self._offsets[each]}
         if ends:
             with closing(Consumer(self._settings)) as consumer:
                 consumer.assign([TopicPartition(*each, self._offsets[each]) for each in ends])

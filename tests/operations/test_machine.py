@@ -20,8 +20,6 @@ from .specs import DESTINATIONS, DIRECT, SINKS
 
 STEP_NAMES = {"drop": "drop_and_recreate", "migrate": "add_column"}
 """The commands whose steps have other names."""
-SOURCE_COMMANDS = {"accept-loss", "repartitioned"}
-"""They respond to damage in the source topic, which the machine does not have."""
 OTHER_COMMANDS = {
     *"archive columns demo dlq doctor explain exporter files history init lag origin plan preview".split(),
     *"show stack status validate verify where".split(),
@@ -53,7 +51,7 @@ def test_every_destination_has_joined():
 
 
 def test_every_mutating_command_has_joined():
-    commands = get_command(app).commands.keys() - OTHER_COMMANDS - SOURCE_COMMANDS
+    commands = get_command(app).commands.keys() - OTHER_COMMANDS
     missing = {name for name in commands if STEP_NAMES.get(name, name.replace("-", "_")) not in STEPS}
     assert not missing, "Add a method to steps.Operator and an entry to choices.STEPS."
 

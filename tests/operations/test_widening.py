@@ -4,7 +4,7 @@ import pytest
 
 from .machine import APPLIED, REFUSED, perform
 from .servers import Servers, started
-from .specs import DESTINATIONS
+from .specs import DESTINATIONS, DIRECT
 from .steps import Operator
 
 STORE, COMMIT = "store_00", ("commit_records", (2, 2, 2))
@@ -48,5 +48,22 @@ def test_destination_follows_a_widened_column(servers, sink, destination):
         if not destination.startswith(("Kafka", "Custom")):
             operator.suspects.add(STORE)
             assert perform(operator, "attach", STORE) == REFUSED, "the old type would round or mix values"
-        apply(("widen_store", STORE), COMMIT)
-        assert not operator.verify(())
+        apply(("widen_store", STORE), COMMIT, ("release", 2))
+        assert operator.compared["releases with other columns"] and not operator.verify(())
+
+
+@pytest.mark.all
+@pytest.mark.parametrize("destination", [name for name, kind in DESTINATIONS.items() if DIRECT in kind.sinks])
+def test_release_into_a_direct_sink_with_other_columns(servers, destination):
+    widening = [("widen_column",)] if destination == "KafkaTopic" else []
+    with Operator(servers) as operator:
+        for step in (
+            ("deploy", [(DIRECT, destination)]),
+            COMMIT,
+            COMMIT,
+            *widening,
+            ("add_column", "sink_0"),
+            ("release", 2),
+        ):
+            assert perform(operator, *step) == APPLIED, operator.trace[-2:]
+        assert operator.compared["releases with other columns"] and not operator.verify(())
