@@ -33,6 +33,8 @@ class Preview:
     txid: int
     revision: int
     before: Database
+    is_next: bool
+    """Whether no other revision of the transaction was queued or running."""
     result: replay_diff.Difference | release.Trial | None = None
 
 
@@ -68,8 +70,10 @@ def preview_release(operator: Operator, txid: int, **options: bool) -> Preview:
 
 
 def _start(operator: Operator, txid: int) -> Preview:
-    (row,) = operator.query("select count(*) from ratchet.transactions where txid = %s", txid)
-    return Preview(txid, row["count"], deepcopy(operator.db))
+    rows = operator.query("select * from ratchet.transactions where txid = %s order by revision", txid)
+    is_running = rows and rows[-1]["state"] not in ("COMMITTED", "VOIDED") and not rows[-1]["halted_at"]
+    is_queued = operator.query("select 1 from ratchet.replays where txid = %s and given_up is null", txid)
+    return Preview(txid, len(rows), deepcopy(operator.db), not (is_running or is_queued))
 
 
 def _finish(preview: Preview, result: Any) -> Preview:

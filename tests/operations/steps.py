@@ -281,7 +281,7 @@ class Operator(Deployment):
         try:
             yield
         finally:
-            for each in (each for each in previews if each.txid not in dict(each.before.requests)):
+            for each in (each for each in previews if each.is_next):
                 if (each.txid, each.revision) in self.db.commits:
                     check_committed(each, self.oracle)
                     self.compared["previewed rows"] += 1

@@ -7,6 +7,7 @@ from ratchet.operate import release
 from .dry_runs import dry_run_commands
 from .machine import APPLIED, REFUSED, perform
 from .periods import ClosingOperator
+from .recommendations import status_text
 from .records import BOTH_NAMES, RENAMED
 from .servers import Servers
 from .specs import AUDIT, DIRECT, EXPIRING
@@ -105,3 +106,11 @@ def test_replay_after_a_field_was_renamed(operator, keeps_notes):
     assert perform(operator, *(["replay_stale"] if keeps_notes else ["replay_with_loss", 1])) == APPLIED
     with_notes = operator.query("select distinct _txid from sink_0 where note is not null order by 1")
     assert [row["_txid"] for row in with_notes] == ([1, 2] if keeps_notes else [2])
+
+
+@pytest.mark.slow
+def test_status_withdraws_the_advice_of_a_stopped_replay(operator):
+    apply(operator, ("deploy", [("First", None)]), COMMIT, ("rename_field", RENAMED))
+    assert perform(operator, "replay", 1) == REFUSED and "--from 1 --accept-loss" in status_text(operator)
+    apply(operator, ("compact",))
+    assert "can no longer be replayed, because the deltas were merged" in status_text(operator)

@@ -73,8 +73,11 @@ def status(
 def _with_versions(
     conn: Connection, spec: Pipeline, state: Status, listed: int, *, alone: bool, everything: bool
 ) -> Status:
+    from ratchet.ledger.transactions import read_line
+    from ratchet.operate.snapshot.given_up import with_current_advice
     from ratchet.operate.snapshot.staleness import LIMIT, staleness
     from ratchet.operate.snapshot.versions import summaries
+    from ratchet.protocol.eligibility import Eligibility
 
     if not state.head:
         return state
@@ -87,4 +90,7 @@ def _with_versions(
     offsets, limit = (partial(retained_offsets, spec), LIMIT) if alone else (None, _EXAMINED_IN_LIST)
     newest = summaries(conn, spec, range(max(state.head - listed, 0) + 1, state.head + 1))
     result = staleness(conn, spec, offsets, None if everything else limit)
+    if state.given_up_replays and (line := read_line(conn, spec.name)):
+        given_up = with_current_advice(state.given_up_replays, Eligibility(conn, spec, line, offsets))
+        state = replace(state, given_up_replays=tuple(given_up))
     return replace(state, staleness=result, transactions=tuple(newest.values()))

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 
 from sqlalchemy import ColumnElement, and_, func, select
 
 from ratchet.ledger.schema import events, replays, transactions
 from ratchet.ledger.transactions import is_newest, is_unfinished
+from ratchet.protocol.eligibility import Eligibility
 
 DISMISS = "dismiss"
 """The history event with which an operator accepts that a revision was given up."""
+_REPLAY_ADVICE = re.compile(r"\. [^.`]*`ratchet replay [^`]*`")
 
 
 @dataclass(frozen=True)
@@ -21,6 +25,17 @@ class GivenUp:
     revision: int | None
     reason: str
     is_release: bool
+
+
+def with_current_advice(entries: Sequence[GivenUp], eligibility: Eligibility) -> Iterator[GivenUp]:
+    """Withdraw each replay that a stored error recommends but that has since become impossible."""
+    refusals = eligibility.refusals(sorted({each.txid for each in entries if _REPLAY_ADVICE.search(each.reason)}))
+    for entry in entries:
+        if refusal := refusals.get(entry.txid):
+            advice = f". It can no longer be replayed, because {refusal.reason.value}"
+            yield replace(entry, reason=_REPLAY_ADVICE.sub(advice, entry.reason))
+        else:
+            yield entry
 
 
 def is_given_up() -> ColumnElement[bool]:
