@@ -14,9 +14,10 @@ from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
 from ratchet.operate.snapshot.versions import describe_summary
 from ratchet.protocol.eligibility import lasting_cause
-from ratchet.protocol.halt_report import command_for, why_halted, why_refused
+from ratchet.protocol.halt_report import why_halted, why_refused
 from ratchet.protocol.pause import pause_position, why_paused
 from ratchet.protocol.turns import describe_wait
+from ratchet.spec.quoting import command_for
 
 
 def format_status(status: Status) -> list[str]:

@@ -15,7 +15,7 @@ export function DriftNotice({ drift }: { drift: Drift }) {
             <tr key={each.column}>
               <th scope="row">{each.field}</th>
               <td>Vanished</td>
-              <td className="text">Column {each.column} is null in the last {counted(each.rows, "row")}. Check the producer.</td>
+              <td className="text">Column {each.column} is null in the last {counted(each.rows, "row")}. Check the producer. If the field was renamed, give the column both names: <code>from NEW_NAME or OLD_NAME</code>.</td>
             </tr>
           ))}
           {undeclared.map((each) => (
