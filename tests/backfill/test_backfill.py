@@ -8,10 +8,10 @@ from kafka import KafkaAdminClient, TopicPartition
 from playwright.sync_api import sync_playwright
 
 from tests.acceptance.test_recovery import kill
-from tests.page.browsing import shot
 from tests.until import until
 
 from .deployment import DAYS
+from .forms import submit_backfill
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 
@@ -56,23 +56,7 @@ def test_backfill_from_the_browser(deployed, servers):
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--no-sandbox"])
         page = browser.new_page(timezone_id="UTC", locale="en-US", viewport={"width": 1400, "height": 1100})
         page.goto(f"{servers.airflow_url}/dags/upgraded")
-        try:
-            page.get_by_role("button", name="Trigger").first.click()
-            page.get_by_text("Replay from", exact=True).wait_for()
-            shot(page, "trigger-form")
-            page.get_by_text("Run this Dag for a range of dates").click()
-            for field, day in enumerate(days):
-                page.get_by_test_id("datetime-input").nth(field).click()
-                picker = page.get_by_placeholder("YYYY/MM/DD").filter(visible=True)
-                picker.fill(f"{day:%Y/%m/%d}")
-                page.get_by_text("Date Range", exact=True).click()
-                picker.wait_for(state="hidden")
-            page.get_by_role("dialog").get_by_text("All Runs", exact=True).click()
-            page.get_by_text("2 runs will be triggered").wait_for()
-        finally:
-            shot(page, "backfill-form")
-        with page.expect_response(lambda each: each.url.endswith("/backfills") and each.request.method == "POST"):
-            page.get_by_role("button", name="Run Backfill").click()
+        submit_backfill(page, *days)
     pipeline.watch_backfill(days, 7)
     assert pipeline.values()[:30] == untouched
 

@@ -6,12 +6,14 @@ from uuid import uuid4
 from zoneinfo import ZoneInfo
 
 import pytest
+from airflow.sdk.timezone import coerce_datetime
 from airflow.serialization.serialized_objects import DagSerialization
 from uuid6 import uuid7
 
 from ratchet.airflow.factory import make_dag
 from ratchet.airflow.notes import merged
 from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
+from ratchet.airflow.summary import fit_note
 from ratchet.errors import SettingsError, SpecError
 from tests.backfill.specs import spec
 
@@ -20,9 +22,11 @@ from tests.backfill.specs import spec
     ("schedule", "start", "hours"),
     [("@daily", "2025-03-30", 23), ("@daily", "2025-10-26", 25), ("0 6 * * 1-5", "2025-06-06 06:00", 72)],
 )
-def test_period_lasts_until_the_next_run(schedule, start, hours):
+@pytest.mark.parametrize("inherited", [(0, 0), (0, 1), (-24, 0), (0, 168)])
+def test_period_lasts_until_the_next_run(schedule, start, hours, inherited):
     at = datetime.fromisoformat(start).replace(tzinfo=ZoneInfo("Europe/Berlin")).astimezone(UTC)
-    run = SimpleNamespace(run_type="backfill", logical_date=at, data_interval_start=at, data_interval_end=at)
+    first, last = (at + timedelta(hours=each) for each in inherited)
+    run = SimpleNamespace(run_type="backfill", logical_date=at, data_interval_start=first, data_interval_end=last)
     period = backfill_period({"dag_run": run}, spec("a", schedule=schedule, timezone="Europe/Berlin"))
     assert (period.start, period.end) == (at, at + timedelta(hours=hours))
 
@@ -40,7 +44,56 @@ def test_time_zone_reaches_the_dag_but_not_the_hash():
 @pytest.mark.parametrize(("run_type", "message"), [("manual", "Set replay_from"), ("backfill", "its own date")])
 def test_replay_parameters_are_never_ignored(params, run_type, message):
     with pytest.raises(SettingsError, match=message):
-        explicit_period({"params": params, "dag_run": SimpleNamespace(run_type=run_type)}, spec("a"))
+        explicit_period({"params": params, "dag_run": SimpleNamespace(run_type=run_type, conf=params)}, spec("a"))
+
+
+@pytest.mark.parametrize("value", ["true", "false", "", 0, None])
+def test_preview_must_be_a_boolean(value):
+    run = SimpleNamespace(run_type="manual", conf={"preview": value})
+    with pytest.raises(SettingsError, match="true or false"):
+        explicit_period({"params": {"replay_from": "2025-03-01"}, "dag_run": run}, spec("a"))
+
+
+def test_form_has_no_preview_switch():
+    params = make_dag(spec("a"), auto_register=False).params
+    assert "preview" not in params
+    assert all("single runs only" in params.get_param(name).schema["title"] for name in params)
+
+
+@pytest.mark.parametrize("setting", [None, True, False])
+def test_clear_defaults_to_the_latest_bundle(setting):
+    arguments = {} if setting is None else {"rerun_with_latest_version": setting}
+    dag = make_dag(spec("a", airflow=arguments), auto_register=False)
+    if not hasattr(dag, "rerun_with_latest_version"):
+        pytest.skip("Airflow 3.2 has no such setting")
+    assert dag.rerun_with_latest_version is (setting is not False)
+
+
+@pytest.mark.parametrize("plan", [{}, {"plan": "interval"}])
+@pytest.mark.parametrize(
+    ("schedule", "to_date", "start", "end"),
+    [
+        ("@hourly", "08T00:00", "02 00:00", "08 01:00"),
+        ("@hourly", "08T23:59", "02 00:00", "09 00:00"),
+        ("@daily", "08T23:59", "02 00:00", "09 00:00"),
+        ("0 6 * * *", "08T23:59", "02 06:00", "09 06:00"),
+    ],
+)
+def test_both_ends_of_a_backfill(plan, schedule, to_date, start, end):
+    def at(text):
+        return coerce_datetime(datetime.fromisoformat(f"2026-03-{text}Z"))
+
+    pipeline = spec("a", schedule=schedule, **plan)
+    dag = DagSerialization.from_dict(DagSerialization.to_dict(make_dag(pipeline, auto_register=False)))
+    first, *_, last = (
+        backfill_period({"dag_run": SimpleNamespace(run_type="backfill", logical_date=run.logical_date)}, pipeline)
+        for run in dag.iter_dagrun_infos_between(at("02T00:00"), at(to_date))
+    )
+    assert (first.start, last.end) == (at(start), at(end))
+
+
+def test_long_note_keeps_its_warnings():
+    assert merged("ticket 7", fit_note("x" * 2000, "3 dead letters.")).endswith("(see the task log). 3 dead letters.")
 
 
 def test_request_time_comes_from_the_task_instance_id():

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from inspect import signature
 from typing import Any
 
+from airflow.sdk import DAG
 from airflow.sdk.definitions.deadline import DeadlineAlert
 
 from ratchet.errors import SpecError
@@ -15,6 +17,10 @@ from ratchet.spec.reference import load
 def dag_arguments(spec: Pipeline) -> dict[str, Any]:
     """Return the DAG's arguments except `default_args`. Raises SpecError for an invalid reference."""
     arguments = {name: value for name, value in spec.airflow.given.items() if name != "default_args"}
+    # Clearing a run replays it, which with its original bundle version would undo later corrections.
+    use_latest = arguments.pop("rerun_with_latest_version", None) is not False
+    if "rerun_with_latest_version" in signature(DAG).parameters:  # Airflow 3.3 and later
+        arguments["rerun_with_latest_version"] = use_latest
     return {name: _resolve(value, name, f"airflow.{name}") for name, value in arguments.items()}
 
 

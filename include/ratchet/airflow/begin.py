@@ -10,8 +10,8 @@ from airflow.sdk.exceptions import AirflowSkipException
 from ratchet.airflow import connections, halted
 from ratchet.airflow.another import start_another
 from ratchet.airflow.operator import PipelineOperator
-from ratchet.airflow.periods import backfill_period, explicit_period, requested_at
-from ratchet.airflow.run import activity, run_of, summarize, working_on
+from ratchet.airflow.periods import backfill_period, explicit_period, is_preview, requested_at
+from ratchet.airflow.run import activity, run_of, working_on
 from ratchet.airflow.run_launcher import BEGIN, REPLAY, SUMMARY, is_follow_up
 from ratchet.errors import Halted, RatchetError
 from ratchet.ledger.work import counted
@@ -35,6 +35,8 @@ class BeginOperator(PipelineOperator):
     required_id = BEGIN
 
     def execute(self, context: Any) -> list[dict[str, Any]]:
+        from ratchet.airflow.bundles import check_bundle
+        from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.operate import undelivered_totals
         from ratchet.operate.key_inspection import inspect_keys
@@ -59,6 +61,7 @@ class BeginOperator(PipelineOperator):
                 inspect_keys(ledger, spec, lambda: kafka, connections.format_endpoints, log.warning)
                 runner = runner_of(context, ledger, spec, brokers, kafka)
                 try:
+                    check_bundle(context, ledger, spec)
                     _request_period(context, runner, kafka)
                     if run.clear_number:
                         runner.check_not_pruned(context["dag_run"].run_after)
@@ -84,6 +87,8 @@ class BeginOperator(PipelineOperator):
                 start_another(context, ledger, spec, None if last > 0 else runner.kafka_offsets, txid, besides=1)
                 if isinstance(begun, Skipped) and begun.reason in (Skip.NO_RECORDS, Skip.NO_INTERVAL):
                     undelivered_totals.check_idle(ledger, spec)
+                if isinstance(begun, Skipped):
+                    summarize(context, ledger, spec)
             if isinstance(begun, Skipped):
                 raise AirflowSkipException(begun.message)
             if not isinstance(begun, Begun):
@@ -116,6 +121,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     period = dates or backfill_period(context, spec)
     if period is None or runner.has_own_request(requested_at(context), is_retry=context["ti"].try_number > 1):
         return
+    from ratchet.airflow.summary import summarize
     from ratchet.operate.requests.outcome import preview
     from ratchet.operate.time_scan import scan
 
@@ -123,8 +129,8 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     request = runner.plan_period(period, requested_at(context), load=dates is None)
     with runner.ledger.snapshot() as conn:
         lines = preview(conn, spec, request)
-    if params.get("preview"):
-        summarize(context, ["Preview only; nothing was replayed.", *lines])
+    if is_preview(context, spec):
+        summarize(context, runner.ledger, spec, ["Preview only; nothing was replayed.", *lines])
         raise AirflowSkipException("this run is a preview")
     for line in lines:
         log.info(line)

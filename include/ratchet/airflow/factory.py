@@ -82,7 +82,7 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             type=["null", "integer"] if spec.adapts_max_records else "integer",
             minimum=1,
             maximum=spec.max_records,
-            title="Maximum records",
+            title="Maximum records (single runs only)",
             description=(
                 f"Limits this run's transaction to between 1 and {spec.max_records:,} offsets. Leave it unchanged for "
                 "the pipeline's own size. A transaction that was already planned keeps its size."
@@ -92,29 +92,24 @@ def _params(spec: Pipeline) -> dict[str, Param]:
             None,
             type=["null", "string"],
             maxLength=200,
-            title="Reason",
+            title="Reason (single runs only)",
             description="The reason for this run, up to 200 characters. It appears in the log of the begin task.",
         ),
         "replay_from": Param(
             None,
             type=["null", "string"],
-            title="Replay from",
+            title="Replay from (single runs only)",
             description=(
-                "Replays the transactions with records from this date or time, such as 2026-03-02 or 2 March 2026 "
-                f"14:30, instead of loading new records. The time zone is {spec.timezone} unless you give an offset."
+                "Replays the transactions with Kafka timestamps from this date or time, such as 2026-03-02 or 2 March "
+                f"2026 14:30, instead of loading new records. The time zone is {spec.timezone} unless you give an "
+                "offset."
             ),
         ),
         "replay_to": Param(
             None,
             type=["null", "string"],
-            title="Replay to",
+            title="Replay to (single runs only)",
             description="The end of the replay, by default now. A date without a time includes that whole day.",
-        ),
-        "preview": Param(
-            False,
-            type="boolean",
-            title="Preview the replay",
-            description="Lists the transactions and their rows in the run's note, and replays nothing.",
         ),
     }
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from airflow.listeners import hookimpl
 
-from ratchet.airflow.run_launcher import REPLAY, SUMMARY
+from ratchet.airflow.run_launcher import SUMMARY, is_pipeline_run
 
 _MARKER = "ratchet: "
 _MAX_LENGTH = 1000
@@ -35,8 +35,7 @@ def merged(note: str | None, summary: str) -> str:
 
 
 def _write_note(dag_run: Any) -> None:
-    is_replay = dag_run.run_id.startswith(f"{REPLAY}_") or "replay_from" in (dag_run.conf or {})
-    if not (is_replay or dag_run.clear_number or dag_run.run_type == "backfill"):
+    if not is_pipeline_run(dag_run):
         return
     from airflow.models.dagrun import DagRunNote
     from airflow.models.xcom import XComModel

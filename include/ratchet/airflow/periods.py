@@ -6,22 +6,32 @@ from datetime import UTC, datetime
 from typing import Any
 from uuid import UUID
 
+from ratchet.airflow.run_launcher import PREVIEW
 from ratchet.errors import SettingsError
 from ratchet.ledger.period import Period
 from ratchet.spec.pipeline import Pipeline
 
 
+def is_preview(context: Any, spec: Pipeline) -> bool:
+    """Whether the run's `conf` asks for a preview. Raises SettingsError unless the value is a boolean."""
+    value = (context["dag_run"].conf or {}).get(PREVIEW, False)
+    if not isinstance(value, bool):
+        raise SettingsError(f"{spec.name}: preview is {value!r} in the run's conf. Use true or false, without quotes.")
+    return value
+
+
 def explicit_period(context: Any, spec: Pipeline) -> Period | None:
     """Return the dates from the trigger form. Raises SettingsError if they are incomplete, ambiguous or reversed."""
-    params = context["params"]
+    params, preview = context["params"], is_preview(context, spec)
     start, end = ((params.get(name) or "").strip() or None for name in ("replay_from", "replay_to"))
-    if context["dag_run"].run_type == "backfill" and (start or end or params.get("preview")):
+    if context["dag_run"].run_type == "backfill" and (start or end or preview):
         raise SettingsError(
-            f"{spec.name}: a Backfill run replays its own date. Create the Backfill without replay_from, replay_to and "
-            "preview, and let it override the parameters of existing runs."
+            f"{spec.name}: nothing was replayed, because a Backfill run replays its own date and does not accept "
+            "replay_from, replay_to or preview. Create a Backfill of all runs without them, or preview the dates with "
+            f"`ratchet replay {spec.name} --from-time … --to-time … --dry-run`."
         )
     if start is None:
-        if end or params.get("preview"):
+        if end or preview:
             raise SettingsError(f"{spec.name}: replay_to and preview need a start date. Set replay_from.")
         return None
     from ratchet.operate.dates import parse_period
@@ -30,13 +40,13 @@ def explicit_period(context: Any, spec: Pipeline) -> Period | None:
 
 
 def backfill_period(context: Any, spec: Pipeline) -> Period | None:
-    """Return a Backfill run's data interval, or if that is empty, the time from its logical date to the next run's."""
+    """Return the time from a Backfill run's logical date to the next one of the current schedule.
+
+    The run's data interval is unreliable: a Backfill reuses manual runs and those of earlier schedules with theirs.
+    """
     dag_run = context["dag_run"]
     if dag_run.run_type != "backfill":
         return None
-    start, end = dag_run.data_interval_start, dag_run.data_interval_end
-    if start and end and start < end:
-        return Period(start, end)
     if spec.schedule is None:
         raise SettingsError(f"{spec.name} no longer has a schedule. Trigger a run with replay_from and replay_to.")
     from airflow.sdk.timezone import coerce_datetime

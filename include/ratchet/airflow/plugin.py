@@ -12,7 +12,7 @@ from typing import Any
 
 from airflow.plugins_manager import AirflowPlugin
 
-from ratchet.airflow import notes
+from ratchet.airflow import backfills, notes
 from ratchet.airflow.preload import preload
 
 preload()
@@ -26,7 +26,7 @@ async def page(scope: Any, receive: Any, send: Any) -> None:
 
 class Transactions(AirflowPlugin):
     name = "ratchet"
-    listeners = [notes]
+    listeners = [backfills, notes]
     fastapi_apps = [{"app": page, "url_prefix": "/ratchet", "name": "ratchet"}]
     # The page appears in the navigation bar, and as a tab of each DAG and each run.
     external_views = [

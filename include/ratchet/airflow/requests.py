@@ -14,8 +14,9 @@ from ratchet.airflow.another import offsets_of, start_another
 from ratchet.airflow.begin import runner_of
 from ratchet.airflow.outlets import add_asset_events
 from ratchet.airflow.progress import log_progress, set_detail
-from ratchet.airflow.run import run_of, summarize, withheld
+from ratchet.airflow.run import run_of, withheld
 from ratchet.airflow.run_launcher import waiting_slices
+from ratchet.airflow.summary import summarize
 from ratchet.airflow.trigger import ClaimTrigger
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger import requests
@@ -104,7 +105,7 @@ def conclude(context: Any, ledger: Ledger, spec: Pipeline, request: Request, fai
     """Report the request's outcome, and fail the run unless all of it is committed and delivered."""
     run = run_of(context)
     outcome = finish(ledger, spec, run, request, failure)
-    summarize(context, outcome.lines)
+    summarize(context, ledger, spec, outcome.lines)
     halted.notify(ledger, spec, run.run_id)
     if not outcome.succeeded:
         raise AirflowFailException(" ".join(outcome.lines[:2]))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from airflow.sdk.exceptions import AirflowException, AirflowFailException, AirflowRuntimeError
 
 from ratchet.airflow.progress import log_progress
-from ratchet.airflow.run_launcher import SUMMARY
 from ratchet.errors import WORTH_ANOTHER_TRY, RatchetError
 from ratchet.ledger.work import Run
 from ratchet.logs import about, get_logger, quiet_clients
@@ -68,13 +67,6 @@ def working_on(pipeline: str) -> Iterator[Pipeline]:
         spec = load_pipeline(pipeline)
         with withheld(spec):
             yield spec
-
-
-def summarize(context: Any, lines: Sequence[str]) -> None:
-    """Write a run's summary to the task log and, when the run ends, to its note."""
-    for line in lines:
-        get_logger().info(line)
-    context["ti"].xcom_push(SUMMARY, " ".join(lines))
 
 
 def withheld(spec: Pipeline) -> AbstractContextManager[None]:

@@ -13,6 +13,8 @@ BEGIN = "begin"
 PROCESS = "process"
 REPLAY = "replay"
 """The id prefix of a run that is started for the replay queue."""
+PREVIEW = "preview"
+"""A key of a run's `conf`. It is not a DAG parameter, because the Backfill form shows those without sending them."""
 SUMMARY = "ratchet_summary"
 """The XCom key of the text for a run's note."""
 _UNFINISHED_STATES = [
@@ -75,6 +77,12 @@ def is_follow_up(context: Any) -> bool:
     """Whether ratchet started the run, rather than a schedule, an asset, a user or another DAG."""
     dag_run = context["dag_run"]
     return dag_run.run_type == "operator_triggered" and _FOLLOW_UP_RUN_ID.fullmatch(dag_run.run_id) is not None
+
+
+def is_pipeline_run(dag_run: Any) -> bool:
+    """Whether a run that the scheduler passes to a listener belongs to a pipeline's DAG."""
+    dag = dag_run.dag
+    return dag is not None and dag.has_task(BEGIN) and dag.get_task(BEGIN).task_type == "BeginOperator"
 
 
 def run_id_for(task_id: str, txid: int, run: Run) -> str:

@@ -29,8 +29,10 @@ class SettleOperator(PipelineOperator):
 
     def execute(self, context: Any) -> None:
         from ratchet.airflow.requests import conclude, request_of
+        from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.ledger.transactions import read_transaction
+        from ratchet.operate.requests.outcome import describe_commit
         from ratchet.protocol import claims
         from ratchet.protocol.commit import give_up_half
         from ratchet.protocol.failures import last_error
@@ -66,6 +68,7 @@ class SettleOperator(PipelineOperator):
                     said = said if reason is None or reason in said else f"{said}; {reason}"
                     get_logger().info(said)
                     halted.notify(ledger, spec, run.run_id)
+                    summarize(context, ledger, spec, describe_commit(ledger, spec, row))
                     if reason is None:
                         start_another(context, ledger, spec, partial(offsets_of, spec), claim.txid)
             if reason is not None:

@@ -281,7 +281,9 @@ class Airflow:
 
 
 def context_of(run: str, **states: str) -> dict:
-    dag_run = SimpleNamespace(dag_id="dag", run_id=run, clear_number=0, data_interval_end=None, run_type="manual")
+    dag_run = SimpleNamespace(
+        dag_id="dag", run_id=run, clear_number=0, data_interval_end=None, run_type="manual", conf={}
+    )
     return {"dag_run": dag_run, "ti": Airflow(states), "params": {}}
 
 

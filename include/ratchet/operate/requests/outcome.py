@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
-from datetime import datetime
+from dataclasses import dataclass, replace
 
 from sqlalchemy import Connection, exists, func, or_, select
 
-from ratchet.ledger import requests
+from ratchet.ledger import letters, requests
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.requests import Request, among
+from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
-from ratchet.ledger.work import Run, clause
+from ratchet.ledger.work import Run, clause, counted
 from ratchet.operate.replay import spans
+from ratchet.operate.requests.changes import describe_replays, describe_rows, describe_span
 from ratchet.operate.requests.progress import problems, up_to_date
 from ratchet.protocol import claims
-from ratchet.protocol.applied import voted
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error
-from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
 
 _TITLES = {"backfill": "Backfill", "dates": "Replay", "clear": "Cleared run", "queue": "Queued replays"}
@@ -46,24 +44,35 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
                 why = last_error(conn, row) or request.failure or failure or "the run ended"
                 claims.end(conn, spec, row, who=str(run), why=why)
     with ledger.snapshot() as conn:
-        reasons = list(problems(conn, spec, request))
-        if failure and not request.failure:
-            reasons.insert(0, f"{clause(failure[0].upper() + failure[1:])}.")
+        cause = request.failure or (failure and f"{clause(failure[0].upper() + failure[1:])}.")
+        reasons = list(problems(conn, spec, replace(request, failure=cause)))
         title = f"{_title(spec, request)}: {'failed' if reasons else 'complete'}."
-        lines = (title, *reasons, *_results(conn, spec, request), *request.notes)
+        lines = (title, *reasons, *_results(conn, spec, request), *_clock(spec, request), *request.notes)
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
     return Outcome(not reasons, lines)
 
 
 def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     """Describe the transactions that a request covers."""
-    covered = spans(request.txids) if request.txids else "no committed transaction"
-    lines = [f"{_title(spec, request)} covers {covered}."]
+    covered = describe_span(conn, spec, request.txids) if request.txids else "no committed transaction"
+    lines = [f"{_title(spec, request)} covers {covered}.", *_clock(spec, request)]
     if request.txids and (line := read_line(conn, spec.name)):
-        lines.append(f"Rows before the replay: {_listed(_rows(conn, spec, request.txids))}.")
+        lines.append(f"Rows before the replay: {describe_rows(conn, spec, request.txids)}.")
         if refusals := Eligibility(conn, spec, line).refusals(request.txids):
             lines.append(f"Not replayable: {spans(refusals)} ({clause(refusals[min(refusals)].message)}).")
     return [*lines, *request.notes, *filter(None, [request.failure])]
+
+
+def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[str]:
+    """Describe the transaction of a run without a request, if it is a replay or has dead letters."""
+    if row.state != State.COMMITTED or row.releases is not None:
+        return []
+    with ledger.snapshot() as conn:
+        if row.revision:
+            return describe_replays(conn, spec, [row.txid], row.opened_at)
+        count = letters.count(conn, spec.name, row.txid, "")
+    records = counted(row.records or 0, "record")
+    return [f"New dead letters: {count:,} from the {records} of transaction {row.txid}."] if count else []
 
 
 def own_commits(conn: Connection, request: Request) -> list[tuple[int, int]]:
@@ -84,15 +93,21 @@ def _title(spec: Pipeline, request: Request) -> str:
     return _TITLES[request.kind] + (f" of {request.period.describe(spec.timezone)}" if request.period else "")
 
 
+def _clock(spec: Pipeline, request: Request) -> list[str]:
+    other = f"the column {spec.close.column}" if spec.close else "a time in the data"
+    return [f"The dates select whole transactions by Kafka timestamp, not by {other}."] if request.period else []
+
+
 def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     lines: list[str] = []
     if done := sorted(up_to_date(conn, spec, request.txids, request.since)):
-        by_others = set(done) - {txid for txid, _ in own_commits(conn, request)}
+        own = own_commits(conn, request)
+        starts = (read_transaction(conn, spec.name, *commit).opened_at for commit in own)
+        if since := request.since or min(starts, default=None):
+            lines += describe_replays(conn, spec, done, since)
+        by_others = set(done) - {txid for txid, _ in own}
         shared = f" Other runs processed {spans(by_others)}." if by_others else ""
         lines.append(f"Up to date with code version {spec.code_hash}: {spans(done)}.{shared}")
-        before, after = _rows(conn, spec, done, request.since), _rows(conn, spec, done)
-        changes = ", ".join(f"{name} {before[name]:,} → {rows:,}" for name, rows in after.items())
-        lines.append(f"Rows before and after: {changes}.")
     line = read_line(conn, spec.name)
     c, last = transactions.c, min(request.until_txid, line.head if line else 0)
     originals = select(c.txid).where(c.pipeline == spec.name, c.revision == 0).order_by(c.txid)
@@ -106,20 +121,7 @@ def _results(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
     if voided:
         lines.append(f"Voided or accepted as lost, and possibly from this period: {spans(voided)}.")
     if loaded and request.kind == "backfill":
-        lines.append(f"Loaded {spans(loaded)}. New rows: {_listed(_rows(conn, spec, loaded))}.")
+        lines.append(f"Loaded {spans(loaded)}. New rows: {describe_rows(conn, spec, loaded)}.")
     elif not (request.txids or request.failure or request.notes or voided):
-        lines.append("No transaction has records from this period.")
+        lines.append("No transaction has records from this period, so nothing was replayed.")
     return lines
-
-
-def _rows(conn: Connection, spec: Pipeline, txids: Sequence[int], before: datetime | None = None) -> Counter[str]:
-    """Count the rows that the transactions give each sink, now or at an earlier time."""
-    wanted, rows = set(txids), Counter[str]()
-    for sink in sinks_of(spec):
-        results = voted(conn, spec.name, sink, txids[0], txids[-1], before)
-        rows[sink.name] = sum(result.rows for result in results if result.txid in wanted)
-    return rows
-
-
-def _listed(rows: Counter[str]) -> str:
-    return ", ".join(f"{name} {count:,}" for name, count in rows.items())

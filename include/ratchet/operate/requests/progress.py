@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -94,17 +95,21 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         yield "The pipeline is no longer in the ledger."
         return
     progress = progress_of(conn, spec, request)
+    explained: dict[str, int] = {}
     for txid in islice(progress.failed, _MAX_REASONS):
-        yield _why_failed(conn, spec, line, request, txid)
-    if others := progress.failed[_MAX_REASONS:]:
+        reason = _why_failed(conn, spec, line, request, txid)
+        # Reasons that differ only in their txids and offsets are given once.
+        if explained.setdefault(re.sub(r"\d+", "", reason), txid) == txid:
+            yield reason
+    if others := set(progress.failed) - set(explained.values()):
         yield f"The old rows also remain for {spans(others)}."
     if progress.pending:
         yield (
-            f"The replay of {spans(progress.pending)} is unfinished, and later runs continue it. Clear this whole run "
-            "to wait for the result."
+            f"The replay of {spans(progress.pending)} is unfinished, and later runs continue it. To wait for the "
+            f"result, {_rerun(request)}."
         )
     if not request.is_loaded(line.head):
-        yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or 'clear this whole run to load them')}."
+        yield f"Some records are not loaded: {clause(_why_stopped(conn, line) or _rerun(request))}."
     if request.period:
         overlap = overlapping(conn, spec, line, request.period, after=request.head)
         if overlap.pruned and line.pruned > request.head and not request.failure:
@@ -114,8 +119,13 @@ def problems(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str
         refusals = Eligibility(conn, spec, line).refusals(sorted(earlier))
         stale = {txid for txid in earlier if txid <= request.until_txid and txid not in refusals}
         if stale := stale | (set(later) - up_to_date(conn, spec, later, None)):
-            yield f"Other code or an earlier run loaded {spans(stale)}. Finish any deployment, and clear this run."
+            yield f"Other code or an earlier run loaded {spans(stale)}. Finish any deployment, and {_rerun(request)}."
     yield from _undelivered(conn, spec, request)
+
+
+def _rerun(request: Request) -> str:
+    # Airflow never starts a cleared run of a cancelled Backfill, and a task cannot tell whether its own is cancelled.
+    return "create a new Backfill of all runs for this date" if request.kind == "backfill" else "clear this whole run"
 
 
 def _why_stopped(conn: Connection, line: Line) -> str | None:
@@ -131,20 +141,27 @@ def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, 
         return f"A replay is not possible: {clause(refusal.message)}."
     newest = newest_revision(conn, spec.name, txid)
     if newest.revision and newest.halted_at:
-        remedy = (
-            "" if lasting_cause(newest.reason or "") else " If the cause can be corrected, clear this run afterwards."
-        )
-        cause = clause(newest.reason)
-        return f"The replay of transaction {txid} was given up, and its old rows remain: {cause}.{remedy}"
+        remedy = "" if lasting_cause(newest.reason or "") else f" After correcting the cause, {_rerun(request)}."
+        cause = _unreported(spec, newest.reason or "", request.failure or "")
+        return f"The replay of transaction {txid} was given up, and its old rows remain{cause}.{remedy}"
     result = newest_whole(conn, spec.name, txid, State.COMMITTED)
     if result is None:
-        return f"Transaction {txid} is voided. Load it with `ratchet replay {spec.name} --from {txid} --voided --reason …`."
+        command = f"ratchet replay {spec.name} --from {txid} --voided --reason …"
+        return f"Transaction {txid} is voided. Load it with `{command}`."
     if txid > request.head or (request.since and result.opened_at >= request.since):
         return (
             f"Transaction {txid} was processed with code version {result.code_hash}, but this task has "
-            f"{spec.code_hash}. Finish the deployment and clear this run."
+            f"{spec.code_hash}. Finish the deployment, and {_rerun(request)}."
         )
-    return f"The replay of transaction {txid} was cancelled, and its old rows remain. Clear this run to replay it."
+    return f"The replay of transaction {txid} was cancelled, and its old rows remain. To replay it, {_rerun(request)}."
+
+
+def _unreported(spec: Pipeline, reason: str, failure: str) -> str:
+    """Return a suffix with the part of a stored reason that the run's failure does not already state."""
+    text, opening, code = clause(reason).removeprefix(f"{spec.name}: ").partition(" (RAT-")
+    if " ".join(clause(text).lower().split()) not in " ".join(failure.lower().split()):
+        return f": {clause(reason)}"
+    return "" if opening in failure else opening + code
 
 
 def _undelivered(conn: Connection, spec: Pipeline, request: Request) -> Iterator[str]:

@@ -1,0 +1,39 @@
+"""A run's summary, for the task log and the run note."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from ratchet.airflow.bundles import describe_old_bundle
+from ratchet.airflow.run_launcher import SUMMARY
+from ratchet.ledger.connection import Ledger
+from ratchet.logs import get_logger
+from ratchet.operate.snapshot.letters import unreleased
+from ratchet.spec.pipeline import Pipeline
+
+_MAX_LENGTH = 900
+"""A note holds 1,000 characters, and that of a follow-up run begins with the reason for the run."""
+_SHORTENED = "… (see the task log)."
+
+
+def summarize(context: Any, ledger: Ledger, spec: Pipeline, lines: Sequence[str] = ()) -> None:
+    """Log the lines and any warnings about the pipeline, and leave both for the run's note."""
+    with ledger.begin() as conn:
+        letters = unreleased(conn, [spec.name]).get(spec.name)
+    warnings = [f"The pipeline has {letters.describe(spec.name)}."] if letters else []
+    warnings += filter(None, [describe_old_bundle(context)])
+    for line in lines:
+        get_logger().info(line)
+    for warning in warnings:
+        get_logger().warning(warning)
+    if lines or warnings:
+        context["ti"].xcom_push(SUMMARY, fit_note(" ".join(lines), " ".join(warnings)))
+
+
+def fit_note(text: str, warnings: str) -> str:
+    """Join both parts, shortening the text if the warnings would not fit in a note."""
+    room = _MAX_LENGTH - len(warnings) - 1
+    if len(text) > room:
+        text = text[: room - len(_SHORTENED)] + _SHORTENED
+    return f"{text} {warnings}".strip()

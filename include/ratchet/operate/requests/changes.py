@@ -1,0 +1,89 @@
+"""Describes what replays have changed, from the row counts and checksums in the ledger."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime, timedelta
+
+from sqlalchemy import Connection, func, select
+
+from ratchet.ledger.period import Period
+from ratchet.ledger.requests import among
+from ratchet.ledger.schema import time_ranges, transactions
+from ratchet.ledger.states import State
+from ratchet.operate.replay import spans
+from ratchet.protocol.applied import voted
+from ratchet.sinks.lookup import sinks_of, totals_of
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+
+_Results = dict[int, tuple[int, int]]
+"""The row count and checksum of each transaction that has rows for a sink."""
+
+
+def describe_replays(conn: Connection, spec: Pipeline, txids: Sequence[int], since: datetime) -> list[str]:
+    """Give the time span, changed sinks and new dead letters of the replays committed at or after `since`."""
+    c = transactions.c
+    query = select(c.txid, c.applied).where(c.pipeline == spec.name, among(c.txid, txids), c.revision > 0)
+    query = query.where(c.state == State.COMMITTED, c.releases.is_(None), c.committed_at >= since)
+    revisions = conn.execute(query).all()
+    if not (replayed := sorted({row.txid for row in revisions})):
+        return []
+    before, after = _results(conn, spec, replayed, since), _results(conn, spec, replayed)
+    changed = [name for name in after if name != DEAD_LETTERS and before[name] != after[name]]
+    # Totals have no checksums, but each commit records how many groups it has changed.
+    written = {name for row in revisions if row.applied for name, result in row.applied.items() if result["rows"]}
+    changed += [totals.name for totals in totals_of(spec) if totals.name in written]
+    counts = ", ".join(f"{name} {_count(before[name]):,} → {_count(after[name]):,}" for name in after)
+    return [
+        f"Replayed {describe_span(conn, spec, replayed)}.",
+        f"Changed sinks: {', '.join(changed)}." if changed else "Every sink received the same rows as before.",
+        *_describe_dead_letters(before[DEAD_LETTERS], after[DEAD_LETTERS]),
+        f"Rows before and after: {counts}.",
+    ]
+
+
+def describe_span(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:
+    """Name transactions together with the range of their records' timestamps."""
+    c = time_ranges.c
+    query = select(func.min(c.earliest), func.max(c.latest), func.count())
+    earliest, latest, known = conn.execute(query.where(c.pipeline == spec.name, among(c.txid, txids))).one()
+    if earliest is None:
+        return spans(txids)
+    # A period excludes its end.
+    period = Period(earliest, latest + timedelta(seconds=1)).describe(spec.timezone)
+    unknown = "" if known == len(txids) else " and others that were not recorded"
+    return f"{spans(txids)}, with Kafka timestamps from {period}{unknown}"
+
+
+def describe_rows(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:
+    """List the number of rows that the transactions give each sink."""
+    return ", ".join(f"{name} {_count(results):,}" for name, results in _results(conn, spec, txids).items())
+
+
+def _describe_dead_letters(before: _Results, after: _Results) -> list[str]:
+    lines: list[str] = []
+    if new := {txid: result for txid, result in after.items() if txid not in before}:
+        lines.append(f"New dead letters: {_count(new):,} in {spans(new)}.")
+    # The replaced dead letters are gone, so the number of new ones among these is unknown.
+    if different := {txid: result for txid, result in after.items() if before.get(txid, result) != result}:
+        previous = _count({txid: before[txid] for txid in different})
+        lines.append(f"Different dead letters in {spans(different)}: {previous:,} → {_count(different):,}.")
+    return lines
+
+
+def _results(
+    conn: Connection, spec: Pipeline, txids: Sequence[int], before: datetime | None = None
+) -> dict[str, _Results]:
+    wanted = set(txids)
+    return {
+        sink.name: {
+            result.txid: (result.rows, result.checksum)
+            for result in voted(conn, spec.name, sink, min(txids), max(txids), before)
+            if result.txid in wanted and result.rows
+        }
+        for sink in sinks_of(spec)
+    }
+
+
+def _count(results: _Results) -> int:
+    return sum(rows for rows, _ in results.values())

@@ -1,0 +1,98 @@
+"""A run's summary states what its replays really did."""
+
+import pytest
+
+from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
+from ratchet.errors import RecordsLost
+from ratchet.ledger import requests
+from ratchet.ledger.transactions import read_transaction
+from ratchet.operate import replay
+from ratchet.operate.requests.outcome import describe_commit, finish
+from ratchet.protocol.failures import errors_recorded
+from ratchet.protocol.process import process_slice
+from ratchet.protocol.votes import take_try
+from ratchet.testing import Record
+
+from .test_backfills import AUDIT, Runs, day
+
+
+def declare(fee="fee bigint from wrong"):
+    return Pipeline(
+        name="sales",
+        source=Topic("t", value=Json(f"id bigint, shop string, {fee}")),
+        sinks=[
+            First("sales", key="id bigint", columns="shop string, fee bigint"),
+            Append("ids", columns="id bigint"),
+            Accumulate("fees", of="sales", key="shop string", sum="fee bigint"),
+            Accumulate("visits", of="sales", key="shop string", count="n"),
+            Accumulate("counts", key="shop string", count="n"),
+        ],
+        timezone="Europe/Berlin",
+    )
+
+
+def sale(number, on, wrong=1):
+    return Record({"id": number, "shop": "a", "wrong": wrong, "correct": 2}, timestamp=day(on))
+
+
+@pytest.fixture
+def box(postgres):
+    with Runs(declare(), postgres.ledger_url) as box:
+        yield box
+
+
+def test_span_and_changed_sinks(box):
+    box.commit([sale(1, on=1), sale(2, on=9)])
+    box.commit([sale(3, on=20)])
+    box.deploy(declare("fee bigint from correct"))
+    _, summary = box.complete(box.backfill(9))
+    assert "timestamps from 2025-03-01 01:00 until 2025-03-09 01:00:01 (Europe/Berlin)" in summary
+    assert "Changed sinks: sales, fees." in summary and "sales 2 → 2" in summary and "dead letters" not in summary
+    assert "same rows as before" in box.complete(box.backfill(9, clear=1))[1]
+    _, summary = box.complete(box.backfill(15))
+    assert "by Kafka timestamp" in summary and "nothing was replayed" in summary
+
+
+@pytest.mark.slow
+def test_dead_letters(box):
+    box.commit([sale(1, on=1), sale(2, on=1, wrong=None)])
+    box.commit([sale(3, on=1, wrong="text"), sale(4, on=1, wrong=None)])
+    box.commit([sale(5, on=1, wrong="text")])
+    with box._ledger.begin() as conn:
+        rows = [read_transaction(conn, "sales", txid) for txid in (1, 2)]
+    loads = [describe_commit(box._ledger, box.spec, row) for row in rows]
+    assert loads == [[], ["New dead letters: 1 from the 2 records of transaction 2."]]
+    box.deploy(declare("fee bigint not null from wrong"))
+    _, summary = box.complete(box.backfill(1))
+    assert "New dead letters: 1 in transaction 1. Different dead letters in transaction 2: 1 → 2." in summary
+
+
+@pytest.mark.slow
+def test_cancelled_backfill_advises_a_new_one(box):
+    for number in range(3):
+        box.commit([sale(number, on=1)])
+    runner = box.backfill(1)
+    replay.cancel_range(box._ledger, box.spec, 1, 3, *AUDIT)
+    succeeded, summary = box.complete(runner)
+    assert not succeeded and summary.count("create a new Backfill") == 1 and "clear" not in summary.lower()
+    assert "also remain for transactions 2" in summary
+    assert box.complete(box.backfill(1, clear=1))[0] and box.replayed() == [1, 2, 3]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("serial", [False, True])
+def test_cause_is_given_once(box, serial):
+    def job(*_):
+        raise RecordsLost("sales: Kafka deleted t-0 [0,1). Nothing can restore it.")
+
+    box.commit([sale(1, on=1)])
+    runner = box.backfill(1)
+    work = take_try(box._ledger, box.spec, runner.begin().claim, 0)
+    with pytest.raises(RecordsLost), errors_recorded(box._ledger, work.token):
+        process_slice(box._ledger, box.spec, work, job)
+    cause, request = "Kafka deleted t-0 [0,1). Nothing can restore it", runner.request()
+    if serial:
+        with box._ledger.begin() as conn:
+            requests.change(conn, request, failure=f"sales: {cause} ({RecordsLost.code}).")
+    summary = " ".join(finish(box._ledger, box.spec, runner.run, request, f"failed tasks: process[0]: {cause}.").lines)
+    assert "given up" in summary and summary.count(cause) == summary.count(f"({RecordsLost.code}") == 1, summary
