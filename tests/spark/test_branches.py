@@ -23,6 +23,7 @@ from ratchet.protocol.votes import cast_vote
 from ratchet.spark import engine, process_slice
 from ratchet.spark.shipping import snapshot
 from ratchet.spec.loading import load_pipeline
+from tests.until import until
 
 from .rig import SINK, numbered
 
@@ -49,6 +50,7 @@ def udf(rows):
 def pandas(rows):
     return {"rows": rows.withColumn("a", F.pandas_udf(lambda a: a.map(price), "int")("a"))}
 """
+SURCHARGE = "import os\nos.environ['SHOP_SURCHARGE'] = '30'\nRATE = 2"
 FORMAT = """
 import json
 import pyarrow as pa
@@ -189,21 +191,23 @@ def test_other_commands_use_the_branch(server, rig, checkout, deployed, tmp_path
 
 def test_side_effects_do_not_reach_live_runs(server, rig, checkout, deployed, tmp_path):
     run(rig, server, checkout(deployed))
-    checkout(write_project(tmp_path, rates="import os\nos.environ['SHOP_SURCHARGE'] = '30'\nRATE = 2"))
+    checkout(write_project(tmp_path, rates=SURCHARGE))
     assert previewed(server) == [230]
     assert [run(rig, server, checkout(deployed)) for _ in range(CORES)] == [[200]] * CORES
 
 
-def test_previews_leave_no_processes(server, rig, checkout, deployed, tmp_path):
+def test_previews_leave_nothing_behind(server, rig, checkout, deployed, tmp_path):
+    def daemons():
+        return set(psutil.Process(server.pids()["connect"]).children())
+
     if engine.needs_upload(server.spark, "p"):
-        pytest.skip("An uploaded daemon exits when it is idle.")
+        pytest.skip("test_upload.py checks that an uploaded daemon exits.")
     run(rig, server, checkout(deployed))
-    daemons = []
-    for rate in (3, 4, 5):
-        checkout(write_project(tmp_path / str(rate), transforms=TRANSFORMS.replace("* RATE", f"* {rate}")))
-        assert previewed(server) == [100 * rate]
-        daemons.append({child.pid for child in psutil.Process(server.pids()["connect"]).children()})
-    assert daemons[2] <= daemons[0]
+    before = daemons()
+    for price, rates in ((230, SURCHARGE), (300, "RATE = 3")):
+        checkout(write_project(tmp_path / str(price), rates=rates))
+        assert previewed(server) == [price]
+    until("the previews' daemons exit", lambda: daemons() <= before, 240)
 
 
 @pytest.mark.invariant("I7")

@@ -21,7 +21,7 @@ from ratchet.spark.sessions import Registry, shared_ids
 from ratchet.spark.shipping.sender import send_with_session
 from ratchet.spark.shipping.snapshot import modules_for, packages_of
 from ratchet.spark.upload.layers import Environment
-from ratchet.spark.upload.probe import bare_executors
+from ratchet.spark.upload.probe import bare_executors, has_reloading_workers
 from ratchet.spark.upload.uploader import Uploader
 from ratchet.spec.code import library_hash
 from ratchet.spec.imported import require_unchanged
@@ -112,14 +112,17 @@ def session_for(
                 uploader = Uploader(environment, executors, registry, temporary)
                 version = environment.key
             packages = [] if uploader else packages_of(modules_for(spec, login_modules(kafka or {})))
-        # A standard server never ends a session's Python daemon, so previews do not get a session per version.
-        common = "preview" if preview and not uploader else ""
+            preview_key = ""
+            if preview and not uploader:
+                # ratchet's workers restart between versions. Spark's own need a session for each.
+                digests = [] if has_reloading_workers(registry) else [package.digest for package in packages]
+                preview_key = " ".join(["preview", *digests])
         if kind_of(spec) is Kind.FRAMES:
             # This transform runs here, not in the workers.
             require_unchanged(spec.name, modules_for(spec))
-            opening = _lent_session(registry, url, spec.name, common or spec.code_hash + version)
+            opening = _lent_session(registry, url, spec.name, preview_key or spec.code_hash + version)
         else:
-            opening = shared_session(url, spec.name, common or version or spec.worker_code_hash)
+            opening = shared_session(url, spec.name, preview_key or version or spec.worker_code_hash)
         with opening as session, uploader.watching() if uploader else nullcontext():
             if uploader:
                 with _preparing(url, spec.name):

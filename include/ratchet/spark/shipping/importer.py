@@ -24,6 +24,7 @@ from types import CodeType, ModuleType
 from uuid import uuid4
 
 from ratchet.errors import OtherCode
+from ratchet.spark.shipping.reaper import end_daemon_with_last_worker
 from ratchet.spark.shipping.snapshot import MAX_BYTES, MAX_FILES, Package, read_file, source_names
 from ratchet.spark.upload.launcher import UNUSED_SECONDS
 
@@ -60,6 +61,8 @@ class Importer:
 
     def activate(self, label: bytes, packed: bytes, *, preview: bool) -> None:
         """Import these packages from now on, and forget the modules of other versions."""
+        if preview:
+            end_daemon_with_last_worker()
         packages: list[Package] = pickle.loads(zlib.decompress(packed))
         self._packages = {package.name: package for package in packages}
         locations = {package.name: self._locate(package) for package in packages}

@@ -35,6 +35,11 @@ class Executors:
     """The directory in which a session's files arrive."""
 
 
+def has_reloading_workers(registry: Registry) -> bool:
+    """Whether the server runs ratchet's worker daemon."""
+    return registry.session.conf.get("spark.python.daemon.module", None) == "ratchet.spark.workers"
+
+
 def bare_executors(
     registry: Registry, temporary_session: Callable[[], AbstractContextManager[SparkSession]]
 ) -> Executors | None:
@@ -43,7 +48,7 @@ def bare_executors(
     Raises:
         SettingsError: The executors cannot run this machine's packages.
     """
-    if registry.session.conf.get("spark.python.daemon.module", None) == "ratchet.spark.workers":
+    if has_reloading_workers(registry):
         return None
     report = registry.get(f"executors.{PYTHON}")
     if report is None:
