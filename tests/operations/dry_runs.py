@@ -47,6 +47,8 @@ def snapshot(deployment: Deployment) -> dict[object, object]:
         rows = {row["name"]: row["digest"] for row in query(digests)} if digests else {}
         state |= {(database, row["name"]): (row["columns"], rows.get(row["name"])) for row in relations}
     state |= {path: path.is_dir() or path.stat().st_mtime_ns for path in site.directory.rglob("*")}
+    # The constructor of the example's TwoPhase class creates its directory.
+    state |= {deployment.stores[name].path: True for name, kind in deployment.kinds.items() if "TwoPhase" in kind}
     if "SqlTable" in deployment.kinds.values():
         site.mariadb.execute("show tables")
         for (table,) in map(dict.values, site.mariadb.fetchall()):

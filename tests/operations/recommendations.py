@@ -17,8 +17,8 @@ if TYPE_CHECKING:
     from .steps import Operator
 
 _COMMAND = re.compile(r"`ratchet (replay|release)\b([^`]*)`|\b(replay) the transaction instead")
-_PRECONDITION = re.compile(r"`ratchet (detach|attach|migrate)")
-"""`advice.follow_advice` tests the remedies that have several steps."""
+_PRECONDITION = re.compile(r"`ratchet (detach|attach|migrate)|after the commit")
+"""Marks a command that is not meant to run yet. `advice.follow_advice` tests remedies with several steps."""
 
 
 def status_text(operator: Operator) -> str:
