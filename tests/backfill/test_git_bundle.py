@@ -141,8 +141,7 @@ def clear_old_run(payments):
     assert "Changed sinks: payments, fees." in payments.note("second")
     payments.check(5, 5, 5)
     with browse(payments, "/runs/reused") as page:
-        page.get_by_text("Changed sinks: payments, fees.").first.click()
-        page.wait_for_timeout(1000)  # for the animation
+        page.get_by_text("Changed sinks: payments, fees.").first.wait_for()
         shot(page, "run-note")
 
 
@@ -157,16 +156,18 @@ def replay_queue(payments):
 
 def backfill_after_cancelling(payments):
     payments.pause(True)
-    payments.start_backfill(march(3), march(3), reprocess="completed")
+    payments.start_backfill(march(2), march(3), reprocess="completed")
     payments.end_backfills()
     payments.pause(False)
-    payments.clear("reused")
+    (cleared,) = payments.runs("backfill")
+    payments.clear(cleared)
     # A later run starts and ends while the cleared one stays queued.
     payments.note(payments.trigger())
-    assert payments.active(None, "queued") == ["reused"]
-    payments.mark_failed("reused")
-    payments.backfill(march(3), march(3), reprocess="completed")
-    assert "complete" in payments.note("reused")
+    assert payments.active(None, "queued") == [cleared]
+    # Marking it failed would leave it queued for its teardown task.
+    assert payments.delete(cleared)
+    payments.backfill(march(2), march(3), reprocess="completed")
+    assert all("complete" in payments.note(run) for run in (cleared, "reused"))
     payments.check(11, 11, 11)
 
 
