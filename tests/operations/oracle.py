@@ -280,10 +280,12 @@ class Oracle:
     def process(self, txid: int, revision: int, is_release: bool, position: Position, *, may_lose: bool) -> Row | None:
         """Return a record's values for a job. A repair uses the code that was committed."""
         db, is_wide = self.db, any(sink.is_wide for sink in self.db.sinks.values())
-        row = record(db.salt, revision, position, may_be_bad=may_lose or not db.sources.get(position))
+        # The check for losses decodes a loaded record with its earlier declaration, which must still accept it.
+        is_compared = not may_lose and db.sources.get(position)
+        row = record(db.salt, revision, position, may_be_bad=not is_compared)
         if not is_release and self.repairs(txid):
             row = db.sources[position]
-        elif row and is_wide:
+        elif row and is_wide and not is_compared:
             row = row._replace(amount=row.amount + Decimal("0.0001"))
         if row and db.variant.enriched:
             row = row._replace(raw=canonical(coded_value(row, db.note_field(row))))

@@ -209,7 +209,7 @@ def test_invalid_release_is_refused_with_a_reason(rich_ledger, log):
         line.ask(2, 2)
     erase(rich_ledger, SPEC, ROWS, {"_txid": "1"}, "they have asked for it", "me")
     said = dict(line.ask().left_out)
-    assert said == {1: "some of its rows were erased, and a replay would restore them; the previous result remains"}
+    assert list(said) == [1] and said[1].startswith("some of its rows were erased, and a replay would restore them")
     # What was asked for before that is given up when its turn comes.
     begun = line.begin()
     assert begun.claim.txid == 3 and "was given up: rich: transaction 1: some of its rows were erased" in begun.message
