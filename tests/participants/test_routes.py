@@ -183,7 +183,7 @@ def test_removed_route_loses_and_repeats_nothing(sandbox):
     assert letters == [{"topic": "a", "value": value, "error": NO_ROUTE} for value in (None, b'{"n":5}')]
     assert box.query("select n from a") == [{"n": 5}]
     box.deploy(both)
-    with pytest.raises(NotRevisable, match="replay the transaction instead"):
+    with pytest.raises(NotRevisable, match="run `ratchet replay p --from 1"):
         box.release(1)
     box.replay(1)
     assert box.query("select n from a") == [{"n": 5}]

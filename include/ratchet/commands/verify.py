@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import asdict, replace
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
 from ratchet.commands.context import FAULTS, JSON, NAME, ledger_of_environment, opener, print_json, servers, spark_url
 from ratchet.commands.progress import progress
+from ratchet.commands.retained_offsets import retained_offsets
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
@@ -39,6 +41,7 @@ def verify(
     The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault.
     """
+    from ratchet.operate.replay_advice import after_faults
     from ratchet.operate.verify import verify as run
     from ratchet.operate.verify_destinations import tally
     from ratchet.operate.verify_omissions import by_options
@@ -51,27 +54,28 @@ def verify(
             checks += tally(ledger, spec, opener(spec), since, reporter.at, contents=contents)
         if recompute:
             checks.append(_recompute(ledger, spec, since, reporter.say))
+        advice = None
+        if not as_json and any(check.faults for check in checks):
+            with ledger.snapshot() as conn:
+                advice = after_faults(conn, spec, since, partial(retained_offsets, spec))
     omitted = by_options(spec, destinations=destinations or contents, recompute=recompute)
     checks[0] = replace(checks[0], unchecked=(*checks[0].unchecked, *omitted))
     if as_json:
         print_json([asdict(check) for check in checks])
     else:
-        _print(checks)
+        _print(checks, advice)
     if any(check.faults for check in checks):
         raise typer.Exit(FAULTS)
 
 
-def _print(checks: list[Check]) -> None:
+def _print(checks: list[Check], advice: str | None) -> None:
     for check in checks:
         result = "FAULT" if check.faults else "skip" if check.unchecked and not check.checked else "ok"
         typer.echo(f"{result:5} {check.what}: {check.checked:,} checked")
         for fault in check.faults:
             typer.echo(f"      {fault}")
-    if any(check.faults for check in checks):
-        typer.echo(
-            "If a sink's rows were modified, stop the other writer and run `ratchet replay` for the affected "
-            "transactions. docs/reference/checks.md explains each check."
-        )
+    if advice:
+        typer.echo(f"{advice} docs/reference/checks.md explains each check.")
     typer.echo("Not checked:")
     for note in dict.fromkeys(note for check in checks for note in check.unchecked) or ["nothing"]:
         typer.echo(f"      {note}")

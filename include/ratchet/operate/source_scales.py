@@ -27,6 +27,6 @@ def check(source: Topic, made: Made) -> None:
                 raise NotMigrated(
                     f"sink {made.sink!r}: cannot change a scale, because records without a schema would be read as if "
                     f"{column.name} had {column.type.scale} decimal places in the source. State the source's scale in "
-                    f"{type(declared).__name__}(scales={{{column.name!r}: …}}). If that scale has changed, do not "
-                    "replay older records that have no schema."
+                    f"{type(declared).__name__}(scales={{{column.name!r}: …}}). If that scale has changed, a "
+                    "replay of older records without a schema stops and keeps their rows."
                 )

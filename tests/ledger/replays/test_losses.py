@@ -1,6 +1,5 @@
 """A replay keeps the old rows if the current format would lose or rescale their values."""
 
-import ast
 import gzip
 import json
 import re
@@ -120,7 +119,7 @@ def test_a_renamed_field_needs_its_earlier_name(loaded, kind, declaration, recor
     box = loaded(spec("price int"), [Record(row, key=str(n)) for n, row in enumerate(rows)], recorded)
     box.deploy(spec(declaration))
     message = refusal(box, r"had a value, in 1 record \(shop-0 offset 0")
-    box.deploy(spec(ast.literal_eval(re.search(r"declare the column as ('.*?')", message)[1])))
+    box.deploy(spec(re.search("declare the column as `(.*?)`", message)[1]))
     box.replay(1)
     assert column(box, declaration.split()[0]) == [10, 20]
 
@@ -203,6 +202,12 @@ LOSSES = {
         *pair(KafkaConnect, "v array<decimal(9,2)>", "v array<decimal(9,3)>"),
         {"id": 1, "v": ["BOI="]},
         "scale 3",
+    ),
+    "other names": (
+        Csv("id int, v int", names="id,v"),
+        Csv("id int, w int", names="id,w", null="5"),
+        b"1,5",
+        "Declare a format",
     ),
     "avro schema": (avro("v"), avro("w"), b"\x02\x04", "v is null"),
     "protobuf": (protobuf("a"), protobuf("b"), b"\x08\x01\x10\x05", "from b or a"),

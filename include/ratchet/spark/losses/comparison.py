@@ -108,8 +108,8 @@ class Comparison:
             loaded_by |= dict.fromkeys(_positions(rejected), earlier)
             for old, new in earlier.changes.moved:
                 had_value = _positions(rejected.filter(pa.array(old.counts(rejected) > 0)))
-                cause = report.absent(old, new)
-                causes |= {at: cause for at in had_value if required.get(at) == new.column.name}
+                if renamed := [at for at in had_value if required.get(at) == new.column.name]:
+                    causes = dict.fromkeys(renamed, report.absent(old, new)) | causes
             # A release has loaded only records that were dead letters before it.
             if not (records := _only(records, set(_positions(before.dead)))).num_rows:
                 break
@@ -131,15 +131,18 @@ class Comparison:
         self, earlier: _Earlier, pairs: list[tuple[Field, Field]], before: pa.RecordBatch, after: pa.RecordBatch
     ) -> dict[Position, report.Cause]:
         before, after = _aligned(before, after)
-        findings = [(new, report.absent(old, new), _is_missing(old, new, before, after)) for old, new in pairs]
-        findings += [
-            (new, report.rescaled(old, new), _differs(old, new, before, after)) for old, new in earlier.changes.rescaled
-        ]
         causes: dict[Position, report.Cause] = {}
-        for field, cause, mask in reversed(findings):
-            if self._topic.deletes and field.column.name in self._unused:
-                mask = mask & ~after.column("_deleted").to_numpy(zero_copy_only=False)
-            causes |= dict.fromkeys(_positions(after.select(_ROW_ID).filter(pa.array(mask))), cause)
+        for some, find, describe in (
+            (pairs, _is_missing, report.absent),
+            (earlier.changes.rescaled, _differs, report.rescaled),
+        ):
+            for old, new in some:
+                mask = find(old, new, before, after)
+                if self._topic.deletes and new.column.name in self._unused:
+                    mask &= ~after.column("_deleted").to_numpy(zero_copy_only=False)
+                if mask.any():
+                    positions = _positions(after.select(_ROW_ID).filter(pa.array(mask)))
+                    causes = dict.fromkeys(positions, describe(old, new)) | causes
         return causes
 
     def _is_intended(self, reason: str, required: str | None, earlier: _Earlier | None) -> bool:

@@ -14,6 +14,7 @@ from ratchet.formats.connect import KafkaConnect
 from ratchet.formats.debezium import Debezium
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
+from ratchet.spec.stored_formats import Declared
 from ratchet.spec.types import Array, Decimal, Map, Struct, Type
 
 
@@ -21,6 +22,7 @@ from ratchet.spec.types import Array, Decimal, Map, Struct, Type
 class Field:
     """A scalar column, or a scalar within a nested one. `paths` are its possible locations in a record."""
 
+    declared: Declared
     column: Column
     members: tuple[str, ...]
     type: Type
@@ -87,9 +89,8 @@ def _fields(topic: Topic) -> dict[str, Field]:
     fields: dict[str, Field] = {}
     for part, declared, columns in (("value", topic.value, topic.value.fields), ("key", topic.key, topic.key_columns)):
         for column in columns:
-            sources = column.source, *getattr(column, "earlier", ())
-            paths = ((part, *each.names) if isinstance(each, FieldPath) else (str(each),) for each in sources)
-            for field in _scalars(Field(column, (), column.type, frozenset(paths))):
+            paths = ((part, *each.names) if isinstance(each, FieldPath) else (str(each),) for each in column.sources)
+            for field in _scalars(Field(declared, column, (), column.type, frozenset(paths))):
                 if isinstance(declared, Debezium | KafkaConnect) and declared.decimals == "precise":
                     default = field.type.scale if isinstance(field.type, Decimal) else None
                     field = replace(field, scale=declared.scales.get(column.name, default))
@@ -102,7 +103,9 @@ def _scalars(field: Field) -> Iterator[Field]:
         case Struct(members):
             for member in members:
                 paths = frozenset((*path, member.name) for path in field.paths)
-                yield from _scalars(Field(field.column, (*field.members, member.name), member.type, paths))
+                yield from _scalars(
+                    replace(field, members=(*field.members, member.name), type=member.type, paths=paths)
+                )
         case Array(element) | Map(element):
             yield from _scalars(replace(field, type=element))
         case _:

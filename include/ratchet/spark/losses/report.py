@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
-from ratchet.errors import ReplayLoss
+from ratchet.errors import ReplayLoss, SpecError
+from ratchet.formats.cloudevents import CloudEvents
 from ratchet.ledger.baseline import Baseline
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.spark.losses.fields import Field
-from ratchet.spec.columns import FieldPath
+from ratchet.spec.quoting import python_fragment
+from ratchet.spec.source import DeclaredFormat
 from ratchet.values.drift import Drift
 
 Cause = tuple[str, str]
@@ -29,13 +31,27 @@ class Loss:
 def absent(old: Field, new: Field) -> Cause:
     holder = "it" if old.name == new.name else f"the removed column {old.name}"
     problem = f"column {new.name} is null where {holder} had a value"
-    sources = [each for field in (new, old) for each in (field.column.source, *getattr(field.column, "earlier", ()))]
-    names = dict.fromkeys(map(str, sources))
-    if old.members != new.members or len(names) == 1 or not all(isinstance(each, FieldPath) for each in sources):
-        return problem, REJECTED[1]
+    names = dict.fromkeys(map(str, (*new.column.sources, *old.column.sources)))
     constraint = "" if new.column.nullable else " not null"
     declaration = f"{new.column.name} {new.column.type} from {' or '.join(names)}{constraint}"
-    return problem, f"If the field was renamed, declare the column as {declaration!r}"
+    if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
+        return problem, REJECTED[1]
+    return problem, f"If the field was renamed, declare the column as `{python_fragment(declaration)}`"
+
+
+def _is_valid(field: Field, declaration: str) -> bool:
+    """Whether the field's format accepts this column, which a fixed schema without the earlier name does not."""
+    declared = field.declared
+    if isinstance(declared, CloudEvents) and declared.data and field.column in declared.data.fields:
+        declared = declared.data
+    if not isinstance(declared, DeclaredFormat):
+        return False
+    options = {name: value for name, value in declared if name in declared.model_fields_set - {"scales", "envelope"}}
+    try:
+        type(declared)(**options | {"columns": declaration})
+    except SpecError:
+        return False
+    return True
 
 
 def rescaled(old: Field, new: Field) -> Cause:
@@ -81,7 +97,8 @@ def _vanished(baseline: Baseline, drift: Sequence[Drift]) -> Iterator[Loss]:
         unread = [each.field for each in now.undeclared if each.field not in known and 2 * each.rows >= now.sampled]
         if before.declaration != now.declaration and not (unread and baseline.commits[0].routes is None):
             continue
-        remedy = f"If it was called {' or '.join(unread)}, add that name to its from clause" if unread else REJECTED[1]
+        names = python_fragment(" or ".join(unread))
+        remedy = f"If it was called `{names}`, add that name to its from clause" if unread else REJECTED[1]
         for each in now.vanished:
             if all(each.field != other.field for other in before.vanished):
                 yield Loss(f"the field of column {each.column} is absent", remedy, each.rows, f"topic {now.topic}")
