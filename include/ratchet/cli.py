@@ -126,7 +126,9 @@ def migrate(
                 dry_run=dry_run,
                 no_upgrade=no_upgrade,
                 opener=opener,
-                inspect_keys=lambda *of: inspect_keys(*of, kafka_properties, format_endpoints, told.say),
+                inspect_keys=lambda ledger, spec: inspect_keys(
+                    ledger, spec, kafka_properties, format_endpoints, told.say
+                ),
             )
     except PartlyMigrated as error:
         done, refused = error.done, error

@@ -3,11 +3,14 @@
 import ssl
 import subprocess
 from base64 import b64encode
+from uuid import uuid4
 
 import pytest
+from structlog.testing import capture_logs
 
 from ratchet.errors import RatchetError
 from ratchet.formats.registry import client
+from ratchet.formats.registry.login import request_options
 from ratchet.values.endpoint import Endpoint
 
 from .test_registry import SCHEMA, answering, hurried  # noqa: F401
@@ -46,7 +49,7 @@ def test_proxy_and_header():
 
 
 @pytest.mark.parametrize("proxy", ["http://ann:canary@127.0.0.1:port", "http://ann:canary/@127.0.0.1:1"])
-def test_errors_omit_the_proxy_password(proxy):
-    with answering(SCHEMA) as registry, pytest.raises(RatchetError, match="'proxies'") as caught:
-        fetch(registry.endpoint.url, proxies={"http": proxy})
-    assert "canary" not in str(caught.value)
+def test_an_invalid_proxy_is_reported_without_its_password(proxy):
+    with capture_logs() as logged:
+        request_options(f"connection {uuid4()}", Endpoint("http://127.0.0.1:1", extra={"proxies": {"http": proxy}}))
+    assert "'proxies'" in str(logged) and "canary" not in str(logged)

@@ -47,7 +47,7 @@ def test_widened_sinks_equal_those_that_were_always_wide(sandbox):
     before, spec = contents(box), wide(private=True)
     lines = lines_of(migrate(box.url, [spec], dry_run=True))
     assert "would widen n of ratchet_delta.public.events from smallint to bigint" in lines[1]
-    assert "ratchet replay orders --stale" in lines[-2]
+    assert "ratchet release orders" in lines[-2]
     with Ledger(box.url) as ledger:
         with ledger.begin() as conn:
             assert [len(made.widened) for made in differences(conn, spec)] == [3, 6, 6, 6]

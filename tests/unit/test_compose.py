@@ -175,6 +175,8 @@ def test_spark_has_the_settings_that_the_embedded_server_was_measured_with(compo
         "spark.driver.memory",
         "spark.sql.warehouse.dir",
         "spark.local.dir",
+        "spark.network.timeout",
+        "spark.python.authenticate.socketTimeout",
         "spark.sql.shuffle.partitions",
     }
     assert {n: v for n, v in ours.items() if n not in elsewhere} == {

@@ -48,6 +48,24 @@ def test_one_worker_runs_each_tasks_version(tmp_path, monkeypatch):
     assert refusal.startswith("OtherCode") and "exceeds 4 MB" in refusal
 
 
+@pytest.mark.parametrize(
+    ("name", "size", "preview", "expected"),
+    [("README", 1, False, "True"), ("a.keytab", 1, False, "True"), ("rates.csv", 5_000_000, True, "OtherCode")],
+)
+def test_a_file_that_only_the_driver_has(tmp_path, monkeypatch, name, size, preview, expected):
+    for root in (tmp_path, tmp_path / "driver"):
+        write_package(root, 1, "10")
+    (tmp_path / "driver/tariffs" / name).write_text("x" * size)
+    monkeypatch.syspath_prepend(tmp_path / "driver")
+    packages = snapshot.packages_of({"tariffs.fees"})
+    assert (f"tariffs/{name}" in packages[0].files) == (name == "README")
+    is_installed = cloudpickle.dumps(lambda: "ratchet-projects" not in __import__("tariffs.fees").fees.__file__)
+    tasks = [sender.wrapper(packages, preview=preview)(is_installed)]
+    shutil.rmtree(tmp_path / "driver")
+    output = subprocess.check_output([sys.executable, "-c", WORKER], input=pickle.dumps(tasks), cwd=tmp_path)
+    assert output.decode().startswith(expected)
+
+
 def test_pandas_3_causes_no_warning():
     script = "import pandas; pandas.__version__ = '3.0.0'; import ratchet.spark.engine, pyspark.sql.connect.session"
     assert subprocess.run([sys.executable, "-c", script], capture_output=True, check=True).stderr == b""

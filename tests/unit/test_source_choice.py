@@ -30,6 +30,8 @@ WORK = SimpleNamespace(
     releases=None,
     was_committed=False,
     cutoff=None,
+    baseline=None,
+    exempt_key_fields={},
 )
 
 

@@ -20,8 +20,8 @@ def route_of(routes: Routes, topic: str) -> Mapping[str, Any] | None:
 class Commit:
     """A load, replay or release whose rows are visible.
 
-    `routes` is None if the ledger does not have its code version. In that case, `columns` maps each sink to the current
-    names of its columns and their declarations at the time of the commit.
+    `routes` is None if the ledger does not have its code version. `columns` maps each sink to the current names of its
+    columns and their declarations at the time of the commit.
     """
 
     routes: Routes | None

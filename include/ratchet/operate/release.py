@@ -11,7 +11,7 @@ from ratchet.errors import IllegalMove, NotRevisable, Refused, TransformError
 from ratchet.ledger import letters
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.cutoff import LATE
-from ratchet.ledger.rows import Line
+from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
 from ratchet.operate.replay import spans
@@ -133,8 +133,6 @@ def ask(
             queued = replays.enqueue(conn, spec, wanted, who, reason, errors)
             if late:
                 queued = replays.admit_late(conn, spec.name, list(wanted), who, reason)
-                refused += [(txid, _BUSY) for txid in wanted if txid not in queued]
-                wanted = {txid: wanted[txid] for txid in queued}
             waiting = replays.waiting(conn, spec.name)
         released |= {txid: wanted[txid] for txid in queued}
         before += [txid for txid in wanted if txid not in released]
@@ -165,9 +163,7 @@ def trials(
             with ledger.snapshot() as conn:
                 line = read_line(conn, spec.name)
                 assert line is not None, "it has dead letters"
-                applied, number = Eligibility(conn, spec, line).check_release(txid, errors)
-                if errors and replays.with_other_release(conn, spec.name, [txid], errors):
-                    raise NotRevisable(_BUSY)
+                applied, number = _check(conn, spec, line, txid, errors)
                 limits = row_limits.for_release(conn, spec, reports)
                 works = [replace(work, releases=errors, limits=limits) for work in work_of(conn, spec, applied)]
         except NotRevisable as error:
@@ -208,10 +204,17 @@ def _releasable(
     left_out: list[tuple[int, str]] = []
     for txid in txids:
         try:
-            _, wanted[txid] = Eligibility(conn, spec, line).check_release(txid, errors)
+            _, wanted[txid] = _check(conn, spec, line, txid, errors)
         except NotRevisable as error:
             left_out.append((txid, _skip_reason(spec, txid, error)))
     return wanted, left_out
+
+
+def _check(conn: Connection, spec: Pipeline, line: Line, txid: int, errors: str) -> tuple[Transaction, int]:
+    result = Eligibility(conn, spec, line).check_release(txid, errors)
+    if errors and replays.with_other_release(conn, spec.name, [txid], errors):
+        raise NotRevisable(_BUSY)
+    return result
 
 
 def _skip_reason(spec: Pipeline, txid: int, error: NotRevisable) -> str:

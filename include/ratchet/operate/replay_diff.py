@@ -128,7 +128,13 @@ def _compare_transaction(
                 comparison.copy(conn, temporary[sink.name], sink, parts) if sink.name in temporary else None
             ),
         )
-        compared = [comparison.compare(conn, spec.name, sink, temporary[sink.name], txid) for sink in sinks]
+        compared = [
+            replace(
+                comparison.compare(conn, spec.name, sink, temporary[sink.name], txid),
+                cleared=comparison.cleared_values(conn, spec.name, sink, voted_of(conn, spec.name, sink, txid)),
+            )
+            for sink in sinks
+        ]
         _check_unchanged(conn, spec, txid, applied)
         if spec.private:
             compared = [

@@ -51,12 +51,7 @@ def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> 
     if not rows:
         return None
     known = load(conn, spec.name, {row.code_hash for row in rows})
-    commits = (
-        Commit(
-            known.get(row.code_hash), {} if row.code_hash in known else _columns(conn, spec, row), row.decoder_version
-        )
-        for row in rows
-    )
+    commits = (Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in rows)
     same_slice = s.pipeline == spec.name, s.txid == txid, s.epoch == rows[0].epoch, s.slice == slice_number
     return Baseline(tuple(commits), tuple(conn.scalar(select(s.drift).where(*same_slice)) or ()))
 

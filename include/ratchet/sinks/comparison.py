@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import psycopg
@@ -14,10 +14,11 @@ from sqlalchemy import Connection, Table, and_, func, insert, literal, select, u
 
 from ratchet.errors import LedgerUnreachable, Refused
 from ratchet.ledger.connection import driver_of
-from ratchet.sinks import delta
+from ratchet.sinks import catalog, delta
+from ratchet.sinks.append_only import AppendOnly
 from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
 from ratchet.sinks.keys import temporary
-from ratchet.sinks.port import Sink
+from ratchet.sinks.port import Sink, Voted
 from ratchet.sinks.types import sql_column
 from ratchet.sinks.writer import refusals_told
 from ratchet.spec.types import Array, String
@@ -63,15 +64,19 @@ class SinkDifference:
     removed: int
     changed: int
     examples: tuple[Example, ...]
+    cleared: dict[str, int] = field(default_factory=dict[str, int])
+    """The number of values in each column that the sink no longer declares. `changed` does not count them."""
 
     @property
     def is_same(self) -> bool:
-        return not (self.added or self.removed or self.changed)
+        return not (self.added or self.removed or self.changed or self.cleared)
 
     def __str__(self) -> str:
         if self.is_same:
             return f"{self.sink}: {self.before:,} {self.counts}, unchanged"
         details = f"{self.added:,} added, {self.removed:,} removed, {self.changed:,} changed"
+        for name, rows in self.cleared.items():
+            details += f", {rows:,} would lose the value of the removed column {name}"
         return f"{self.sink}: {details}; {self.before:,} {self.counts} before, {self.after:,} after"
 
 
@@ -149,6 +154,18 @@ def compare(conn: Connection, pipeline: str, sink: Sink, candidate: Table, txid:
     examples = tuple(_example(conn, sink, old_only, new_only, {n: row[n] for n in names}) for row in samples)
     counts = "keys" if sink.key_names else "rows"
     return SinkDifference(sink.name, counts, before, after, added, removed, changed, examples)
+
+
+def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted | None) -> dict[str, int]:
+    """Count a transaction's values in removed columns, which a replay does not write again."""
+    if committed is None or not isinstance(sink, AppendOnly):
+        return {}
+    relation = catalog.relation_of(sink.rows_table)
+    removed = {c.name for c in committed.columns or ()} - {c.name for c in sink.declared}
+    if not (names := sorted(removed & catalog.columns_of(conn, [relation])[relation].keys())):
+        return {}
+    query = sink.rows_of(pipeline, committed.txid).with_only_columns(*(func.count(sa.column(name)) for name in names))
+    return {name: count for name, count in zip(names, conn.execute(query).one(), strict=True) if count}
 
 
 def _check_repeated(conn: Connection, sink: Sink, candidate: Table) -> None:

@@ -51,6 +51,7 @@ class Intake:
     routes: Mapping[str, Intake] | None = None
     """The decoding settings of each route, by topic."""
     sinks: tuple[str, ...] = ()
+    has_transform: bool = False
     replay: SliceWork | None = None
     """The slice, if its records are compared with the result that it replaces."""
 
@@ -78,6 +79,7 @@ class Intake:
             repeat_value=needs_value_in_every_row(spec),
             whole_key=needs_whole_key(spec),
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
+            has_transform=spec.transform is not None,
             sinks=tuple(sink.name for sink in spec.sinks),
         )
 
@@ -178,7 +180,16 @@ class Intake:
 
         assert self.replay is not None, "only a replay is compared"
         unused = self.deletions.unused if self.deletions else ()
-        return Comparison(self.replay, self.topic, self.sinks, self.servers.endpoints, unused, envelope, dead_letters)
+        return Comparison(
+            self.replay,
+            self.topic,
+            self.sinks,
+            self.servers.endpoints,
+            unused,
+            envelope,
+            dead_letters,
+            has_transform=self.has_transform,
+        )
 
     def _envelope(self) -> Envelope:
         return Envelope(

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Literal, get_args
 
@@ -82,7 +82,7 @@ class Column:
     type: Type
     nullable: bool = True
     origin: FieldPath | RecordPart | None = None
-    earlier: tuple[FieldPath, ...] = ()
+    earlier: tuple[FieldPath, ...] = field(default=(), repr=False)
     """The field's earlier names. A row is read from the first of `sources` that is neither missing nor null."""
 
     @property

@@ -23,6 +23,8 @@ if TYPE_CHECKING:
 PREFIX = "lookup:"
 """Marks a lookup among a job's endpoints, where a sink may have the same connection in another form."""
 _SECRET_NAME = re.compile("auth|credential|key|pass|secret|token|connection.?string", re.IGNORECASE)
+_SETTING_NAME = re.compile(r"[_.-](type|method|mechanism|columns?|fields?)$", re.IGNORECASE)
+"""Matches names such as `auth_type` and `key_column`, whose values are ordinary words."""
 _AUTHORIZATION = re.compile(r"(?P<scheme>[\w-]+) +(?P<token>\S+)")
 """The value of a header such as `Authorization: Bearer TOKEN`."""
 
@@ -161,7 +163,9 @@ def _secrets_of(endpoint: Endpoint) -> Iterator[str]:
 def _secrets_in(value: object, is_secret: bool = False) -> Iterator[str]:
     if isinstance(value, Mapping):
         for name, child in value.items():
-            yield from _secrets_in(child, is_secret or bool(_SECRET_NAME.search(name)))
+            yield from _secrets_in(
+                child, is_secret or bool(_SECRET_NAME.search(name) and not _SETTING_NAME.search(name))
+            )
     elif isinstance(value, list):
         for child in value:
             yield from _secrets_in(child, is_secret)

@@ -215,7 +215,9 @@ def test_wider_request_replaces_a_queued_one(line):
             return conn.execute(select(replays.c.releases)).scalar_one()
 
     assert line.ask(1, 1, "number").letters and waiting() == "number"
-    assert line.ask(1, 1, "date").before == (1,) and waiting() == "number"
+    with pytest.raises(NotRevisable, match="a release of other dead letters is queued"):
+        line.ask(1, 1, "date")
+    assert waiting() == "number"
     assert line.ask(1, 1).letters and waiting() == ""
     assert line.ask(1, 1, "date").before == (1,) and waiting() == ""
     assert replay.ask(line.ledger, SPEC, 1, 1, "all of it", "amy").txids == (1,) and waiting() is None

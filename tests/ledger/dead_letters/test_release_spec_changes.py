@@ -54,7 +54,7 @@ def test_release_refuses_rows_of_a_skipped_sink(line):
     line.spec = SPEC
     line.is_whole()
     said = (
-        f"{ROWS} still has rows from before revision 1 of transaction 2, whose spec did not include this sink; replay"
+        f"{ROWS} still has rows from before revision 1 of transaction 2, whose spec did not include this sink;.*replay"
     )
     with pytest.raises(NotRevisable, match=said):
         line.ask(2, 2)

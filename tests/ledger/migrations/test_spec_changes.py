@@ -78,7 +78,7 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
         *(
             f"line: {sink}: the new sink or columns have no data for earlier transactions. To backfill them, "
             "deploy the spec and run "
-            "`ratchet replay line --stale --reason …`"
+            "`ratchet replay line --stale --reason …`, if Kafka still has the records"
             for sink in ("rows", "totals", "latest")
         ),
     ]

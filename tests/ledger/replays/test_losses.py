@@ -30,6 +30,7 @@ from ratchet import (
 from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.operate import replay
+from ratchet.operate.replay_diff import differences
 from ratchet.testing import Record, Sandbox
 
 slow = pytest.mark.slow
@@ -311,3 +312,34 @@ def test_acceptance_holds_only_for_the_requesting_code(loaded):
             replay.ask(ledger, box.spec, 1, 1, "intended", "test", accept_loss=accept_loss)
     box.commit()
     assert column(box, "id") == [None]
+
+
+@slow
+@pytest.mark.parametrize(
+    ("before", "after"), [("price int", "price int, cost int"), ("price int, cost int", "cost int")]
+)
+def test_a_sinks_rename_links_two_declared_fields(loaded, before, after):
+    box = loaded(shop(Json(f"id int, {before}"), "id int, price int"), [{"id": 1, "price": 10}])
+    box.deploy(shop(Json(f"id int, {after}"), Append("t", columns="id int, cost int", renamed={"cost": "price"})))
+    refusal(box, "from cost or price")
+
+
+@slow
+@pytest.mark.parametrize(
+    ("before", "after", "stored"),
+    [("v int from a not null", "v int from b.c not null", "v int not null"), ("v int", "v int from b.c", "v int")],
+)
+def test_an_unrecorded_format_is_inferred_from_the_sink(loaded, before, after, stored):
+    old, new = (shop(each, f"id int, {stored}") for each in pair(Json, before, after))
+    box = loaded(old, [{"id": 1, "a" if "from a" in before else "v": 10}, {"id": 2, "b": {"c": 20}}], recorded=False)
+    box.deploy(new)
+    refusal(box, "offset 0")
+
+
+@slow
+def test_a_dry_run_counts_the_values_of_removed_columns(loaded):
+    box = loaded(shop(Json("id int, v int"), "id int, v int"), [{"id": 1, "v": 5}, {"id": 2}])
+    box.deploy(shop(Json("id int")))
+    with Ledger(box.url) as ledger:
+        (result,) = differences(ledger, box.spec, lambda *_: None, 1, 1)
+    assert "1 would lose the value of the removed column v" in str(result.sinks[0])

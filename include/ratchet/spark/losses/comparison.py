@@ -79,6 +79,8 @@ class Comparison:
         unused: Collection[str],
         envelope: Callable[[Topic], Envelope],
         dead_letters: DeadLetters,
+        *,
+        has_transform: bool,
     ):
         assert work.baseline is not None, "only a replay is compared"
         self._work, self._topic, self._unused, self._dead_letters = work, topic, unused, dead_letters
@@ -87,7 +89,9 @@ class Comparison:
         for commit in work.baseline.commits:
             recorded = declarations.recorded(commit, topic, connections)
             earlier = recorded or declarations.inferred(commit, topic, sinks)
-            self._earlier.append(_Earlier(earlier, Changes(earlier, topic), recorded is not None))
+            renames = declarations.renames(commit, sinks) if recorded else {}
+            changes = Changes(earlier, topic, renames, has_transform=has_transform)
+            self._earlier.append(_Earlier(earlier, changes, recorded is not None))
         self._earlier_envelope = cache(lambda index: envelope(self._earlier[index].topic))
         self._current_envelope = cache(lambda: envelope(topic))
 
@@ -157,7 +161,8 @@ class Comparison:
         if required is None:
             return False
         if earlier is None:
-            return not all(each.is_recorded for each in self._earlier)
+            inferred = (column for each in self._earlier if not each.is_recorded for column in each.topic.columns)
+            return any(column.name == required and column.nullable for column in inferred)
         before, now = ({c.name: (c.type, c.nullable) for c in topic.columns} for topic in (earlier.topic, self._topic))
         return before.get(required) != now.get(required)
 

@@ -31,6 +31,12 @@ def inferred(commit: Commit, current: Topic, sinks: Collection[str]) -> Topic:
     return current.model_copy(update={part: _inferred(getattr(current, part), columns) for part in ("value", "key")})
 
 
+def renames(commit: Commit, sinks: Collection[str]) -> dict[str, str]:
+    """Map the name of each sink column that was renamed after the commit to its current name."""
+    names = ((ddl.partition(" ")[0], name) for sink in sinks for name, ddl in commit.columns.get(sink, {}).items())
+    return {old: new for old, new in names if old != new}
+
+
 def _inferred(declared: Declared, earlier: Mapping[str, Column]) -> Declared:
     if not isinstance(declared, DeclaredFormat) or not declared.columns:
         return declared
@@ -41,7 +47,7 @@ def _inferred(declared: Declared, earlier: Mapping[str, Column]) -> Declared:
     for column in current:
         old = earlier.get(column.name)
         source = column.source
-        if old and isinstance(source, FieldPath) and len(source.names) == 1 and old.source not in in_use:
+        if old and isinstance(source, FieldPath) and old.source not in in_use:
             column = Column(column.name, column.type, origin=old.source)
         if old and isinstance(old.type, Decimal) and isinstance(column.type, Decimal):
             scales |= {column.name: old.type.scale} if old.type.scale < column.type.scale else {}

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -60,19 +60,23 @@ class Field:
 class Changes:
     """The pairs of an earlier and a current field, by the way in which a value could be lost.
 
-    - `moved`: the current field may replace the earlier one, but does not read all of its locations. Only the transform
-      knows which added column replaces a removed one, so each is paired with each.
+    - `moved`: the current field may replace the earlier one, but does not read all of its locations. Unless a sink's
+      `renames` show which added column replaces a removed one, each is paired with each.
     - `kept`: both read the same location.
     - `rescaled`: they assume different scales.
     """
 
-    def __init__(self, earlier: Topic, current: Topic):
+    def __init__(self, earlier: Topic, current: Topic, renames: Mapping[str, str], *, has_transform: bool):
         before, after = _fields(earlier), _fields(current)
         added = [field for name, field in after.items() if name not in before]
         self.moved: list[tuple[Field, Field]] = []
         self.kept: list[tuple[Field, Field]] = []
         for name, old in before.items():
-            if name in after:
+            renamed = after.get(".".join((renames.get(old.column.name, ""), *old.members)))
+            # A transform can fill the renamed column from any field that is still declared.
+            if renamed and not (has_transform and old.is_read_by([*after.values()])):
+                (self.kept if old.is_read_by([renamed]) else self.moved).append((old, renamed))
+            elif name in after:
                 (self.kept if old.is_read_by([after[name]]) else self.moved).append((old, after[name]))
             elif old.is_read_by([*after.values()]):
                 self.kept += [(old, new) for new in added if old.paths & new.paths]

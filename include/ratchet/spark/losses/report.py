@@ -12,6 +12,7 @@ from ratchet.ledger.work import SliceWork, counted
 from ratchet.spark.losses.fields import Field
 from ratchet.spec.quoting import python_fragment
 from ratchet.spec.source import DeclaredFormat
+from ratchet.spec.types import Decimal, Floating, Integer
 from ratchet.values.drift import Drift
 
 Cause = tuple[str, str]
@@ -29,11 +30,14 @@ class Loss:
 
 
 def absent(old: Field, new: Field) -> Cause:
-    holder = "it" if old.name == new.name else f"the removed column {old.name}"
+    holder = "it" if old.name == new.name else f"column {old.name}"
     problem = f"column {new.name} is null where {holder} had a value"
     names = dict.fromkeys(map(str, (*new.column.sources, *old.column.sources)))
     constraint = "" if new.column.nullable else " not null"
     declaration = f"{new.column.name} {new.column.type} from {' or '.join(names)}{constraint}"
+    kinds = {type(old.type), type(new.type)}
+    if old.name != new.name and len(kinds) > 1 and not kinds <= {Integer, Decimal, Floating}:
+        return problem, f"If the columns are unrelated, keep {old.name} in the format"
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
         return problem, REJECTED[1]
     return problem, f"If the field was renamed, declare the column as `{python_fragment(declaration)}`"
@@ -47,8 +51,9 @@ def _is_valid(field: Field, declaration: str) -> bool:
     if not isinstance(declared, DeclaredFormat):
         return False
     options = {name: value for name, value in declared if name in declared.model_fields_set - {"scales", "envelope"}}
+    options["columns"] = declaration
     try:
-        type(declared)(**options | {"columns": declaration})
+        type(declared)(**options)
     except SpecError:
         return False
     return True

@@ -25,7 +25,7 @@ from uuid import uuid4
 
 from ratchet.errors import OtherCode
 from ratchet.spark.shipping.reaper import end_daemon_with_last_worker
-from ratchet.spark.shipping.snapshot import MAX_BYTES, MAX_FILES, Package, read_file, source_names
+from ratchet.spark.shipping.snapshot import MAX_BYTES, MAX_FILES, Package, digests, read_file, source_names
 from ratchet.spark.upload.launcher import UNUSED_SECONDS
 
 _LABEL = re.compile(rb"<ratchet-code (?:run|preview)((?: [^ =>]+=\w+)*)>")
@@ -65,7 +65,7 @@ class Importer:
             end_daemon_with_last_worker()
         packages: list[Package] = pickle.loads(zlib.decompress(packed))
         self._packages = {package.name: package for package in packages}
-        locations = {package.name: self._locate(package) for package in packages}
+        locations = {package.name: self._locate(package, preview) for package in packages}
         has_moved = any(self._locations.get(name, location) != location for name, location in locations.items())
         if has_moved or any(self._is_stale(name, module) for name, module in list(sys.modules.items())):
             # Modules refer to each other across packages, so all of them go.
@@ -105,8 +105,8 @@ class Importer:
         if not paths:
             raise OtherCode(
                 f"A Spark executor lacks this version of {package.name}, which cannot be sent to it because it has "
-                f"compiled or unreadable files, or exceeds {MAX_BYTES // 10**6} MB or {MAX_FILES:,} files. Move those "
-                "files out of the package, or install this version on the executors."
+                f"compiled, unreadable or key files, or exceeds {MAX_BYTES // 10**6} MB or {MAX_FILES:,} files. Move "
+                "those files out of the package, or install this version on the executors."
             )
         spec = PathFinder.find_spec(name, path) if path else None
         if file := _source_name(package, name):
@@ -129,12 +129,19 @@ class Importer:
             return False
         return not isinstance(loader, _Loader) or loader.source != package.files[file]
 
-    def _locate(self, package: Package) -> _Location:
+    def _locate(self, package: Package, preview: bool) -> _Location:
         installed = self._installed_paths(package.name)
         with_data = [*package.imported, *(name for name in package.files if not name.endswith(".py"))]
-        for names in [with_data] if package.is_complete else [with_data, package.imported]:
-            for paths in (installed, package.paths):
-                if all(read_file(paths, name) == package.files[name] for name in names):
+        candidates = [(with_data, installed), (with_data, package.paths)]
+        if not preview and package.is_complete:
+            # An installation may omit files such as a README, and its code may rely on files beside the package.
+            shared = [name for name in with_data if read_file(installed, name) is not None]
+            candidates.append(([*package.imported, *shared], installed))
+        elif not preview:
+            candidates += [(package.imported, installed), (package.imported, package.paths)]
+        for names, paths in candidates:
+            if all(read_file(paths, name) == package.files[name] for name in names):
+                if not preview or digests(paths, package.unsent) == package.unsent:
                     return _Location(package.digest, paths, paths == installed)
         return _Location(package.digest, [_unpack(package)] if package.is_complete else [], is_installed=False)
 

@@ -11,7 +11,7 @@ import importlib
 import pickle
 import zlib
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any, cast
 from weakref import WeakKeyDictionary
@@ -21,7 +21,7 @@ from pyspark.serializers import CloudPickleSerializer
 from pyspark.sql import SparkSession
 
 from ratchet.spark.shipping.importer import label_of
-from ratchet.spark.shipping.snapshot import Package
+from ratchet.spark.shipping.snapshot import Package, digests
 from ratchet.spark.version_check import library_check
 
 Wrap = Callable[[bytes], bytes]
@@ -49,6 +49,8 @@ def send_with_application(packages: Sequence[Package]) -> None:
 def wrapper(packages: Sequence[Package], *, preview: bool) -> Wrap:
     """Return a function that changes a pickle, so that loading it first activates the packages."""
     check, label = library_check(), label_of(packages, preview=preview)
+    if preview:
+        packages = [replace(each, unsent=digests(each.paths, each.unsent)) for each in packages]
     packed = zlib.compress(pickle.dumps(list(packages)), 1)
 
     # A nested function is pickled by value, so the check also runs on executors with an older ratchet.

@@ -22,6 +22,8 @@ from ratchet.spec.pipeline import Pipeline
 MAX_BYTES = 4_000_000
 """The limit per package, because every task carries the files. Imported modules are always included."""
 MAX_FILES = 5_000
+_NEVER_SENT = (".so", ".key", ".keytab", ".p12", ".pfx", ".jks", ".keystore")
+"""Compiled modules, which may be for another platform, and credentials."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -38,6 +40,8 @@ class Package:
     digest: str
     """Identifies the version. It is the same for all pipelines, so that they can share a worker's modules."""
     is_complete: bool
+    unsent: dict[str, bytes | None]
+    """The data files beyond the size limit. For a preview, each has its digest."""
 
 
 def modules_for(spec: Pipeline, include: Iterable[str] = ()) -> set[str]:
@@ -68,6 +72,10 @@ def read_file(paths: list[Path], name: str) -> bytes | None:
     return None
 
 
+def digests(paths: list[Path], names: Iterable[str]) -> dict[str, bytes | None]:
+    return {name: sha256(read_file(paths, name) or b"").digest() for name in names}
+
+
 def _read(top: str, modules: set[str]) -> Package:
     paths = [path.absolute() for path in archive.paths_of(top)]
     sizes: dict[str, int] = {}
@@ -77,12 +85,15 @@ def _read(top: str, modules: set[str]) -> Package:
         sizes.update((name, file.stat().st_size) for name, file in islice(listing, MAX_FILES) if file.is_file())
         is_listed = next(listing, None) is None
     files: dict[str, bytes] = {}
+    unsent: dict[str, bytes | None] = {}
     total = 0
     for name in sorted(sizes, key=lambda name: (not name.endswith(".py"), sizes[name], name)):
         total += sizes[name]
-        # A compiled module may be for another platform.
-        if total <= MAX_BYTES and not name.endswith(".so") and (content := read_file(paths, name)) is not None:
-            files[name] = content
+        if total <= MAX_BYTES and not name.endswith(_NEVER_SENT) and (content := read_file(paths, name)) is not None:
+            if name.endswith(".py") or b"PRIVATE KEY-----" not in content:
+                files[name] = content
+        elif total > MAX_BYTES and not name.endswith((".py", *_NEVER_SENT)):
+            unsent[name] = None
     digest = sha256(ascii([(name, sha256(content).digest()) for name, content in files.items()]).encode())
     names = sorted(name for module in modules if module.partition(".")[0] == top for name in source_names(module))
     for name in names:
@@ -90,7 +101,7 @@ def _read(top: str, modules: set[str]) -> Package:
             files[name] = content
     imported = [name for name in names if name in files]
     is_complete = is_listed and total <= MAX_BYTES and sizes.keys() == files.keys()
-    return Package(top, paths, files, imported, digest.hexdigest()[:24], is_complete)
+    return Package(top, paths, files, imported, digest.hexdigest()[:24], is_complete, unsent)
 
 
 def _is_local(module: str) -> bool:
