@@ -15,7 +15,7 @@ from sqlalchemy import Connection, Table, and_, func, insert, literal, select, u
 from ratchet.errors import LedgerUnreachable, Refused
 from ratchet.ledger.connection import driver_of
 from ratchet.sinks import catalog, delta
-from ratchet.sinks.append_only import AppendOnly
+from ratchet.sinks.append_only import Kept
 from ratchet.sinks.binary import COPY_BEGINS, COPY_ENDS
 from ratchet.sinks.keys import temporary
 from ratchet.sinks.port import Sink, Voted
@@ -158,7 +158,7 @@ def compare(conn: Connection, pipeline: str, sink: Sink, candidate: Table, txid:
 
 def cleared_values(conn: Connection, pipeline: str, sink: Sink, committed: Voted | None) -> dict[str, int]:
     """Count a transaction's values in removed columns, which a replay does not write again."""
-    if committed is None or not isinstance(sink, AppendOnly):
+    if committed is None or not isinstance(sink, Kept):
         return {}
     relation = catalog.relation_of(sink.rows_table)
     removed = {c.name for c in committed.columns or ()} - {c.name for c in sink.declared}
