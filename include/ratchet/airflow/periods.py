@@ -59,7 +59,8 @@ def backfill_period(context: Any, spec: Pipeline) -> Period | None:
         last_automated_data_interval=None, restriction=TimeRestriction(start.add(seconds=1), None, catchup=True)
     )
     assert following and following.data_interval, "a cron schedule does not end"
-    return Period(start, following.data_interval.start)
+    # The difference of pendulum's datetimes cannot be divided by a timedelta.
+    return Period(*(datetime.fromtimestamp(each.timestamp(), UTC) for each in (start, following.data_interval.start)))
 
 
 def requested_at(context: Any) -> datetime | None:
