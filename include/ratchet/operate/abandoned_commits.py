@@ -12,8 +12,8 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.replay import spans
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 
 def retired_with_commits(conn: Connection, spec: Pipeline) -> list[DestinationRow]:

@@ -22,11 +22,11 @@ from ratchet.ledger.schema import (
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import counted, utc
 from ratchet.operate.locks import retry_on_lock
-from ratchet.operate.replay import spans
 from ratchet.operate.roles import check_owner
 from ratchet.sinks import erasures, stage
 from ratchet.sinks.schema import ownership
 from ratchet.spec.quoting import command_for
+from ratchet.values.spans import spans
 
 
 @dataclass(frozen=True)

@@ -20,7 +20,6 @@ from ratchet.ledger.work import counted
 from ratchet.operate.naming import TOPIC, resolve_partition
 from ratchet.operate.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.removed_sinks import removed_sinks
-from ratchet.operate.replay import spans
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures
@@ -30,6 +29,7 @@ from ratchet.sinks.port import Sink, Stretch
 from ratchet.sinks.schema import validation
 from ratchet.sinks.types import TXID
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.values.spans import spans
 
 MOVE = "erase"
 """The action's name in the history."""

@@ -14,12 +14,12 @@ from ratchet.ledger.cutoff import LATE
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import SliceWork, counted
-from ratchet.operate.replay import spans
 from ratchet.protocol import replays, row_limits
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.votes import work_of
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 STEP = 50
 """The number of transactions to queue per acquisition of the commit lock."""

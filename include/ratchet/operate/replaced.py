@@ -13,9 +13,9 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
-from ratchet.operate.replay import spans
 from ratchet.protocol.repair import is_repair
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 
 @dataclass(frozen=True)

@@ -24,6 +24,7 @@ from ratchet.operate.snapshot.versions import batches, summaries
 from ratchet.protocol import replays
 from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 STEP = 200
 """The number of transactions to queue per acquisition of the commit lock."""
@@ -105,18 +106,6 @@ def describe_gaps(pipeline: str, notes: Iterable[str], problems: Iterable[str]) 
 def describe_repair(sinks: Iterable[str]) -> str:
     """Explain why a replay leaves the other sinks unchanged."""
     return f"a committer or destination is not revisable, so the replay only rewrites the files of {', '.join(sinks)}"
-
-
-def spans(txids: Iterable[int]) -> str:
-    """Format txids as `transaction 3` or `transactions 3, 5 to 9`."""
-    runs: list[list[int]] = []
-    for txid in sorted(txids):
-        if runs and runs[-1][1] == txid - 1:
-            runs[-1][1] = txid
-        else:
-            runs.append([txid, txid])
-    text = ", ".join(str(a) if a == b else f"{a} to {b}" for a, b in runs)
-    return f"transaction {text}" if text.isdigit() else f"transactions {text}"
 
 
 def ask(

@@ -9,11 +9,11 @@ from sqlalchemy import Connection
 from ratchet.errors import NotRevisable, SpecError
 from ratchet.ledger import letters
 from ratchet.ledger.transactions import read_line
-from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.staleness import stale_commands, staleness
 from ratchet.operate.snapshot.versions import batches
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 _EXAMINED = 1_000
 """A migration holds table locks, so it examines only this many transactions."""

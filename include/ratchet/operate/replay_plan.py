@@ -17,7 +17,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate import replay
-from ratchet.operate.replay import Asked, spans
+from ratchet.operate.replay import Asked
 from ratchet.operate.replay_diff import Difference
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
@@ -27,6 +27,7 @@ from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 LISTED = 100
 UNCOMMITTED = "records from this period are processed but not yet committed"

@@ -9,11 +9,11 @@ from sqlalchemy import Connection, func, select
 from ratchet.ledger import steps
 from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
-from ratchet.operate.replay import spans
 from ratchet.protocol.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 
 def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Iterator[str]:

@@ -9,11 +9,11 @@ from ratchet.ledger.work import counted
 from ratchet.operate import destinations, release, replay
 from ratchet.operate.outcome import Change, Move, Opened, Outcome
 from ratchet.operate.replaced import Replaced
-from ratchet.operate.replay import spans
 from ratchet.operate.replay_plan import ReplayPlan
 from ratchet.protocol.offsets.generations import Cause
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
+from ratchet.values.spans import spans
 
 ActionResult = Outcome | replay.Asked | release.Released | destinations.Moved
 

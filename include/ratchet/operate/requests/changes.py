@@ -11,10 +11,10 @@ from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
-from ratchet.operate.replay import spans
 from ratchet.protocol.applied import voted
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
+from ratchet.values.spans import spans
 
 _Results = dict[int, tuple[int, int]]
 """The row count and checksum of each transaction that has rows for a sink."""

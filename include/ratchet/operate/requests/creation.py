@@ -17,12 +17,13 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
-from ratchet.operate.replay import STEP, spans
+from ratchet.operate.replay import STEP
 from ratchet.operate.requests.progress import up_to_date
 from ratchet.protocol import claims, replays
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 BATCH_TRANSACTIONS, BATCH_RECORDS = 100, 1_000_000
 """The most that one run takes from the queue. Downstream DAGs hear of a batch only when it ends."""

@@ -15,13 +15,13 @@ from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
-from ratchet.operate.replay import spans
 from ratchet.operate.requests.changes import describe_replays, describe_rows, describe_span
 from ratchet.operate.requests.progress import problems, up_to_date
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 _TITLES = {"backfill": "Backfill", "dates": "Replay", "clear": "Cleared run", "queue": "Queued replays"}
 

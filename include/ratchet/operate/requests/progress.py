@@ -17,7 +17,6 @@ from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line, read_transaction
 from ratchet.ledger.work import clause
-from ratchet.operate.replay import spans
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.protocol import replays
 from ratchet.protocol.applied import newest_whole
@@ -26,6 +25,7 @@ from ratchet.protocol.halt_report import command_for, why_halted
 from ratchet.protocol.pause import why_paused
 from ratchet.protocol.time_ranges import overlapping
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.spans import spans
 
 _MAX_REASONS = 3
 

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause, counted, name_of, utc
 from ratchet.operate import undelivered_totals
-from ratchet.operate.replay import spans
 from ratchet.operate.snapshot import staleness
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
@@ -18,6 +17,7 @@ from ratchet.protocol.halt_report import why_halted, why_refused
 from ratchet.protocol.pause import pause_position, why_paused
 from ratchet.protocol.turns import describe_wait
 from ratchet.spec.quoting import command_for
+from ratchet.values.spans import spans
 
 
 def format_status(status: Status) -> list[str]:
