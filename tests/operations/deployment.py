@@ -32,8 +32,8 @@ from ratchet.ledger.work import Claim, Run, SliceWork
 from ratchet.operate.requests.outcome import Outcome, finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.operate.snapshot.drift import recent_drift
+from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
-from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit

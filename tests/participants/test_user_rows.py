@@ -5,7 +5,7 @@ import pytest
 
 from ratchet import Append, Json, Pipeline, Table, Topic
 from ratchet.operate.destinations import How, attach
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Endpoint
 
 TABLE = "create table sent (id bigint, _txid bigint not null default 0); insert into sent values (98), (99)"

@@ -15,12 +15,12 @@ from deltalake import DeltaTable, TableFeatures
 from examples import renamed_files
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, TwoPhase, Upsert
 from ratchet.errors import DestinationRefused
-from ratchet.operate import verify_destinations as tally_module
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.erase import erase
 from ratchet.operate.skip_row import skip_row
+from ratchet.operate.verification import destinations as tally_module
+from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
-from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire
 from ratchet.spec.columns import parse_columns
@@ -211,10 +211,10 @@ def test_undelivered_commits_are_listed_and_the_rest_is_compared(store, deploy, 
     box.maintain()
     with undelivered():
         box.replay(2, orders(1, 5))
-    with patch("ratchet.operate.verify_pinning.WAIT_SECONDS", 0):
+    with patch("ratchet.operate.verification.pinning.WAIT_SECONDS", 0):
         assert damaged(checks := compared(box)) == [[1]]
     assert "db:latest: all rows, because it has undelivered commits" in unchecked(checks)
-    monkeypatch.setattr("ratchet.operate.verify_pinning.sleep", lambda _: box.maintain())
+    monkeypatch.setattr("ratchet.operate.verification.pinning.sleep", lambda _: box.maintain())
     assert damaged(compared(box)) == [[1], [1]]
 
 

@@ -42,9 +42,9 @@ def verify(
     Exits with status 3 if a check finds a fault.
     """
     from ratchet.operate.replay_advice import after_faults
+    from ratchet.operate.verification.destinations import tally
+    from ratchet.operate.verification.omissions import by_options
     from ratchet.operate.verify import verify as run
-    from ratchet.operate.verify_destinations import tally
-    from ratchet.operate.verify_omissions import by_options
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)

@@ -17,8 +17,8 @@ from ratchet.ledger.transactions import lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import known_destination
 from ratchet.operate.erase import Erased, check_published, record
-from ratchet.operate.verify_direct import direct_layout
-from ratchet.operate.verify_reading import reading, scan, source_lookup
+from ratchet.operate.verification.direct import direct_layout
+from ratchet.operate.verification.reading import reading, scan, source_lookup
 from ratchet.protocol.applied import newest_applied, voted_of
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.sinks import erasures

@@ -17,15 +17,16 @@ from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
-from ratchet.operate import undelivered_totals, verify_omissions
+from ratchet.operate import undelivered_totals
 from ratchet.operate.direct_sinks import transactions_named
 from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.prune import newest as newest_prune
 from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
-from ratchet.operate.verify_direct import verify_direct
-from ratchet.operate.verify_limits import changed_checks
-from ratchet.operate.verify_masking import masked_sum
+from ratchet.operate.verification import omissions as verify_omissions
+from ratchet.operate.verification.direct import verify_direct
+from ratchet.operate.verification.limits import changed_checks
+from ratchet.operate.verification.masking import masked_sum
 from ratchet.protocol.applied import are_applied, voted
 from ratchet.protocol.delivery.deliver import Open, no_connections
 from ratchet.protocol.votes import work_as_committed

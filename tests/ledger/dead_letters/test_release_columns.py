@@ -12,7 +12,7 @@ from ratchet import Append, DeltaLake, Json, Pipeline, Table, Topic
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.erase import erase
 from ratchet.operate.erase_direct import record_deletion
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Endpoint, Sandbox
 from tests.participants.readers import tuples
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.spec.pipeline import Pipeline
 

@@ -13,7 +13,7 @@ from ratchet.destinations.port import Destination
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 from ratchet.protocol.delivery.deliver import deliver_pending
 
 from ..staging import appended

@@ -9,7 +9,7 @@ from ratchet.destinations.postgres.client import PostgresClient as Outside
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 
 from ..running import here
 from .counting import counted, counts_agree
@@ -110,7 +110,7 @@ def test_busy_destination_is_reported_unchecked(ledger, log, elsewhere, monkeypa
     sent(ledger, elsewhere, log, "a")
     count, runs = Outside.counted, iter("bcdefgh")
     monkeypatch.setattr(Outside, "counted", lambda self: (count(self), sent(ledger, elsewhere, log, next(runs)))[0])
-    monkeypatch.setattr("ratchet.operate.verify_pinning.WAIT_SECONDS", 0)
+    monkeypatch.setattr("ratchet.operate.verification.pinning.WAIT_SECONDS", 0)
     said = f"{ADDRESS}: its commit marker kept changing"
     assert counted(ledger, SENT, elsewhere.opens) == {said: (0, [])}
 

@@ -18,7 +18,7 @@ import pytest
 from ratchet.destinations.lake import UpkeepCounts
 from ratchet.operate.doctor.destinations import checks
 from ratchet.operate.optimize import optimize
-from ratchet.operate.verify_destinations import tally
+from ratchet.operate.verification.destinations import tally
 
 from .direct import DirectPipeline
 

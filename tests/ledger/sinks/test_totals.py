@@ -20,8 +20,8 @@ from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import origins
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.operate.undelivered_totals import check_idle
+from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
-from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.compact import compact
 from ratchet.sinks import bulk_merge
 from ratchet.sinks.totals import update

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from ratchet.operate.destinations import How
+from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
-from ratchet.operate.verify_destinations import tally
 from ratchet.protocol.compact import compact
 from tests.databases import Databases
 from tests.upgrade.releases import FORMAT_3, extract, python

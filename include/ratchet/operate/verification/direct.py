@@ -16,8 +16,8 @@ from ratchet.ledger.faults import Faults
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.direct_sinks import transactions_named
-from ratchet.operate.verify_losses import remainders
-from ratchet.operate.verify_reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
+from ratchet.operate.verification.losses import remainders
+from ratchet.operate.verification.reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
 from ratchet.protocol.applied import voted
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.protocol.delivery.rows import to_publish

@@ -22,9 +22,9 @@ from ratchet.destinations import row_ids
 from ratchet.destinations.postgres.reader import read_rows
 from ratchet.destinations.reader import Reader
 from ratchet.ledger import schema
-from ratchet.operate.verify_allowance import Allowance
-from ratchet.operate.verify_pinning import Pinned
-from ratchet.operate.verify_reading import scan, source_lookup
+from ratchet.operate.verification.allowance import Allowance
+from ratchet.operate.verification.pinning import Pinned
+from ratchet.operate.verification.reading import scan, source_lookup
 from ratchet.protocol.applied import voted
 from ratchet.sinks import retention
 from ratchet.sinks.checksum import MODULUS

@@ -19,10 +19,10 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
 from ratchet.operate.destinations import How
 from ratchet.operate.direct_sinks import transactions_named
-from ratchet.operate.verify_allowance import Allowance, allowance_of
-from ratchet.operate.verify_contents import Contents
-from ratchet.operate.verify_pinning import NotComparable, Pinned, pin
-from ratchet.operate.verify_reading import changed_after, foreign_rows, reading
+from ratchet.operate.verification.allowance import Allowance, allowance_of
+from ratchet.operate.verification.contents import Contents
+from ratchet.operate.verification.pinning import NotComparable, Pinned, pin
+from ratchet.operate.verification.reading import changed_after, foreign_rows, reading
 from ratchet.protocol.applied import voted
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker
 from ratchet.sinks import retention
