@@ -99,9 +99,9 @@ def migrate(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Create or upgrade the ledger, bring the tables of some or of all pipelines to their specs, and grant rights."""
-    from ratchet.operate.key_inspection import inspect_keys
     from ratchet.operate.migrate import PartlyMigrated, lines_of
     from ratchet.operate.migrate import migrate as run
+    from ratchet.operate.migration.key_inspection import inspect_keys
     from ratchet.spec.loading import load_pipeline, none_found, read_specs
 
     if names:

@@ -29,7 +29,7 @@ from ratchet.ledger.schema import chunks
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
-from ratchet.operate.new_tables import inheriting_privileges
+from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.roles import grant
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct

@@ -38,7 +38,7 @@ _FOR_TASKS = (
     "ratchet.checks.postgres_tables",
     "ratchet.operate.attention",
     "ratchet.operate.effects",
-    "ratchet.operate.key_inspection",
+    "ratchet.operate.migration.key_inspection",
     "ratchet.operate.requests.runner",
     "ratchet.operate.upkeep",
     "ratchet.protocol.follow_up_runs",

@@ -12,7 +12,7 @@ from ratchet.destinations.kafka.config import COMPACTION_ADVICE, TRUNCATE_ADVICE
 from ratchet.ledger import history, steps
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import chunks, events
-from ratchet.operate.removed_sinks import RemovedSink, removed_sinks
+from ratchet.operate.migration.removed_sinks import RemovedSink, removed_sinks
 from ratchet.protocol.committers import DETAIL
 from ratchet.sinks import retention
 from ratchet.sinks.append_only import Kept

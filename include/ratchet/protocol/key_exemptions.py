@@ -1,7 +1,7 @@
 """Lets a pipeline keep loading the undeclared key fields that it committed before they were rejected.
 
 The ledger does not know which fields those were. A migration marks every pipeline that is old enough, and
-`operate.key_inspection` then reads its keys from Kafka.
+`operate.migration.key_inspection` then reads its keys from Kafka.
 """
 
 from __future__ import annotations

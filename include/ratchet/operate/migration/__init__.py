@@ -1,0 +1,1 @@
+"""The checks and steps of `ratchet migrate`."""
