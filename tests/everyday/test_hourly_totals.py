@@ -8,8 +8,8 @@ import pytest
 
 from ratchet.errors import NotMigrated
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import release
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import release
 from ratchet.spec.periods import PERIODS_DAG
 from tests.until import until
 

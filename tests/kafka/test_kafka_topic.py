@@ -23,10 +23,10 @@ from ratchet.formats.port import Use
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
 from ratchet.operate.actions import void
 from ratchet.operate.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import replay
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending

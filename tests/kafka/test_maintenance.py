@@ -24,7 +24,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate import attention
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.protocol import due
 from ratchet.protocol.begin import begin
 from ratchet.source.kafka import Kafka

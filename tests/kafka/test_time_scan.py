@@ -13,10 +13,10 @@ from ratchet.errors import BrokerUnreachable
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.transactions import read_line
-from ratchet.operate import time_scan
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import time_scan
 from ratchet.protocol.commit import commit
 from ratchet.protocol.time_ranges import Overlap, overlapping
 from ratchet.source.kafka import Kafka

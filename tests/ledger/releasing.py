@@ -12,8 +12,8 @@ from sqlalchemy import text
 from ratchet import Append, Arrivals, Pipeline
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
-from ratchet.operate import release
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import release
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped

@@ -12,7 +12,9 @@ import pyarrow as pa
 
 from ratchet.errors import RatchetError
 from ratchet.ledger.work import SliceWork
-from ratchet.operate import release, replay_diff, replay_plan
+from ratchet.operate.replays import diff as replay_diff
+from ratchet.operate.replays import plan as replay_plan
+from ratchet.operate.replays import release
 from ratchet.sinks.comparison import SinkDifference
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spark.writing import Encoding

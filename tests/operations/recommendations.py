@@ -9,7 +9,8 @@ from unittest.mock import patch
 
 from ratchet.commands import status
 from ratchet.errors import RatchetError
-from ratchet.operate import release, replay, replay_plan
+from ratchet.operate.replays import plan as replay_plan
+from ratchet.operate.replays import release, replay
 
 from .specs import AUDIT, NAME
 

@@ -32,17 +32,16 @@ from ratchet.operate import (
     optimize,
     pauses,
     prune,
-    release,
     repair,
     repartition,
-    replay,
-    replay_plan,
     skip_row,
 )
 from ratchet.operate import migrate as migrations
 from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.operate.destinations import How
 from ratchet.operate.erase_direct import record_deletion
+from ratchet.operate.replays import plan as replay_plan
+from ratchet.operate.replays import release, replay
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol.compact import compact
 from ratchet.protocol.expire import expire

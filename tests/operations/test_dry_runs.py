@@ -2,7 +2,7 @@
 
 import pytest
 
-from ratchet.operate import release
+from ratchet.operate.replays import release
 
 from .dry_runs import dry_run_commands
 from .machine import APPLIED, REFUSED, perform

@@ -9,8 +9,8 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Locator, Page, expect
 
 from ratchet import Committer
-from ratchet.operate import replay
 from ratchet.operate.actions import accept_loss
+from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.lag import lags
 from ratchet.operate.snapshot.timeline import timeline
 from ratchet.page.responses import document

@@ -11,8 +11,8 @@ from playwright.sync_api import Locator, Page, expect
 from sqlalchemy import update
 
 from ratchet.ledger.schema import transactions
-from ratchet.operate import replay
 from ratchet.operate.dates import parse_period
+from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import finish
 from tests.ledger.inspection.test_phases import earlier
 

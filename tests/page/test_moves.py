@@ -8,7 +8,7 @@ from ratchet.ledger import history
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit

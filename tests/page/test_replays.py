@@ -9,9 +9,9 @@ from sqlalchemy import delete
 from ratchet.errors import NotRevisable
 from ratchet.ledger import history
 from ratchet.ledger.schema import time_ranges
-from ratchet.operate import replay
 from ratchet.operate.dates import parse_period
-from ratchet.operate.replay_plan import Selection
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.plan import Selection
 from ratchet.page import replays
 
 from .conftest import As

@@ -114,7 +114,7 @@ def test_one_failure_aborts_every_participant(sandbox, tmp_path, monkeypatch):
 
 
 def test_without_replace_only_a_voided_transaction_can_be_replayed(sandbox, tmp_path, monkeypatch):
-    from ratchet.operate import replay
+    from ratchet.operate.replays import replay
 
     box = sandbox(spec_of(tmp_path), deliver=True)
     box.commit([{"id": 1}])

@@ -18,7 +18,7 @@ from ratchet import Json, Pipeline, Topic
 from ratchet.errors import TransformError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
-from ratchet.operate import release
+from ratchet.operate.replays import release
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit

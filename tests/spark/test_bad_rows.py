@@ -10,8 +10,8 @@ import pytest
 from ratchet import Accumulate, Append, Json, Sql, Table, Topic, Upsert, testing
 from ratchet.errors import BadRow
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate import release
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import release
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol import row_limits
 from ratchet.protocol.commit import commit

@@ -10,8 +10,8 @@ from kafka import KafkaProducer
 from examples.hourly_totals import PIPELINE
 from ratchet import Accumulate
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate import release
 from ratchet.operate.periods.closing import advance
+from ratchet.operate.replays import release
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import work_of
 from ratchet.spark.slice import recompute

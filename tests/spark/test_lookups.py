@@ -12,7 +12,7 @@ from pyspark.sql import functions as F
 from ratchet import Append, Json, Pipeline, Topic
 from ratchet.ledger.transactions import newest_revision
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
+from ratchet.operate.replays import replay
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit

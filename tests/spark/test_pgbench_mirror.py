@@ -16,8 +16,8 @@ from uuid import uuid4
 import pytest
 
 from ratchet import Accumulate, Pipeline, Route
-from ratchet.operate import replay
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import replay
 from tests.until import until
 
 from .connector import Connector, of_postgres

@@ -17,7 +17,7 @@ from typer.testing import CliRunner
 from ratchet import Accumulate, Append, Json, Topic, Upsert, cli
 from ratchet.commands import context as command
 from ratchet.errors import Fenced, SettingsError
-from ratchet.operate import release
+from ratchet.operate.replays import release
 from ratchet.operate.verify import verify
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote, load_work

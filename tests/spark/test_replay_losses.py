@@ -6,8 +6,8 @@ import pytest
 
 from ratchet import Append, Json, Pipeline, Sql, Topic
 from ratchet.errors import ReplayLoss
-from ratchet.operate import replay
-from ratchet.operate.replay_diff import differences
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.diff import differences
 from ratchet.protocol.commit import commit
 from ratchet.spark.slice import encode
 

@@ -8,10 +8,10 @@ from structlog.testing import capture_logs
 
 from ratchet import Append, Json, Pipeline, Route, Text, Topic, Upsert
 from ratchet.errors import IllegalMove, Repartitioned, TopicChanged
-from ratchet.operate import release
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.migrate import migrate
 from ratchet.operate.repartition import repartitioned
+from ratchet.operate.replays import release
 from ratchet.operate.snapshot.status import status
 from tests.until import until
 

@@ -21,7 +21,7 @@ from ratchet.errors import Fenced, RecordsLost, TopicChanged
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import OffsetRange
 from ratchet.operate import verify
-from ratchet.operate.replay_diff import differences, lines_of
+from ratchet.operate.replays.diff import differences, lines_of
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice
 from ratchet.spark.slice import encode, recompute, run_slice

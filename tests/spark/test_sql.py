@@ -16,7 +16,8 @@ import pytest
 from ratchet import Accumulate, Append, Json, Sql, Topic, Upsert
 from ratchet.dev.stack import prerequisites
 from ratchet.errors import TransformError
-from ratchet.operate import release, verify
+from ratchet.operate import verify
+from ratchet.operate.replays import release
 from ratchet.protocol.commit import commit
 from ratchet.protocol.votes import cast_vote
 from ratchet.spark import frame_lane

@@ -122,8 +122,8 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
     if period is None or runner.has_own_request(requested_at(context), is_retry=context["ti"].try_number > 1):
         return
     from ratchet.airflow.summary import summarize
+    from ratchet.operate.replays.time_scan import scan
     from ratchet.operate.requests.outcome import preview
-    from ratchet.operate.time_scan import scan
 
     scan(runner.ledger, spec, kafka, period, log.info)
     request = runner.plan_period(period, requested_at(context), load=dates is None)

@@ -52,11 +52,11 @@ def answers() -> dict[str, Any]:
     from ratchet.operate.outcome import Outcome
     from ratchet.operate.project.columns import Compared
     from ratchet.operate.prune import Pruned
-    from ratchet.operate.release import Released, Trial
     from ratchet.operate.repair import Repaired
-    from ratchet.operate.replay import Asked
-    from ratchet.operate.replay_diff import Difference
-    from ratchet.operate.replay_plan import ReplayPlan
+    from ratchet.operate.replays.diff import Difference
+    from ratchet.operate.replays.plan import ReplayPlan
+    from ratchet.operate.replays.release import Released, Trial
+    from ratchet.operate.replays.replay import Asked
     from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
     from ratchet.operate.snapshot.letters import Letter

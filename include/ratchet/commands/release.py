@@ -49,7 +49,7 @@ def release(
 
     Records that now succeed are added to their original transactions.
     """
-    from ratchet.operate import release as releases
+    from ratchet.operate.replays import release as releases
     from ratchet.spec.loading import load_pipeline
 
     if first is not None and last is not None:
@@ -68,7 +68,7 @@ def release(
 
 
 def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *, as_json: bool, late: bool) -> None:
-    from ratchet.operate.release import Trial, left_out_lines, trial_lines, trials
+    from ratchet.operate.replays.release import Trial, left_out_lines, trial_lines, trials
     from ratchet.protocol import row_limits
     from ratchet.spark.engine import session_for
     from ratchet.spark.trial import failing

@@ -28,8 +28,8 @@ from ratchet.operate.reason import parse_reason
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
     from ratchet.ledger.period import Period
-    from ratchet.operate.replay import Asked
-    from ratchet.operate.replay_plan import Selection
+    from ratchet.operate.replays.plan import Selection
+    from ratchet.operate.replays.replay import Asked
     from ratchet.spec.pipeline import Pipeline
 
 POLL_SECONDS = 1.0
@@ -95,9 +95,9 @@ def replay(
     If part of a period or some stale transactions cannot be replayed, the rest is queued and the exit status is 1.
     """
     from ratchet.commands.replay_preview import preview
-    from ratchet.operate import replay_plan
     from ratchet.operate.dates import parse_period, parse_zone
-    from ratchet.operate.replay_plan import Selection
+    from ratchet.operate.replays import plan as replay_plan
+    from ratchet.operate.replays.plan import Selection
     from ratchet.spec.loading import load_pipeline
 
     by_txid, by_date = first is not None, from_time is not None
@@ -138,7 +138,7 @@ def replay(
 def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
     """Read the time ranges that the ledger lacks. Those that stay unknown make the replay incomplete."""
     from ratchet.ledger.transactions import read_line
-    from ratchet.operate.time_scan import scan
+    from ratchet.operate.replays.time_scan import scan
     from ratchet.protocol.time_ranges import overlapping
 
     try:
@@ -151,8 +151,8 @@ def _scan(ledger: Ledger, spec: Pipeline, period: Period) -> None:
 
 
 def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) -> Asked:
-    from ratchet.operate.replay import ask
-    from ratchet.operate.replay_plan import plan, queue
+    from ratchet.operate.replays.plan import plan, queue
+    from ratchet.operate.replays.replay import ask
 
     if selection.txids and not selection.stale:
         return ask(
@@ -172,9 +172,9 @@ def _queue(ledger: Ledger, spec: Pipeline, selection: Selection, reason: str) ->
 
 
 def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Asked:
-    from ratchet.operate import replay_progress
-    from ratchet.operate.replay import lines_of
-    from ratchet.operate.replay_plan import KAFKA_UNCHECKED
+    from ratchet.operate.replays import progress as replay_progress
+    from ratchet.operate.replays.plan import KAFKA_UNCHECKED
+    from ratchet.operate.replays.replay import lines_of
     from ratchet.operate.snapshot.versions import summaries
     from ratchet.protocol.replays import waiting
 
@@ -210,7 +210,7 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
 
 
 def _report(asked: Asked, as_json: bool) -> None:
-    from ratchet.operate.replay import lines_of
+    from ratchet.operate.replays.replay import lines_of
 
     print_done(asked, lines_of(asked), as_json)
     if asked.problems:

@@ -14,8 +14,8 @@ from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.replay_diff import Difference, differences, lines_of
-from ratchet.operate.replay_plan import Selection, describe, plan
+from ratchet.operate.replays.diff import Difference, differences, lines_of
+from ratchet.operate.replays.plan import Selection, describe, plan
 from ratchet.spec.pipeline import Pipeline
 
 _WITHOUT_SPARK = (

@@ -41,7 +41,7 @@ def verify(
     The output ends with a list of everything that was not checked.
     Exits with status 3 if a check finds a fault.
     """
-    from ratchet.operate.replay_advice import after_faults
+    from ratchet.operate.replays.advice import after_faults
     from ratchet.operate.verification.destinations import tally
     from ratchet.operate.verification.omissions import by_options
     from ratchet.operate.verify import verify as run

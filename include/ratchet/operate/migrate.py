@@ -23,7 +23,7 @@ from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
-from ratchet.operate import missing_history, replay_advice, undelivered_totals
+from ratchet.operate import undelivered_totals
 from ratchet.operate.format1 import ledger as format1_ledger
 from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
@@ -31,6 +31,8 @@ from ratchet.operate.migration import direct_schemas, source_scales, table_width
 from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.migration.totals import migrate_totals
 from ratchet.operate.periods.registration import register_periods
+from ratchet.operate.replays import advice as replay_advice
+from ratchet.operate.replays import missing_history
 from ratchet.operate.roles import Granted, check_owner, grant
 from ratchet.protocol import code_versions, key_exemptions
 from ratchet.protocol.delivery.deliver import Open

@@ -16,10 +16,12 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from ratchet.airflow.connections import kafka_properties
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import actions, destinations, pauses, release, replaced, replay, replay_plan
+from ratchet.operate import actions, destinations, pauses
 from ratchet.operate.dates import parse_period
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.reason import parse_reason
+from ratchet.operate.replays import plan as replay_plan
+from ratchet.operate.replays import release, replaced, replay
 from ratchet.page import replays
 from ratchet.page.access import MAY_MOVE, OWN_SITE, User
 from ratchet.page.queries import pipeline_cache

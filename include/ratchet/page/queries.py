@@ -18,7 +18,7 @@ from ratchet.airflow.connections import kafka_properties, spark_page
 from ratchet.errors import Fenced, RatchetError, SpecError
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.erase import parse_conditions
-from ratchet.operate.replay_progress import progress
+from ratchet.operate.replays.progress import progress
 from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words
 from ratchet.operate.snapshot.lag import Lag, lags, topics_to_query

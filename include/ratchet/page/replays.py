@@ -19,8 +19,9 @@ from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
 from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import read_line
-from ratchet.operate import replay_plan, time_scan
-from ratchet.operate.replay_plan import ReplayPlan, Selection
+from ratchet.operate.replays import plan as replay_plan
+from ratchet.operate.replays import time_scan
+from ratchet.operate.replays.plan import ReplayPlan, Selection
 from ratchet.operate.snapshot.versions import summaries
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs, TopicOffsets

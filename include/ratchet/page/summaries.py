@@ -6,10 +6,11 @@ from collections.abc import Iterator, Mapping
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
-from ratchet.operate import destinations, release, replay
+from ratchet.operate import destinations
 from ratchet.operate.outcome import Change, Move, Opened, Outcome
-from ratchet.operate.replaced import Replaced
-from ratchet.operate.replay_plan import ReplayPlan
+from ratchet.operate.replays import release, replay
+from ratchet.operate.replays.plan import ReplayPlan
+from ratchet.operate.replays.replaced import Replaced
 from ratchet.protocol.offsets.generations import Cause
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for

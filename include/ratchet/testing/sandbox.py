@@ -24,10 +24,10 @@ from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
-from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
 from ratchet.operate.optimize import optimize
 from ratchet.operate.periods import announcements, closing
+from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify

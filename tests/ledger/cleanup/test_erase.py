@@ -15,7 +15,7 @@ from ratchet.ledger.work import Run
 from ratchet.operate.drop import drop
 from ratchet.operate.erase import erase, lines_of, parse_conditions
 from ratchet.operate.migrate import migrate
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import recompute, verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.commit import commit

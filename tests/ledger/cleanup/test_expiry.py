@@ -14,7 +14,7 @@ from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger.schema import expired, prunes, transactions
 from ratchet.ledger.work import Run
 from ratchet.operate.prune import prune
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import verify
 from ratchet.protocol import compact
 from ratchet.protocol.begin import begin

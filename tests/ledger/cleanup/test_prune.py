@@ -15,7 +15,7 @@ from ratchet.ledger.schema import metadata, pipelines, transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.prune import _delete_batch, lines_of, prune
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import verify
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin

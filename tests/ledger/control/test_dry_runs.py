@@ -7,8 +7,9 @@ from sqlalchemy import select, text
 
 from ratchet.ledger.schema import events, heads, slices, transactions, writers
 from ratchet.ledger.schema import replays as asked
-from ratchet.operate import actions, replay
+from ratchet.operate import actions
 from ratchet.operate.outcome import lines_of
+from ratchet.operate.replays import replay
 
 from ..dry_runs import as_dry_run
 from ..staging import SPEC, committed, fail, prepare, start, state

@@ -18,7 +18,7 @@ from ratchet.operate.actions import abort, accept_loss, retry, void
 from ratchet.operate.drop import drop
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.prune import prune
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import describe_halt, describe_pause
 from ratchet.operate.snapshot.words import format_status as said_of

@@ -12,8 +12,8 @@ from ratchet.errors import NotRevisable, Refused, TopicChanged, UnknownTopic
 from ratchet.ledger.schema import events, replays, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import replay
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
 from ratchet.protocol.commit import commit

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from ratchet.ledger.work import Run
-from ratchet.operate import release, replay
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import release, replay
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.claims import settle

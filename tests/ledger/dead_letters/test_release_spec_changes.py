@@ -9,9 +9,9 @@ import pytest
 from ratchet import Append, Json, Topic
 from ratchet.errors import NotRevisable
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
 from ratchet.operate.migrate import migrate
-from ratchet.operate.replaced import replaced
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.replaced import replaced
 from ratchet.protocol.begin import begin
 from ratchet.protocol.commit import commit
 from ratchet.protocol.replays import committed_with_other_code

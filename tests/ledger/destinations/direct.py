@@ -26,9 +26,10 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
-from ratchet.operate import destinations, pauses, replay
+from ratchet.operate import destinations, pauses
 from ratchet.operate.destinations import How
 from ratchet.operate.migrate import migrate
+from ratchet.operate.replays import replay
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct
 from ratchet.protocol.begin_result import Begun

@@ -14,7 +14,7 @@ from ratchet.operate.drop import drop
 from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
 from ratchet.operate.project.spec_warnings import warnings_of
-from ratchet.operate.replay_diff import differences, lines_of
+from ratchet.operate.replays.diff import differences, lines_of
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import Unknown, origins, where
 from ratchet.operate.verify import verify

@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from ratchet.errors import Refused
-from ratchet.operate import release
+from ratchet.operate.replays import release
 from ratchet.sinks.writer import Written, vote_for
 
 from ..staging import a_try, positions

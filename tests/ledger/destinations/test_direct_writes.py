@@ -21,8 +21,8 @@ from ratchet.destinations.port import Mark
 from ratchet.destinations.storage import writers
 from ratchet.errors import Fenced, Refused
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import release
 from ratchet.operate.actions import void
+from ratchet.operate.replays import release
 from ratchet.operate.upkeep import upkeep
 from ratchet.protocol import direct
 from ratchet.protocol.commit import Waits

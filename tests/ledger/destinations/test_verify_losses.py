@@ -5,8 +5,8 @@ import pytest
 from deltalake import write_deltalake
 
 from ratchet.errors import StagedFilesUnusable
-from ratchet.operate import release
 from ratchet.operate.destinations import How
+from ratchet.operate.replays import release
 
 from .direct import DirectPipeline, first
 

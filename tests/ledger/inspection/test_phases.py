@@ -11,7 +11,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, retry, void
 from ratchet.operate.pauses import pause_at, resume
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.timeline import Bar, timeline
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit

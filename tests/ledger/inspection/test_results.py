@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from ratchet.commands.show import _format_transaction
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.letters import counts
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.timeline import timeline

@@ -15,7 +15,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, accept_loss, void
 from ratchet.operate.migrate import migrate
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.lag import lags
 from ratchet.operate.snapshot.status import Waits, known, status, statuses
 from ratchet.operate.snapshot.timeline import timeline

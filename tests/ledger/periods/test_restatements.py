@@ -8,10 +8,11 @@ import pytest
 
 from ratchet import Accumulate, Append, DeltaLake, First, Json, Topic
 from ratchet.errors import NotMigrated, NotRevisable
-from ratchet.operate import drop, erase, release, replay
+from ratchet.operate import drop, erase
 from ratchet.operate.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods.closing import advance
+from ratchet.operate.replays import release, replay
 from ratchet.protocol import replays
 from ratchet.protocol.commit import commit
 from ratchet.protocol.process import process_slice

@@ -17,7 +17,7 @@ from ratchet.operate.actions import void
 from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import Upcoming, lines_of, upcoming
 from ratchet.operate.repartition import repartitioned
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import settle

@@ -21,7 +21,7 @@ from ratchet.operate.attention import (
     record_maintenance,
 )
 from ratchet.operate.migrate import migrate
-from ratchet.operate.replay import ask
+from ratchet.operate.replays.replay import ask
 from ratchet.operate.upkeep import clean, upkeep
 from ratchet.protocol import plan
 from ratchet.protocol.claims import settle

@@ -29,8 +29,8 @@ from ratchet import (
 )
 from ratchet.errors import ReplayLoss
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import replay
-from ratchet.operate.replay_diff import differences
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.diff import differences
 from ratchet.testing import Record, Sandbox
 
 slow = pytest.mark.slow

@@ -15,8 +15,8 @@ from ratchet.errors import Halted, IllegalMove, NotRevisable, RecordsLost
 from ratchet.ledger.schema import replays, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
 from ratchet.operate.actions import accept_loss, void
+from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin

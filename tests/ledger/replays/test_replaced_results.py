@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ratchet import MaxDeadLetters
 from ratchet.operate.actions import void
-from ratchet.operate.replaced import lines_of, replaced
+from ratchet.operate.replays.replaced import lines_of, replaced
 from ratchet.protocol.commit import commit
 
 from ..staging import SPEC, committed, prepare, start

@@ -9,7 +9,7 @@ import pytest
 from ratchet import MaxDeadLetters
 from ratchet.ledger import history
 from ratchet.ledger.work import Run
-from ratchet.operate import replay
+from ratchet.operate.replays import replay
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol.begin_result import Skip

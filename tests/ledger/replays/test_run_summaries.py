@@ -6,7 +6,7 @@ from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger import requests
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate import replay
+from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.process import process_slice

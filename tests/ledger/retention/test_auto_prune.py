@@ -13,8 +13,9 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.work import Run
-from ratchet.operate import auto_prune, replay
+from ratchet.operate import auto_prune
 from ratchet.operate.destinations import How
+from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner
 from ratchet.operate.verify import verify

@@ -4,9 +4,9 @@ import pytest
 
 from ratchet import Accumulate, Append, Committer, DeltaLake, Files, TwoPhase
 from ratchet.errors import IllegalMove, NotRevisable, StagedFilesUnusable
-from ratchet.operate import replay
 from ratchet.operate.destinations import How
-from ratchet.operate.replaced import replaced
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.replaced import replaced
 from tests.participants.readers import json_lines
 from tests.participants.recording import Recording, recorded
 

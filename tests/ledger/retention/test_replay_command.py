@@ -9,7 +9,7 @@ import pytest
 from ratchet import Accumulate, Append, Files, MaxDeadLetters
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.operate.replay import cancel_range
+from ratchet.operate.replays.replay import cancel_range
 from ratchet.operate.snapshot.status import status
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle

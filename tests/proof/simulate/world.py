@@ -18,9 +18,9 @@ from ratchet.ledger.work import Claim, OffsetRange, Run, SliceToken
 from ratchet.operate.actions import abort, accept_loss, retry, void
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.pauses import pause_at, resume
-from ratchet.operate.release import Released
-from ratchet.operate.release import ask as release
-from ratchet.operate.replay import Asked, ask, cancel_range
+from ratchet.operate.replays.release import Released
+from ratchet.operate.replays.release import ask as release
+from ratchet.operate.replays.replay import Asked, ask, cancel_range
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skipped
 from ratchet.protocol.claims import Settled, claim_of, settle

@@ -11,11 +11,11 @@ from ratchet.errors import Halted, NotMigrated, SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.migrations import FORMAT_1, HEAD
 from ratchet.ledger.work import Run
-from ratchet.operate import release, replay
 from ratchet.operate.actions import retry
 from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
 from ratchet.operate.prune import prune
+from ratchet.operate.replays import release, replay
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun

@@ -22,7 +22,7 @@ from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import newest_revision, read_line
 from ratchet.ledger.work import SliceWork, counted
-from ratchet.operate import replay
+from ratchet.operate.replays import replay
 from ratchet.protocol import code_versions, row_limits
 from ratchet.protocol.applied import newest_applied, newest_whole, voted_of
 from ratchet.protocol.eligibility import Eligibility

@@ -16,9 +16,9 @@ from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
-from ratchet.operate import replay
-from ratchet.operate.replay import Asked
-from ratchet.operate.replay_diff import Difference
+from ratchet.operate.replays import replay
+from ratchet.operate.replays.diff import Difference
+from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
 from ratchet.protocol import replays
