@@ -25,7 +25,7 @@ from benchmarks.table import PLAIN_COLUMNS, append, checkpoint, make, renew, spe
 from benchmarks.works.accumulate import check_totals
 from ratchet import Pipeline
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
 from ratchet.source.kafka import Kafka
 from ratchet.spec.subscription import MARKS
 

@@ -12,7 +12,7 @@ import pytest
 from ratchet.dev.stack import CHECKOUT
 from ratchet.dev.stack.server import environment
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.prune import prune
+from ratchet.operate.deletion.prune import prune
 from ratchet.protocol.compact import compact
 from tests.until import until
 
@@ -120,7 +120,7 @@ def test_clear_of_a_pruned_run_fails(cleaned, monkeypatch):
         warm.publish(1)
         runs.append(warm.trigger())
         assert warm.ended(runs[-1]) == "success"
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     spec = warm.spec.model_copy(update={"keep_deltas": timedelta(0), "keep_history": timedelta(0)})
     with Ledger(warm._url) as ledger:
         compact(ledger, spec)

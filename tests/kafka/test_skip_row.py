@@ -6,7 +6,7 @@ import pytest
 
 from ratchet.errors import DestinationRefused
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.erase import erase
+from ratchet.operate.deletion.erase import erase
 from tests.ledger.destinations.test_skip_row import refusal_of, skip_refused
 
 from .sent import sending, spec_of

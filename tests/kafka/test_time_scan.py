@@ -14,7 +14,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.actions import accept_loss, void
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import time_scan
 from ratchet.protocol.commit import commit

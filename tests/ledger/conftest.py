@@ -84,7 +84,7 @@ def log():
 @pytest.fixture
 def moving(ledger_url, monkeypatch):
     """A ledger with the tables of a line whose keys go to other partitions."""
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     with Ledger(ledger_url) as opened:
         yield opened
 

@@ -17,10 +17,10 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.work import Run
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.doctor import database
-from ratchet.operate.drop import drop
 from ratchet.operate.migrate import migrate
-from ratchet.operate.prune import prune
 from ratchet.operate.roles import RIGHTS, Granted, grant
 from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import Committed, commit

@@ -57,9 +57,9 @@ from .specs import DESTINATIONS, DIRECT, NAME
 from .stores import Site, Store
 
 SHORT_RETENTION = {
-    "operate.prune.KEPT": 1,
-    "operate.prune.BATCH": 1,
-    "operate.auto_prune.MAX_BATCHES": 2,
+    "operate.deletion.prune.KEPT": 1,
+    "operate.deletion.prune.BATCH": 1,
+    "operate.deletion.auto_prune.MAX_BATCHES": 2,
     "destinations.iceberg.expiry.MAX_SNAPSHOTS": 1,
     "destinations.delta_lake.vacuum.MINIMUM": timedelta(0),
     "destinations.delta_lake.vacuum.MARGIN": timedelta(0),

@@ -64,7 +64,7 @@ FAULTS = {
     "lost-files": Fault(
         plant(
             "an erasure or a participant rules out the replay that rewrites lost files",
-            "operate/erase.py",
+            "operate/deletion/erase.py",
             "    check_published(conn, spec.name, erased.keys())\n",
             "",
             ("protocol/eligibility.py", "repair.repairable(self.conn, self.spec, txid)", "()"),

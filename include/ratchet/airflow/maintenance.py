@@ -170,7 +170,7 @@ class Pass:
 
     def _prune(self, ledger: Ledger, connection: str, specs: list[Pipeline]) -> None:
         from ratchet.ledger.connection import Ledger
-        from ratchet.operate import auto_prune
+        from ratchet.operate.deletion import auto_prune
 
         with self._for_all(specs), Ledger(connections.ledger_url(connection), lock_seconds=LOCK_SECONDS) as owner:
             # Report a wrong connection now, rather than when the first transaction is old enough.

@@ -22,8 +22,8 @@ def drop(
 
     The pipeline and table names can then be reused. Tables that you created are kept. Works without the spec.
     """
-    from ratchet.operate.drop import drop as run
-    from ratchet.operate.drop import lines_of
+    from ratchet.operate.deletion.drop import drop as run
+    from ratchet.operate.deletion.drop import lines_of
 
     why = parse_reason(reason)
     if not (yes or dry_run):

@@ -25,9 +25,9 @@ def erase(
     ] = False,
 ) -> None:
     """Permanently delete matching committed rows from an Append sink, for example for an erasure request."""
-    from ratchet.operate.erase import erase as run
-    from ratchet.operate.erase import lines_of, parse_conditions
-    from ratchet.operate.erase_direct import record_deletion
+    from ratchet.operate.deletion.erase import erase as run
+    from ratchet.operate.deletion.erase import lines_of, parse_conditions
+    from ratchet.operate.deletion.erase_direct import record_deletion
     from ratchet.spec.loading import load_pipeline
 
     spec, why, values = load_pipeline(name), parse_reason(reason), parse_conditions(key)

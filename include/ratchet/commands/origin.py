@@ -24,7 +24,7 @@ def origin(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Trace matching sink rows back to their transactions and Kafka records."""
-    from ratchet.operate.erase import parse_conditions
+    from ratchet.operate.deletion.erase import parse_conditions
     from ratchet.operate.snapshot.places import origins
     from ratchet.spec.loading import load_pipeline
 

@@ -16,8 +16,8 @@ def prune(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Delete ledger history older than keep_history, or else keep_deltas, without changing the sinks."""
-    from ratchet.operate.prune import lines_of
-    from ratchet.operate.prune import prune as run
+    from ratchet.operate.deletion.prune import lines_of
+    from ratchet.operate.deletion.prune import prune as run
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)

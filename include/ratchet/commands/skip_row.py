@@ -25,7 +25,7 @@ def skip_row(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Skip a committed row for one destination; by default, the row that the destination refuses."""
-    from ratchet.operate.erase import parse_conditions
+    from ratchet.operate.deletion.erase import parse_conditions
     from ratchet.operate.skip_row import lines_of
     from ratchet.operate.skip_row import skip_row as run
     from ratchet.spec.loading import load_pipeline

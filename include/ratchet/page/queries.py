@@ -17,7 +17,7 @@ from pydantic import AwareDatetime
 from ratchet.airflow.connections import kafka_properties, spark_page
 from ratchet.errors import Fenced, RatchetError, SpecError
 from ratchet.ledger.transactions import read_line
-from ratchet.operate.erase import parse_conditions
+from ratchet.operate.deletion.erase import parse_conditions
 from ratchet.operate.replays.progress import progress
 from ratchet.operate.snapshot import letters as dead
 from ratchet.operate.snapshot import words

@@ -14,7 +14,7 @@ from ratchet.ledger.fence import hold_try
 from ratchet.ledger.schema import dead_letter_deltas, drops, events, metadata
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
-from ratchet.operate.drop import drop, lines_of
+from ratchet.operate.deletion.drop import drop, lines_of
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin

@@ -12,8 +12,8 @@ from ratchet.errors import IllegalMove, NotRevisable, SettingsError
 from ratchet.ledger import history
 from ratchet.ledger.schema import erasures
 from ratchet.ledger.work import Run
-from ratchet.operate.drop import drop
-from ratchet.operate.erase import erase, lines_of, parse_conditions
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.erase import erase, lines_of, parse_conditions
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import recompute, verify

@@ -13,7 +13,7 @@ from ratchet import Accumulate, Append, Pipeline
 from ratchet.errors import IllegalMove, NotRevisable
 from ratchet.ledger.schema import expired, prunes, transactions
 from ratchet.ledger.work import Run
-from ratchet.operate.prune import prune
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import verify
 from ratchet.protocol import compact
@@ -145,7 +145,7 @@ def test_expired_transaction_cannot_be_replayed(line):
 @pytest.mark.slow
 def test_unexpired_rows_block_a_prune(line, monkeypatch):
     """Nothing would say when they were committed."""
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     line.spec = spec = KEPT.model_copy(update={"keep_deltas": timedelta(days=30)})
     let_pass(line, 4, spec.keep_deltas)
     compact.compact(line.ledger, spec)
@@ -171,7 +171,7 @@ def test_unexpired_rows_block_a_prune(line, monkeypatch):
     "at_once", [pytest.param(1, marks=pytest.mark.all), 3, pytest.param(10_000, marks=pytest.mark.all)]
 )
 def test_pruned_rows_expire_together(line, monkeypatch, at_once):
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     monkeypatch.setattr(compact, "STEP_TRANSACTIONS", at_once)
     for_ever = [sink.model_copy(update={"keep": None}) if sink.name == "every" else sink for sink in KEPT.sinks]
     before = KEPT.model_copy(update={"keep_deltas": timedelta(days=30), "sinks": for_ever})

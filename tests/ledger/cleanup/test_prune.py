@@ -14,7 +14,7 @@ from ratchet.ledger import history
 from ratchet.ledger.schema import metadata, pipelines, transactions
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
-from ratchet.operate.prune import _delete_batch, lines_of, prune
+from ratchet.operate.deletion.prune import _delete_batch, lines_of, prune
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.verify import verify
 from ratchet.protocol import replays
@@ -48,8 +48,8 @@ HERE = ("pipelines", "heads", "sources", "runs", "losses", "leader_epochs", "tar
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch):
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
-    monkeypatch.setattr("ratchet.operate.prune.BATCH", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.BATCH", 1)
 
 
 @pytest.fixture
@@ -265,9 +265,9 @@ def test_unfinished_work_blocks_a_prune(aged, log, monkeypatch):
     assert prune(aged, SPEC, "old", "me", dry_run=True).last == 1
     with aged.begin() as conn:
         replays.cancel_queued(conn, SPEC.name, 2, 2, "me", "not any more")
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 5)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 5)
     assert prune(aged, SPEC, "old", "me", dry_run=True).last == 1
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 6)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 6)
     with pytest.raises(IllegalMove, match="among the newest 6"):
         prune(aged, SPEC, "old", "me", dry_run=True)
 
@@ -275,7 +275,7 @@ def test_unfinished_work_blocks_a_prune(aged, log, monkeypatch):
 @pytest.mark.slow
 def test_prune_limits_replays_without_compaction(ledger, log, monkeypatch):
     """Of uneven partitions, one of which comes later and one of which gets no more."""
-    monkeypatch.setattr("ratchet.operate.prune.BATCH", 3)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.BATCH", 3)
     plain = SPEC.model_copy(update={"sinks": [Append("rows", columns="a bigint")]})
     log.beginning, log.stable = {0: 3, 1: 0}, {0: 17, 1: 40}
     for run in "abcde":

@@ -20,7 +20,7 @@ from ratchet.airflow import commit_listener
 from ratchet.errors import NotMigrated
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.actions import void
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
 from ratchet.operate.migrate import BUILDING, migrate
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.upkeep import upkeep

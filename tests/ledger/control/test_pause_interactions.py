@@ -15,9 +15,9 @@ from ratchet.ledger.schema import pipelines, transactions
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort, accept_loss, retry, void
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.outcome import lines_of
-from ratchet.operate.prune import prune
 from ratchet.operate.replays.replay import ask
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import describe_halt, describe_pause
@@ -195,7 +195,7 @@ def test_repartitioning_during_a_pause(moving, topic):
 
 @pytest.mark.slow
 def test_paused_pipeline_can_be_pruned_and_dropped(ledger, log, monkeypatch):
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     for run in "abcd":
         committed(ledger, log, run)
     pause(ledger)

@@ -13,7 +13,7 @@ from ratchet import Append, MaxDeadLetters, Upsert
 from ratchet.errors import IllegalMove, NotRevisable, Refused
 from ratchet.ledger.schema import dead_letter_deltas, transactions
 from ratchet.operate.actions import void
-from ratchet.operate.erase import erase
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.verify import recompute
 from ratchet.protocol.commit import commit
 from ratchet.protocol.compact import compact

@@ -14,10 +14,10 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.schema import steps
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
+from ratchet.operate.deletion.erase import erase
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.destinations import How, attach, detach, lines_of
-from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
-from ratchet.operate.prune import prune
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status as status_lines
 from ratchet.operate.verify import verify
@@ -232,7 +232,7 @@ def test_commit_lost_in_a_restore_is_not_recorded(ledger, log, elsewhere):
 @pytest.mark.slow
 @pytest.mark.invariant("I1")
 def test_prune_keeps_commits_that_markers_need(ledger, log, elsewhere, monkeypatch):
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     for run in "ab":
         sent(ledger, elsewhere, log, run)
     detach(ledger, "line", ADDRESS, "for the test", "me")

@@ -27,9 +27,9 @@ from ratchet.ledger.work import Run
 from ratchet.operate import pauses
 from ratchet.operate.actions import abort, void
 from ratchet.operate.committed_files import committed_files
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.destinations import How
 from ratchet.operate.migrate import migrate
-from ratchet.operate.prune import prune
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify
 from ratchet.protocol import direct
@@ -259,7 +259,7 @@ def test_loss_can_be_accepted_but_not_rebuilt(pipeline: DirectPipeline):
 @pytest.mark.slow
 @on_disk
 def test_unpublished_commit_stays_replayable(pipeline: DirectPipeline, monkeypatch):
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     pipeline.settings = {"keep_deltas": timedelta(0)}
     pipeline.run()
     pipeline.detach()

@@ -10,8 +10,8 @@ import pytest
 from ratchet import Append, Arrivals, Condition, DeltaLake, Files, Json, KafkaTopic, Pipeline, Table, Topic, Upsert
 from ratchet.errors import IllegalMove, NotMigrated, SettingsError, SpecError
 from ratchet.operate.committed_files import committed_files
-from ratchet.operate.drop import drop
-from ratchet.operate.erase import erase
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.migrate import migrate
 from ratchet.operate.project.spec_warnings import warnings_of
 from ratchet.operate.replays.diff import differences, lines_of

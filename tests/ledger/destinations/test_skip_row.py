@@ -17,8 +17,8 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, IllegalMo
 from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.refusals import Refusal
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.destinations import How, attach, detach
-from ratchet.operate.erase import erase
 from ratchet.operate.migrate import migrate
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.status import status

@@ -15,7 +15,7 @@ from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import abort
-from ratchet.operate.erase import erase
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.migrate import differences, lines_of, migrate
 from ratchet.protocol.begin import begin
 from ratchet.protocol.claims import settle

@@ -15,8 +15,8 @@ from ratchet.ledger.topics import number_of
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.effects import effects_of
-from ratchet.operate.erase import erase
 from ratchet.operate.next_plan import upcoming
 from ratchet.operate.outcome import lines_of
 from ratchet.operate.snapshot.lag import lags, topics_to_query

@@ -16,8 +16,8 @@ from ratchet.ledger.schema import sources
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import accept_loss, void
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.outcome import lines_of
-from ratchet.operate.prune import prune
 from ratchet.operate.repartition import repartitioned
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import describe_halt, describe_next_generation

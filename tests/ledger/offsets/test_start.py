@@ -17,7 +17,7 @@ from ratchet.ledger.schema import pipelines, ranges
 from ratchet.ledger.work import OffsetRange, Run
 from ratchet.operate.actions import accept_loss
 from ratchet.operate.attention import may_want_records, read_positions
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
 from ratchet.operate.effects import effects_of
 from ratchet.operate.migrate import migrate
 from ratchet.operate.next_plan import lines_of, upcoming

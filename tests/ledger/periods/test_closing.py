@@ -10,7 +10,8 @@ from sqlalchemy import Engine, event
 from ratchet import Append, Files
 from ratchet.errors import BrokerUnreachable, IllegalMove, RecordsLost, TopicChanged
 from ratchet.ledger.topics import PER_TOPIC, Topics
-from ratchet.operate import actions, prune, repartition
+from ratchet.operate import actions, repartition
+from ratchet.operate.deletion import prune
 from ratchet.operate.periods import announcements, closing
 from ratchet.protocol.follow_up_runs import waiting_records
 

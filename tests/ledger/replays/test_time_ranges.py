@@ -14,9 +14,9 @@ from ratchet.ledger import migrations, requests, schema
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.transactions import read_line
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.migrate import migrate
-from ratchet.operate.prune import prune
 from ratchet.operate.roles import grant, lacking
 from ratchet.protocol.compact import compact
 from ratchet.protocol.time_ranges import Overlap, overlapping
@@ -79,7 +79,7 @@ def test_prune_and_drop(ledger, log, monkeypatch):
         with ledger.begin() as conn:
             return sorted(stored(ledger)), sorted(conn.execute(select(schema.requests.c.run_id)).scalars())
 
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     log.stable = {0: 200, 1: 200}
     for run in "abc":
         committed(ledger, log, run)

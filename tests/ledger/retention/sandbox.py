@@ -8,9 +8,9 @@ from deltalake import DeltaTable
 
 from ratchet import Files, Json, Pipeline, Topic
 from ratchet.operate import destinations, pauses
+from ratchet.operate.deletion.erase import erase
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.destinations import How
-from ratchet.operate.erase import erase
-from ratchet.operate.prune import prune
 from ratchet.operate.upkeep import clean
 from ratchet.testing import Sandbox
 
@@ -61,5 +61,5 @@ class OperatedSandbox(Sandbox):
         return list(clean(self.ledger, self.spec))
 
     def prune(self, **options):
-        with patch("ratchet.operate.prune.KEPT", 1):
+        with patch("ratchet.operate.deletion.prune.KEPT", 1):
             return prune(self.ledger, self.spec, *AUDIT, **options)

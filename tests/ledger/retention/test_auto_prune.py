@@ -13,7 +13,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.work import Run
-from ratchet.operate import auto_prune
+from ratchet.operate.deletion import auto_prune
 from ratchet.operate.destinations import How
 from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import finish
@@ -34,7 +34,7 @@ AT_ONCE = {"keep_deltas": timedelta(0), "keep_history": timedelta(0)}
 @pytest.fixture(autouse=True)
 def small_batches(monkeypatch):
     for name, value in {"KEPT": 1, "BATCH": 2, "MARKER_LEAD": 1}.items():
-        monkeypatch.setattr(f"ratchet.operate.prune.{name}", value)
+        monkeypatch.setattr(f"ratchet.operate.deletion.prune.{name}", value)
 
 
 def maintain(box):

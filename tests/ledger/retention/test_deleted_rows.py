@@ -8,8 +8,8 @@ import pytest
 
 from ratchet import Accumulate, Append, Committer, Files, TwoPhase
 from ratchet.errors import NotRevisable
-from ratchet.operate.erase import erase, lines_of
-from ratchet.operate.erase_direct import record_deletion
+from ratchet.operate.deletion.erase import erase, lines_of
+from ratchet.operate.deletion.erase_direct import record_deletion
 from ratchet.operate.replays import replay
 from ratchet.protocol.commit import commit
 

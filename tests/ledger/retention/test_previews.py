@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Committer, Files, TwoPhase
 from ratchet.errors import IllegalMove
-from ratchet.operate import drop, erase, prune
+from ratchet.operate.deletion import drop, erase, prune
 from ratchet.operate.replays import diff as replay_diff
 from tests.participants.readers import json_lines
 from tests.participants.recording import Recording

@@ -12,9 +12,9 @@ import pytest
 
 from ratchet import Accumulate, Committer, First, Json, Pipeline, Table, Topic, Upsert
 from ratchet.errors import DestinationRefused, NotMigrated, OtherCode, RatchetError, SettingsError, TotalsUndelivered
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.erase import erase
 from ratchet.operate.destinations import How, attach
-from ratchet.operate.drop import drop
-from ratchet.operate.erase import erase
 from ratchet.operate.migrate import lines_of, migrate
 from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import origins

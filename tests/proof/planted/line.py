@@ -220,7 +220,7 @@ PLANTS = [
     ),
     plant(
         "a line is dropped without waiting for what a job is about to commit",
-        "operate/drop.py",
+        "operate/deletion/drop.py",
         "    conn.execute(rows.with_for_update())\n",
         "    conn.execute(rows)\n",
         layers=("ledger",),

@@ -12,9 +12,9 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.migrations import FORMAT_1, HEAD
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import retry
-from ratchet.operate.drop import drop
+from ratchet.operate.deletion.drop import drop
+from ratchet.operate.deletion.prune import prune
 from ratchet.operate.migrate import migrate
-from ratchet.operate.prune import prune
 from ratchet.operate.replays import release, replay
 from ratchet.operate.verify import verify
 from ratchet.protocol.begin import begin
@@ -131,7 +131,7 @@ def test_the_pipeline_continues_and_old_transactions_replay(old, monkeypatch):
         assert contents(ledger, RICH) == expected.contents(RICH.sinks)
         assert faults(old, RICH) == []
         assert compact(ledger, RICH)
-    monkeypatch.setattr("ratchet.operate.prune.KEPT", 1)
+    monkeypatch.setattr("ratchet.operate.deletion.prune.KEPT", 1)
     with Ledger(old.url()) as ledger:
         prune(ledger, RICH, "old", "operator")
     assert old.query("select pruned > 6 from ratchet.pipelines where pipeline = 'rich'") == [(True,)]

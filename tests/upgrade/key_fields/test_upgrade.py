@@ -14,7 +14,7 @@ from psycopg import sql
 from ratchet import Refused
 from ratchet.airflow import begin, connections
 from ratchet.commands import context
-from ratchet.operate import prune
+from ratchet.operate.deletion import prune
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.compact import compact
 from tests.formats.connect_records import change

@@ -77,7 +77,7 @@ class Runner:
 
     def check_not_pruned(self, run_after: datetime) -> None:
         """Raise NotRevisable if pruning may have deleted the record of what this cleared run did."""
-        from ratchet.operate.prune import check_cleared_run
+        from ratchet.operate.deletion.prune import check_cleared_run
 
         if self.request() is None:
             with self.ledger.snapshot() as conn:

@@ -5,7 +5,7 @@ from datetime import timedelta
 
 from ratchet import Accumulate, Append, Arrivals, DeltaLake, Iceberg, Json, KafkaTopic, Pipeline, Topic
 from ratchet.destinations.iceberg import expiry
-from ratchet.operate import auto_prune, prune
+from ratchet.operate.deletion import auto_prune, prune
 from tests.acceptance.transforms import HOLDS
 
 

@@ -14,7 +14,7 @@ from ratchet.ledger.schema import dead_letters, replays, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
-from ratchet.operate import prune
+from ratchet.operate.deletion import prune
 from ratchet.operate.roles import check_owner
 from ratchet.sinks.schema import validation
 from ratchet.spec.pipeline import Pipeline

@@ -17,9 +17,9 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows, read_line, read_transaction
 from ratchet.ledger.work import counted
+from ratchet.operate.deletion.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.operate.migration.removed_sinks import removed_sinks
 from ratchet.operate.naming import TOPIC, resolve_partition
-from ratchet.operate.remaining_copies import RemainingCopy, direct_removal, remaining_copies
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
 from ratchet.sinks import erasures

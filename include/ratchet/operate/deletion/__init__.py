@@ -1,0 +1,1 @@
+"""Erasing rows, pruning history and dropping pipelines."""
