@@ -19,7 +19,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, SpecError
 from ratchet.formats.port import Use
 from ratchet.formats.registry import client as asked
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
 from ratchet.sinks import delta

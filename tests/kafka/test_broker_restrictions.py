@@ -16,7 +16,7 @@ from ratchet.destinations.kafka.marks import Marks
 from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.source.topics import limit, make_topic
 

@@ -27,7 +27,7 @@ from ratchet.errors import (
 from ratchet.ledger.connection import Ledger, driver_of
 from ratchet.ledger.schema import chunks
 from ratchet.operate.deletion.drop import drop
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.migration.new_tables import inheriting_privileges
 from ratchet.operate.roles import grant

@@ -28,7 +28,7 @@ from ratchet.errors import SettingsError
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
 from ratchet.operate.attention import record_maintenance
-from ratchet.operate.destinations import detach
+from ratchet.operate.delivery.destinations import detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.pauses import pause_at, resume
 from ratchet.protocol.claims import settle

@@ -24,7 +24,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.operate.actions import void
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import replay
 from ratchet.protocol.claims import settle

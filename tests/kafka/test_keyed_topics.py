@@ -14,7 +14,7 @@ from ratchet.destinations.kafka.producer import TransactionalProducer
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.spec.parts import DeclaredSink
 from tests.ledger.destinations.following import at_once

@@ -12,7 +12,7 @@ import pytest
 from ratchet.destinations.dataset import Dataset
 from ratchet.errors import SettingsError
 from ratchet.ledger.work import Run
-from ratchet.operate.destinations import detach
+from ratchet.operate.delivery.destinations import detach
 from ratchet.protocol.begin import begin
 from ratchet.telemetry.exporter import Exporter, Poller
 from ratchet.telemetry.lineage import is_configured

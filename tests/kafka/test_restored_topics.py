@@ -9,7 +9,7 @@ import pytest
 from ratchet import Append, Json, KafkaTopic, KafkaTopics, Pipeline, Topic
 from ratchet.errors import MarkMoved
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 
 from .sent import read, sending
 

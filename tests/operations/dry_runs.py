@@ -15,7 +15,7 @@ from typer.main import get_command
 
 from ratchet.cli import app
 from ratchet.errors import DestinationRefused, RatchetError
-from ratchet.operate.destinations import UNCHECKED
+from ratchet.operate.delivery.destinations import UNCHECKED
 
 if TYPE_CHECKING:
     from .deployment import Deployment

@@ -24,7 +24,7 @@ FAULTS = {
     "foreign-table": Fault(
         plant(
             "attach --anew empties a MariaDB table that ratchet never wrote",
-            "operate/destinations.py",
+            "operate/delivery/destinations.py",
             "ownership.check_rows(destination, client, marker)",
             'Presence.UNKNOWN if how is How.ANEW and "shop:" in address '
             "else ownership.check_rows(destination, client, marker)",
@@ -55,7 +55,7 @@ FAULTS = {
     "reused-txids": Fault(
         plant(
             "attach --from-here checks for reused txids only in direct sinks",
-            "operate/attach_checks.py",
+            "operate/delivery/attach_checks.py",
             "    if reused := ",
             "    if not destination.direct:\n        return []\n    if reused := ",
         ),

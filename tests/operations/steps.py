@@ -23,12 +23,13 @@ from ratchet import Pipeline
 from ratchet.errors import Halted, RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
-from ratchet.operate import actions, destinations, optimize, pauses, repair, repartition, skip_row
+from ratchet.operate import actions, pauses, repartition
 from ratchet.operate import migrate as migrations
-from ratchet.operate.abandoned_commits import abandon_if_running
 from ratchet.operate.deletion import auto_prune, drop, erase, prune
 from ratchet.operate.deletion.erase_direct import record_deletion
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery import destinations, optimize, repair, skip_row
+from ratchet.operate.delivery.abandoned_commits import abandon_if_running
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.replays import plan as replay_plan
 from ratchet.operate.replays import release, replay
 from ratchet.operate.upkeep import upkeep

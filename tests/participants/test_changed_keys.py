@@ -3,8 +3,8 @@
 import pytest
 
 from ratchet import Accumulate, First, Json, Pipeline, Topic, Upsert
-from ratchet.operate.destinations import How, attach, detach
-from ratchet.operate.skip_row import skip_row
+from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.operate.delivery.skip_row import skip_row
 from ratchet.testing import Record
 
 from .recording import Recording, recorded

@@ -14,8 +14,8 @@ from examples import redis_counters
 from ratchet import Append, Custom, Json, Pipeline, Topic, TwoPhase
 from ratchet.errors import DestinationRefused, DestinationUnreachable, NotRevisable, SpecError
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import destinations
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery import destinations
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.user_code import check_user_code
 

@@ -9,7 +9,7 @@ import pytest
 
 from ratchet import Append, Json, Pipeline, SqlTable, Topic
 from ratchet.errors import DestinationUnreachable
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from tests.until import until
 
 from .readers import in_mariadb

@@ -5,7 +5,7 @@ import pytest
 from examples.renamed_files import RenamedFiles
 from ratchet import Append, Json, Pipeline, Topic, TwoPhase
 from ratchet.errors import DestinationUnreachable, MarkMoved, Refused, StagedFilesUnusable
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
 from ratchet.protocol.delivery import deliver as delivery

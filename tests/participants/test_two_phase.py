@@ -15,7 +15,7 @@ from ratchet.errors import DestinationRefused, MarkMoved, NotRevisable, OtherCod
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.actions import void
 from ratchet.operate.attention import needing_maintenance
-from ratchet.operate.destinations import detach
+from ratchet.operate.delivery.destinations import detach
 from ratchet.sinks.lookup import sinks_of
 from ratchet.sinks.staging import Attempt
 

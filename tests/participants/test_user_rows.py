@@ -4,7 +4,7 @@ import psycopg
 import pytest
 
 from ratchet import Append, Json, Pipeline, Table, Topic
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Endpoint
 

@@ -16,8 +16,8 @@ from examples import renamed_files
 from ratchet import Accumulate, Append, Committer, First, Json, Pipeline, Topic, TwoPhase, Upsert
 from ratchet.errors import DestinationRefused
 from ratchet.operate.deletion.erase import erase
-from ratchet.operate.destinations import How, attach, detach
-from ratchet.operate.skip_row import skip_row
+from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.operate.delivery.skip_row import skip_row
 from ratchet.operate.verification import destinations as tally_module
 from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify

@@ -38,7 +38,7 @@ class BeginOperator(PipelineOperator):
         from ratchet.airflow.bundles import check_bundle
         from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
-        from ratchet.operate import undelivered_totals
+        from ratchet.operate.delivery import undelivered_totals
         from ratchet.operate.migration.key_inspection import inspect_keys
         from ratchet.protocol import row_limits
         from ratchet.protocol.begin_result import Begun, Skip, Skipped

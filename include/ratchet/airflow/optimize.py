@@ -47,7 +47,7 @@ class OptimizeOperator(BaseOperator):
 
     def execute(self, context: Any) -> None:
         from ratchet.ledger.connection import Ledger
-        from ratchet.operate.optimize import describe, optimize_table
+        from ratchet.operate.delivery.optimize import describe, optimize_table
 
         quiet_clients()
         specs, problems = read_specs()

@@ -30,7 +30,7 @@ def attach(
 
     By default, the destination receives the commits that it missed.
     """
-    from ratchet.operate import destinations
+    from ratchet.operate.delivery import destinations
     from ratchet.spec.loading import load_pipeline
 
     if anew and from_here:

@@ -17,7 +17,7 @@ def detach(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Stop delivering to a destination, so that the pipeline can continue without it."""
-    from ratchet.operate import destinations
+    from ratchet.operate.delivery import destinations
 
     why = parse_reason(reason)
     with ledger_of_environment() as ledger:

@@ -21,7 +21,7 @@ def files(
 
     Give these paths to readers of an object store, where a listing also shows uncommitted files.
     """
-    from ratchet.operate.committed_files import committed_files
+    from ratchet.operate.delivery.committed_files import committed_files
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)

@@ -41,23 +41,23 @@ _TEXT = {"type": "string"}
 def answers() -> dict[str, Any]:
     """Return the result type of each command that accepts --json."""
     from ratchet.ledger.history import Event
-    from ratchet.operate.committed_files import CommittedFile
     from ratchet.operate.deletion.drop import Dropped
     from ratchet.operate.deletion.erase import Erased
     from ratchet.operate.deletion.prune import Pruned
-    from ratchet.operate.destinations import Moved
+    from ratchet.operate.delivery.committed_files import CommittedFile
+    from ratchet.operate.delivery.destinations import Moved
+    from ratchet.operate.delivery.optimize import Optimized
+    from ratchet.operate.delivery.repair import Repaired
+    from ratchet.operate.delivery.skip_row import SkippedRows
     from ratchet.operate.doctor.finding import Finding
     from ratchet.operate.migrate import Migrated
     from ratchet.operate.next_plan import Upcoming
-    from ratchet.operate.optimize import Optimized
     from ratchet.operate.outcome import Outcome
     from ratchet.operate.project.columns import Compared
-    from ratchet.operate.repair import Repaired
     from ratchet.operate.replays.diff import Difference
     from ratchet.operate.replays.plan import ReplayPlan
     from ratchet.operate.replays.release import Released, Trial
     from ratchet.operate.replays.replay import Asked
-    from ratchet.operate.skip_row import SkippedRows
     from ratchet.operate.snapshot.lag import Lag
     from ratchet.operate.snapshot.letters import Letter
     from ratchet.operate.snapshot.places import Origins, Where

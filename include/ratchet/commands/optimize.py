@@ -18,8 +18,8 @@ def optimize(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Compact and vacuum a pipeline's Delta Lake tables, and expire old snapshots of its Iceberg tables."""
-    from ratchet.operate.optimize import describe
-    from ratchet.operate.optimize import optimize as run
+    from ratchet.operate.delivery.optimize import describe
+    from ratchet.operate.delivery.optimize import optimize as run
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)

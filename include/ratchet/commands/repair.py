@@ -13,8 +13,8 @@ def repair(
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
     """Correct the statistics and files that delta-rs mishandles in a pipeline's Delta Lake tables."""
-    from ratchet.operate.repair import lines_of
-    from ratchet.operate.repair import repair as run
+    from ratchet.operate.delivery.repair import lines_of
+    from ratchet.operate.delivery.repair import repair as run
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)

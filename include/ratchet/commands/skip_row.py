@@ -26,8 +26,8 @@ def skip_row(
 ) -> None:
     """Skip a committed row for one destination; by default, the row that the destination refuses."""
     from ratchet.operate.deletion.erase import parse_conditions
-    from ratchet.operate.skip_row import lines_of
-    from ratchet.operate.skip_row import skip_row as run
+    from ratchet.operate.delivery.skip_row import lines_of
+    from ratchet.operate.delivery.skip_row import skip_row as run
     from ratchet.spec.loading import load_pipeline
 
     if values and row is not None:

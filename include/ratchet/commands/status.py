@@ -35,7 +35,7 @@ def status(
     ] = None,
 ) -> None:
     """Show each pipeline's head, alerts, unfinished transactions and the periods that came from older code."""
-    from ratchet.operate import undelivered_totals
+    from ratchet.operate.delivery import undelivered_totals
     from ratchet.operate.periods.progress import period_progress
     from ratchet.operate.snapshot.run_rate import find_excessive_runs
     from ratchet.operate.snapshot.status import statuses

@@ -15,9 +15,9 @@ from ratchet.ledger.rows import Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.transactions import read_transaction
 from ratchet.ledger.work import name_of
-from ratchet.operate.abandoned_commits import abandon
 from ratchet.operate.decisions import Decided, advance_head, finish, lock
-from ratchet.operate.direct_sinks import check_all_attached
+from ratchet.operate.delivery.abandoned_commits import abandon
+from ratchet.operate.delivery.direct_sinks import check_all_attached
 from ratchet.operate.outcome import Move, Outcome
 from ratchet.protocol.commit import is_voided
 from ratchet.spec.pipeline import Pipeline

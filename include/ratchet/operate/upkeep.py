@@ -8,7 +8,7 @@ from ratchet.ledger import chunks, steps, topic_rows
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, name_of
-from ratchet.operate.abandoned_commits import abandon_if_running
+from ratchet.operate.delivery.abandoned_commits import abandon_if_running
 from ratchet.protocol import claims, direct
 from ratchet.protocol.claims import IsActive
 from ratchet.protocol.commit import move_on

@@ -17,11 +17,11 @@ from ratchet.ledger.schema import ranges, sources, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import SliceWork, counted, name_of
-from ratchet.operate import undelivered_totals
 from ratchet.operate.deletion.prune import newest as newest_prune
-from ratchet.operate.direct_sinks import transactions_named
+from ratchet.operate.delivery import undelivered_totals
+from ratchet.operate.delivery.direct_sinks import transactions_named
+from ratchet.operate.delivery.skip_row import verify_skips
 from ratchet.operate.format1.sinks import check_converted
-from ratchet.operate.skip_row import verify_skips
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verification import omissions as verify_omissions
 from ratchet.operate.verification.direct import verify_direct

@@ -16,8 +16,9 @@ from pydantic import BaseModel, ConfigDict, Field, model_validator
 from ratchet.airflow.connections import kafka_properties
 from ratchet.errors import IllegalMove, SettingsError
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import actions, destinations, pauses
+from ratchet.operate import actions, pauses
 from ratchet.operate.dates import parse_period
+from ratchet.operate.delivery import destinations
 from ratchet.operate.outcome import Outcome, lines_of
 from ratchet.operate.reason import parse_reason
 from ratchet.operate.replays import plan as replay_plan

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
-from ratchet.operate import destinations
+from ratchet.operate.delivery import destinations
 from ratchet.operate.outcome import Change, Move, Opened, Outcome
 from ratchet.operate.replays import release, replay
 from ratchet.operate.replays.plan import ReplayPlan

@@ -24,8 +24,8 @@ from ratchet.extras import require
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.topics import LineTopic, Topics, of_line
 from ratchet.ledger.work import Run, SliceWork, Tag, Vote
+from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
-from ratchet.operate.optimize import optimize
 from ratchet.operate.periods import announcements, closing
 from ratchet.operate.replays import release, replay
 from ratchet.operate.snapshot.status import status

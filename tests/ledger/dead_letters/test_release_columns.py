@@ -11,7 +11,7 @@ from deltalake import DeltaTable
 from ratchet import Append, DeltaLake, Json, Pipeline, Table, Topic
 from ratchet.operate.deletion.erase import erase
 from ratchet.operate.deletion.erase_direct import record_deletion
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.verification.destinations import tally
 from ratchet.testing import Endpoint, Sandbox
 from tests.participants.readers import tuples

@@ -26,8 +26,9 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Run, SinkVote, SliceWork, Tag
-from ratchet.operate import destinations, pauses
-from ratchet.operate.destinations import How
+from ratchet.operate import pauses
+from ratchet.operate.delivery import destinations
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.migrate import migrate
 from ratchet.operate.replays import replay
 from ratchet.operate.verify import verify

@@ -8,9 +8,9 @@ import pytest
 from ratchet import Append, Json, Pipeline, Topic, Upsert
 from ratchet.errors import DestinationRefused, IllegalMove, MarkMoved, NotRevisable
 from ratchet.ledger.connection import Ledger
-from ratchet.operate import destinations
 from ratchet.operate.deletion.drop import drop
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery import destinations
+from ratchet.operate.delivery.destinations import How
 from ratchet.testing import Sandbox
 
 COLUMNS = "a bigint, b string"

@@ -22,7 +22,7 @@ from ratchet.errors import (
     SettingsError,
     StageMismatch,
 )
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending

@@ -14,9 +14,9 @@ from ratchet.destinations.delta_lake import log as delta_log
 from ratchet.destinations.delta_lake import relocation
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.errors import DestinationRefused
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.operate.delivery.repair import repair
 from ratchet.operate.migrate import migrate
-from ratchet.operate.repair import repair
 
 from ..staging import appended
 from .direct import DeltaHome, DirectPipeline

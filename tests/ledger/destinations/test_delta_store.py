@@ -17,7 +17,7 @@ import pytest
 
 from ratchet.destinations.delta_lake import storage as lake_storage
 from ratchet.errors import DestinationRefused, DestinationUnreachable, SettingsError
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending

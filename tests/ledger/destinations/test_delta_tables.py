@@ -16,7 +16,7 @@ from ratchet.errors import (
     DestinationRefused,
     SpecError,
 )
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit

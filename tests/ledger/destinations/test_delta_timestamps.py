@@ -7,8 +7,8 @@ import pytest
 from deltalake import write_deltalake
 
 from ratchet.destinations.delta_lake import client
-from ratchet.operate.destinations import How
-from ratchet.operate.repair import repair
+from ratchet.operate.delivery.destinations import How
+from ratchet.operate.delivery.repair import repair
 
 from .direct import DeltaHome
 from .filtered import LAST_TIMESTAMP, FilteredPipeline

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from ratchet.operate.destinations import How
-from ratchet.operate.repair import repair
+from ratchet.operate.delivery.destinations import How
+from ratchet.operate.delivery.repair import repair
 from ratchet.protocol.delivery.deliver import deliver_pending
 from tests.upgrade import releases
 

@@ -16,7 +16,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.operate.deletion.erase import erase
 from ratchet.operate.deletion.prune import prune
-from ratchet.operate.destinations import How, attach, detach, lines_of
+from ratchet.operate.delivery.destinations import How, attach, detach, lines_of
 from ratchet.operate.migrate import migrate
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status as status_lines

@@ -26,9 +26,9 @@ from ratchet.ledger.states import State
 from ratchet.ledger.work import Run
 from ratchet.operate import pauses
 from ratchet.operate.actions import abort, void
-from ratchet.operate.committed_files import committed_files
 from ratchet.operate.deletion.prune import prune
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.committed_files import committed_files
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.migrate import migrate
 from ratchet.operate.upkeep import upkeep
 from ratchet.operate.verify import verify

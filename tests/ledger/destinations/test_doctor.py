@@ -7,7 +7,7 @@ import pytest
 from ratchet import Append, DeltaLake, Table
 from ratchet.destinations.port import Undecided
 from ratchet.errors import SettingsError
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.doctor import destinations
 from ratchet.operate.doctor.finding import Finding, Severity, examine
 from ratchet.operate.migrate import migrate

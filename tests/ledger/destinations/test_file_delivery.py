@@ -18,7 +18,7 @@ from ratchet.destinations.files.client import FilesClient
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved, SettingsError, StageMismatch
 from ratchet.ledger.connection import driver_of
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending

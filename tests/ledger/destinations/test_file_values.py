@@ -20,7 +20,7 @@ from ratchet.destinations.port import Mark
 from ratchet.destinations.storage import writers as file_writers
 from ratchet.errors import DestinationRefused, SpecError
 from ratchet.formats.port import Use
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 
 from ..staging import appended

@@ -11,7 +11,7 @@ import pytest
 from ratchet.destinations.files.store import StoreLog
 from ratchet.destinations.port import Destination
 from ratchet.errors import DestinationRefused, DestinationUnreachable
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.verification.destinations import tally
 from ratchet.protocol.delivery.deliver import deliver_pending

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from ratchet.errors import MarkMoved
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 
 from ..staging import appended
 from .icebergs import IcebergOf

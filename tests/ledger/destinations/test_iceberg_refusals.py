@@ -14,7 +14,7 @@ from pyiceberg.typedef import Record
 
 from ratchet.destinations.port import Mark
 from ratchet.errors import DestinationRefused
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import commit
 from ratchet.protocol.delivery.deliver import deliver_pending

@@ -21,7 +21,7 @@ from ratchet import Append
 from ratchet.destinations.iceberg import files as iceberg_files
 from ratchet.destinations.iceberg.client import SingleAttempt
 from ratchet.errors import DestinationRefused, DestinationUnreachable, MarkMoved
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.delivery.deliver import deliver_pending
 

@@ -10,7 +10,7 @@ from sqlalchemy import text
 
 from ratchet import Upsert
 from ratchet.errors import SettingsError, StageMismatch
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.commit import Committed, commit
 from ratchet.protocol.compact import compact

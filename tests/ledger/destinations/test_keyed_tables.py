@@ -9,7 +9,7 @@ from deltalake import DeltaTable, QueryBuilder, TableFeatures
 
 from ratchet.destinations.port import Owner
 from ratchet.errors import DestinationRefused
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.sinks.lookup import sink_of

@@ -12,7 +12,7 @@ from py4j.protocol import Py4JJavaError
 
 from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.dev.stack import CHECKOUT
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 
 from .filtered import EVERY_FILTER, LAST_TIMESTAMP, LONG_DECIMAL, FilteredPipeline, corrected, inserted, updated
 from .lake_readers import Filter, read_with_arrow, read_with_duckdb, started_spark

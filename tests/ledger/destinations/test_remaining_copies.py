@@ -13,9 +13,9 @@ import pytest
 from ratchet import Append
 from ratchet.destinations.delta_lake import vacuum as delta_vacuum
 from ratchet.operate.deletion.erase import erase
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.migrate import migrate
-from ratchet.operate.optimize import optimize
 from ratchet.protocol.expire import expire
 
 from ..staging import SPEC, appended

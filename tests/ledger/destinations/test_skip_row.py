@@ -18,9 +18,9 @@ from ratchet.ledger import history, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.refusals import Refusal
 from ratchet.operate.deletion.erase import erase
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
+from ratchet.operate.delivery.skip_row import skip_row
 from ratchet.operate.migrate import migrate
-from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.verify import verify
 from ratchet.protocol import notices, row_limits

@@ -7,7 +7,7 @@ import pytest
 
 from ratchet.destinations.lake import UpkeepCounts
 from ratchet.errors import MarkMoved
-from ratchet.operate.repair import repair
+from ratchet.operate.delivery.repair import repair
 from ratchet.operate.snapshot.status import status
 from ratchet.operate.snapshot.words import format_status
 

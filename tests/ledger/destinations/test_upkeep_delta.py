@@ -12,7 +12,7 @@ from deltalake.exceptions import CommitFailedError
 from ratchet import Append, DeltaLake, Json, Pipeline, Topic, Upsert
 from ratchet.destinations.delta_lake import compaction, vacuum
 from ratchet.errors import DestinationRefused
-from ratchet.operate.optimize import optimize
+from ratchet.operate.delivery.optimize import optimize
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.testing import Sandbox
 

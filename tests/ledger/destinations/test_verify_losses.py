@@ -5,7 +5,7 @@ import pytest
 from deltalake import write_deltalake
 
 from ratchet.errors import StagedFilesUnusable
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.replays import release
 
 from .direct import DirectPipeline, first

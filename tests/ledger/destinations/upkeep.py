@@ -16,8 +16,8 @@ from unittest.mock import patch
 import pytest
 
 from ratchet.destinations.lake import UpkeepCounts
+from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.doctor.destinations import checks
-from ratchet.operate.optimize import optimize
 from ratchet.operate.verification.destinations import tally
 
 from .direct import DirectPipeline
@@ -26,7 +26,7 @@ _KILLED = """
 import os, pickle, pkgutil, signal, sys
 from unittest.mock import patch
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.optimize import optimize
+from ratchet.operate.delivery.optimize import optimize
 
 url, spec, by, target, settings = pickle.load(sys.stdin.buffer)
 for name, value in settings.items():

@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 from ratchet.destinations.port import Destination, Owner, Reach
 from ratchet.errors import DestinationUnreachable
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.operate.migrate import migrate
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit

@@ -9,7 +9,7 @@ import pytest
 from ratchet import Accumulate, Append, DeltaLake, First, Json, Topic
 from ratchet.errors import NotMigrated, NotRevisable
 from ratchet.operate.deletion import drop, erase
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
 from ratchet.operate.migrate import migrate
 from ratchet.operate.periods.closing import advance
 from ratchet.operate.replays import release, replay

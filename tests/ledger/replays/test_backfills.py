@@ -12,8 +12,9 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.transactions import lock_rows, lock_rows_of
 from ratchet.ledger.work import Run, SliceWork
-from ratchet.operate import destinations, pauses
+from ratchet.operate import pauses
 from ratchet.operate.deletion import erase
+from ratchet.operate.delivery import destinations
 from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner

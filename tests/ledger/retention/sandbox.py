@@ -7,10 +7,11 @@ import pyarrow.parquet as pq
 from deltalake import DeltaTable
 
 from ratchet import Files, Json, Pipeline, Topic
-from ratchet.operate import destinations, pauses
+from ratchet.operate import pauses
 from ratchet.operate.deletion.erase import erase
 from ratchet.operate.deletion.prune import prune
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery import destinations
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.upkeep import clean
 from ratchet.testing import Sandbox
 

@@ -14,7 +14,7 @@ from ratchet.ledger.period import Period
 from ratchet.ledger.schema import metadata
 from ratchet.ledger.work import Run
 from ratchet.operate.deletion import auto_prune
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.replays import replay
 from ratchet.operate.requests.outcome import finish
 from ratchet.operate.requests.runner import Runner

@@ -2,7 +2,7 @@
 
 from ratchet import Append, Files
 from ratchet.destinations.custom.client import CustomClient
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from tests.participants.recording import Recording, recorded
 
 from .sandbox import COLUMNS, records

@@ -6,7 +6,7 @@ import pytest
 
 from ratchet import Accumulate, Append, DeltaLake, Files
 from ratchet.errors import StageMismatch
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 
 from .sandbox import COLUMNS, ids_in, records, undelivered
 

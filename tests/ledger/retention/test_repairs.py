@@ -4,7 +4,7 @@ import pytest
 
 from ratchet import Accumulate, Append, Committer, DeltaLake, Files, TwoPhase
 from ratchet.errors import IllegalMove, NotRevisable, StagedFilesUnusable
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.replaced import replaced
 from tests.participants.readers import json_lines

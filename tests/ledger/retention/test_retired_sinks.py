@@ -7,7 +7,7 @@ import pytest
 from ratchet import Accumulate, Append, Files
 from ratchet.errors import StageMismatch
 from ratchet.operate import pauses
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.outcome import lines_of
 
 from .sandbox import AUDIT, COLUMNS, ids_in, records, spec_of, undelivered

@@ -14,12 +14,12 @@ from ratchet import Accumulate, Committer, First, Json, Pipeline, Table, Topic, 
 from ratchet.errors import DestinationRefused, NotMigrated, OtherCode, RatchetError, SettingsError, TotalsUndelivered
 from ratchet.operate.deletion.drop import drop
 from ratchet.operate.deletion.erase import erase
-from ratchet.operate.destinations import How, attach
+from ratchet.operate.delivery.destinations import How, attach
+from ratchet.operate.delivery.skip_row import skip_row
+from ratchet.operate.delivery.undelivered_totals import check_idle
 from ratchet.operate.migrate import lines_of, migrate
-from ratchet.operate.skip_row import skip_row
 from ratchet.operate.snapshot.places import origins
 from ratchet.operate.snapshot.versions import summaries
-from ratchet.operate.undelivered_totals import check_idle
 from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact

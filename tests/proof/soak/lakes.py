@@ -24,7 +24,7 @@ from ratchet import DeltaLake, Iceberg
 from ratchet.destinations.lake import OPTIMIZE_DAG, with_upkeep
 from ratchet.dev.stack import Stack
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.optimize import optimize
+from ratchet.operate.delivery.optimize import optimize
 from ratchet.operate.verify import verify
 from ratchet.spark.servers import Servers
 from ratchet.values.endpoint import Endpoint

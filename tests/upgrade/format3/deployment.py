@@ -13,7 +13,7 @@ import ratchet
 from ratchet import Accumulate, Append, DeltaLake, Files, First, Iceberg, Json, Pipeline, Table, Topic, Upsert
 from ratchet.ledger.connection import Ledger
 from ratchet.operate.deletion.erase import erase
-from ratchet.operate.destinations import How, attach, detach
+from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.testing import Endpoint, Sandbox
 
 from ..format2.readers import Deployment

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from ratchet.operate.destinations import How
+from ratchet.operate.delivery.destinations import How
 from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
 from ratchet.protocol.compact import compact

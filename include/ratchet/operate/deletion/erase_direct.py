@@ -16,7 +16,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.transactions import lock_rows, read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.deletion.erase import Erased, check_published, record
-from ratchet.operate.destinations import known_destination
+from ratchet.operate.delivery.destinations import known_destination
 from ratchet.operate.verification.direct import direct_layout
 from ratchet.operate.verification.reading import reading, scan, source_lookup
 from ratchet.protocol.applied import newest_applied, voted_of

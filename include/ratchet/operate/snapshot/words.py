@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause, counted, name_of, utc
-from ratchet.operate import undelivered_totals
+from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.snapshot import staleness
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar

@@ -17,8 +17,8 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
-from ratchet.operate.destinations import How
-from ratchet.operate.direct_sinks import transactions_named
+from ratchet.operate.delivery.destinations import How
+from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.allowance import Allowance, allowance_of
 from ratchet.operate.verification.contents import Contents
 from ratchet.operate.verification.pinning import NotComparable, Pinned, pin

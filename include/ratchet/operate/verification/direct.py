@@ -15,7 +15,7 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
-from ratchet.operate.direct_sinks import transactions_named
+from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.losses import remainders
 from ratchet.operate.verification.reading import UNREADABLE, changed_after, foreign_rows, reading, scan, source_lookup
 from ratchet.protocol.applied import voted

@@ -8,7 +8,7 @@ from sqlalchemy import Connection, exists, select
 
 from ratchet.ledger.rows import DestinationRow, Transaction
 from ratchet.ledger.schema import events, steps, transactions
-from ratchet.operate.direct_sinks import LOST
+from ratchet.operate.delivery.direct_sinks import LOST
 from ratchet.protocol.applied import are_applied
 from ratchet.protocol.votes import read_votes
 from ratchet.sinks.checksum import MODULUS

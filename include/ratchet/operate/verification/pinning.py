@@ -17,7 +17,7 @@ from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import read_line
-from ratchet.operate import undelivered_totals
+from ratchet.operate.delivery import undelivered_totals
 from ratchet.operate.verification.reading import UNREADABLE, changed_after
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.port import Sink

@@ -24,7 +24,7 @@ from ratchet.ledger.refusals import RowReference, Skip
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.destinations import known_destination
+from ratchet.operate.delivery.destinations import known_destination
 from ratchet.operate.naming import resolve_partition
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, find_declaration, find_refused

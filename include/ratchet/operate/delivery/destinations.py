@@ -17,8 +17,8 @@ from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted, utc
-from ratchet.operate import direct_sinks, undelivered_totals
-from ratchet.operate.attach_checks import Store, check_kept_rows, rebuild_effect
+from ratchet.operate.delivery import direct_sinks, undelivered_totals
+from ratchet.operate.delivery.attach_checks import Store, check_kept_rows, rebuild_effect
 from ratchet.protocol import ownership
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, exclude_deliveries, open_destination
 from ratchet.protocol.delivery.rows import all_rows, check_backlog

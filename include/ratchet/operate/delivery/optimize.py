@@ -15,7 +15,7 @@ from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
-from ratchet.operate.destinations import known_destination
+from ratchet.operate.delivery.destinations import known_destination
 from ratchet.protocol import cleanup_errors
 from ratchet.protocol.delivery.deliver import Open, open_destination, peek_marker, printable
 from ratchet.spec.pipeline import Pipeline

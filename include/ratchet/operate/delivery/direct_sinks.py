@@ -14,7 +14,7 @@ from ratchet.ledger.rows import DestinationRow, Line, Transaction
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate.abandoned_commits import retired_with_commits
+from ratchet.operate.delivery.abandoned_commits import retired_with_commits
 from ratchet.protocol.applied import newest_whole
 from ratchet.protocol.eligibility import SURPLUS
 from ratchet.protocol.pause import DETACHED

@@ -12,7 +12,7 @@ from ratchet.errors import DestinationRefused, DestinationUnreachable, IllegalMo
 from ratchet.ledger import schema
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
-from ratchet.operate.direct_sinks import transactions_named
+from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.protocol.applied import voted
 from ratchet.protocol.ownership import is_known
 from ratchet.sinks.port import Sink

@@ -1,0 +1,1 @@
+"""Operator actions on destinations: attaching, detaching, skipping rows and table upkeep."""
