@@ -29,8 +29,8 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork
-from ratchet.operate.requests.outcome import Outcome, finish
-from ratchet.operate.requests.runner import Runner
+from ratchet.operate.runs.outcome import Outcome, finish
+from ratchet.operate.runs.runner import Runner
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify

@@ -15,7 +15,7 @@ from kafka import KafkaProducer, TopicPartition
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import Run
 from ratchet.operate.migrate import migrate
-from ratchet.operate.requests.runner import Runner
+from ratchet.operate.runs.runner import Runner
 from ratchet.protocol import replays
 from ratchet.protocol.begin import begin
 from ratchet.protocol.begin_result import Begun

@@ -13,7 +13,7 @@ from sqlalchemy import update
 from ratchet.ledger.schema import transactions
 from ratchet.operate.dates import parse_period
 from ratchet.operate.replays import replay
-from ratchet.operate.requests.outcome import finish
+from ratchet.operate.runs.outcome import finish
 from tests.ledger.inspection.test_phases import earlier
 
 from .browsing import settled, shot

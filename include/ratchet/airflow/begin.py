@@ -19,7 +19,7 @@ from ratchet.logs import about, get_logger
 
 if TYPE_CHECKING:
     from ratchet.ledger.connection import Ledger
-    from ratchet.operate.requests.runner import Runner
+    from ratchet.operate.runs.runner import Runner
     from ratchet.source.kafka import Kafka
     from ratchet.spec.pipeline import Pipeline
 
@@ -106,7 +106,7 @@ class BeginOperator(PipelineOperator):
 
 
 def runner_of(context: Any, ledger: Ledger, spec: Pipeline, brokers: Kafka, kafka: dict[str, str]) -> Runner:
-    from ratchet.operate.requests.runner import Runner
+    from ratchet.operate.runs.runner import Runner
     from ratchet.source.record_size import record_size
 
     offsets, sizes = partial(brokers.offsets, spec.source), partial(record_size, spec.source, kafka)
@@ -123,7 +123,7 @@ def _request_period(context: Any, runner: Runner, kafka: dict[str, str]) -> None
         return
     from ratchet.airflow.summary import summarize
     from ratchet.operate.replays.time_scan import scan
-    from ratchet.operate.requests.outcome import preview
+    from ratchet.operate.runs.outcome import preview
 
     scan(runner.ledger, spec, kafka, period, log.info)
     request = runner.plan_period(period, requested_at(context), load=dates is None)

@@ -39,7 +39,7 @@ _FOR_TASKS = (
     "ratchet.operate.attention",
     "ratchet.operate.effects",
     "ratchet.operate.migration.key_inspection",
-    "ratchet.operate.requests.runner",
+    "ratchet.operate.runs.runner",
     "ratchet.operate.upkeep",
     "ratchet.protocol.follow_up_runs",
     "ratchet.protocol.begin",

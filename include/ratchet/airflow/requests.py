@@ -25,7 +25,7 @@ from ratchet.ledger.requests import Request
 from ratchet.ledger.work import Claim, clause
 from ratchet.logs import about, get_logger
 from ratchet.operate.effects import effects_of_commits
-from ratchet.operate.requests.outcome import finish, own_commits
+from ratchet.operate.runs.outcome import finish, own_commits
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.delivery.deliver import deliver_pending
 from ratchet.spec.pipeline import Pipeline

@@ -32,7 +32,7 @@ class SettleOperator(PipelineOperator):
         from ratchet.airflow.summary import summarize
         from ratchet.ledger.connection import Ledger
         from ratchet.ledger.transactions import read_transaction
-        from ratchet.operate.requests.outcome import describe_commit
+        from ratchet.operate.runs.outcome import describe_commit
         from ratchet.protocol import claims
         from ratchet.protocol.commit import give_up_half
         from ratchet.protocol.failures import last_error

@@ -16,8 +16,8 @@ from ratchet.operate import pauses
 from ratchet.operate.deletion import erase
 from ratchet.operate.delivery import destinations
 from ratchet.operate.replays import replay
-from ratchet.operate.requests.outcome import finish
-from ratchet.operate.requests.runner import Runner
+from ratchet.operate.runs.outcome import finish
+from ratchet.operate.runs.runner import Runner
 from ratchet.protocol import replays
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import commit

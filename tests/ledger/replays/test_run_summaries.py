@@ -7,7 +7,7 @@ from ratchet.errors import RecordsLost
 from ratchet.ledger import requests
 from ratchet.ledger.transactions import read_transaction
 from ratchet.operate.replays import replay
-from ratchet.operate.requests.outcome import describe_commit, finish
+from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try

@@ -13,8 +13,8 @@ from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.states import State
-from ratchet.operate.requests.outcome import Outcome, finish
-from ratchet.operate.requests.runner import Runner
+from ratchet.operate.runs.outcome import Outcome, finish
+from ratchet.operate.runs.runner import Runner
 from ratchet.protocol.begin_result import Begun
 from ratchet.protocol.commit import Waits, commit
 from ratchet.protocol.delivery.deliver import deliver_pending

@@ -11,7 +11,7 @@ from sqlalchemy import Connection, func, select
 from ratchet.ledger import schema
 from ratchet.ledger.requests import among
 from ratchet.ledger.work import clause
-from ratchet.operate.requests.progress import up_to_date
+from ratchet.operate.runs.progress import up_to_date
 from ratchet.operate.snapshot.status import Status, statuses
 from ratchet.operate.snapshot.words import describe_destination, maintenance_warning
 from ratchet.protocol import replays

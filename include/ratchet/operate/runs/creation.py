@@ -18,7 +18,7 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
-from ratchet.operate.requests.progress import up_to_date
+from ratchet.operate.runs.progress import up_to_date
 from ratchet.protocol import claims, replays
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping

@@ -15,8 +15,8 @@ from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
-from ratchet.operate.requests.changes import describe_replays, describe_rows, describe_span
-from ratchet.operate.requests.progress import problems, up_to_date
+from ratchet.operate.runs.changes import describe_replays, describe_rows, describe_span
+from ratchet.operate.runs.progress import problems, up_to_date
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error

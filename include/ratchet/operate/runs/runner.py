@@ -24,8 +24,8 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line, read_transaction
 from ratchet.ledger.work import Claim, Run
 from ratchet.logs import get_logger
-from ratchet.operate.requests import creation
-from ratchet.operate.requests.progress import progress_of
+from ratchet.operate.runs import creation
+from ratchet.operate.runs.progress import progress_of
 from ratchet.protocol import claims, replays
 from ratchet.protocol.begin import KafkaOffsets, begin
 from ratchet.protocol.begin_result import Begun, Skip, Skipped
