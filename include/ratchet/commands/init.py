@@ -77,9 +77,9 @@ def init(
     """
     from ratchet.formats.connect.records import json_record
     from ratchet.formats.port import NoRow, Use
-    from ratchet.operate.drafts.registered import suggest_from_registry
-    from ratchet.operate.drafts.review import checked_key, omissions, trial
     from ratchet.operate.project.layout import Layout
+    from ratchet.operate.project.registered import suggest_from_registry
+    from ratchet.operate.project.review import checked_key, omissions, trial
     from ratchet.operate.project.sampling import suggest
     from ratchet.operate.project.scaffold import SINKS, Draft, write
 
@@ -215,8 +215,8 @@ def _init_routes(layout: Layout, name: str, pattern: str, registry: str | None) 
 def _draft_route(name: str, topic: str, table: str, registry: str | None, endpoints: Mapping[str, Endpoint]) -> Draft:
     """Infer a topic's route, and report how it decodes the sample."""
     from ratchet.formats.port import Use
-    from ratchet.operate.drafts.registered import suggest_from_registry
-    from ratchet.operate.drafts.review import omissions, trial
+    from ratchet.operate.project.registered import suggest_from_registry
+    from ratchet.operate.project.review import omissions, trial
     from ratchet.operate.project.routes import draft_route
     from ratchet.operate.project.sampling import suggest
 

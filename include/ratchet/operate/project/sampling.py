@@ -26,8 +26,8 @@ from ratchet.formats.json.paths import path_of
 from ratchet.formats.port import Decoded, NoRow, Use
 from ratchet.formats.protobuf import Protobuf
 from ratchet.formats.wrappers import detect, unwrap
-from ratchet.operate.drafts.correction import Decode, correct
-from ratchet.operate.drafts.inference import columns_of, field_types
+from ratchet.operate.project.correction import Decode, correct
+from ratchet.operate.project.inference import columns_of, field_types
 from ratchet.spec.columns import Column, parse_columns
 from ratchet.spec.source import DeletionColumns
 from ratchet.spec.unwrap import DEFAULT_LIMIT, FRAMINGS

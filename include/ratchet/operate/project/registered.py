@@ -16,9 +16,9 @@ from ratchet.errors import RatchetError, SettingsError, SpecError
 from ratchet.formats.port import NoRow, Use
 from ratchet.formats.registry.client import Registry, Version
 from ratchet.formats.registry.framing import Framed, Framing
-from ratchet.operate.drafts.correction import correct
-from ratchet.operate.drafts.omissions import outline
 from ratchet.operate.project.columns import format_of, infer_schema, messages_of
+from ratchet.operate.project.correction import correct
+from ratchet.operate.project.omissions import outline
 from ratchet.operate.project.sampling import Suggestion, decoding, json_objects
 from ratchet.spec.types import Struct
 

@@ -15,7 +15,7 @@ import pyarrow as pa  # pyright: ignore[reportMissingTypeStubs]: it has none
 from ratchet.errors import RatchetError, SettingsError
 from ratchet.formats.envelope import Envelope, needs_whole_key
 from ratchet.ledger.work import counted
-from ratchet.operate.drafts.omissions import omitted_fields
+from ratchet.operate.project.omissions import omitted_fields
 from ratchet.operate.project.sampling import Suggestion
 from ratchet.spec.columns import RecordPart, parse_columns
 from ratchet.spec.pipeline import Pipeline
