@@ -22,7 +22,7 @@ from sqlalchemy import (
     UniqueConstraint,
     func,
 )
-from sqlalchemy.dialects.postgresql import ARRAY, JSON, JSONB
+from sqlalchemy.dialects.postgresql import ARRAY, INT8MULTIRANGE, JSON, JSONB
 
 SCHEMA = "ratchet"
 STAGE_SCHEMA = "ratchet_stage"
@@ -579,6 +579,27 @@ period_events = Table(
     Column("incomplete", ARRAY(BigInteger), nullable=False, comment="transactions with skipped or lost records"),
     _now("at"),
     comment="closings and restatements of periods",
+)
+
+gaps = Table(
+    "gaps",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("id", BigInteger, Identity(always=True), primary_key=True),
+    Column("cause", Text, nullable=False),
+    Column("sink", Text, comment="null if every sink has the gap"),
+    Column("destination", Text, comment="null if the sink itself has the gap"),
+    Column("txids", INT8MULTIRANGE, nullable=False, comment="the transactions that are still affected"),
+    Column("first_step", BigInteger, comment="the first commit that the destination missed"),
+    Column("last_step", BigInteger, comment="the last one; null while the destination is detached"),
+    Column("detail", JSONB, nullable=False, server_default="{}"),
+    _now("recorded_at"),
+    Column("accepted_by", Text),
+    Column("accepted_why", Text),
+    _time("accepted_at"),
+    CheckConstraint("(destination is null) = (first_step is null)", name="destination_gap_has_steps"),
+    CheckConstraint("num_nulls(accepted_by, accepted_why, accepted_at) in (0, 3)", name="acceptance_is_complete"),
+    comment="what each sink and destination lacks; never pruned",
 )
 
 expired = Table(

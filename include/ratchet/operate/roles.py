@@ -37,6 +37,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "destinations": ("SELECT", "INSERT", "UPDATE"),
     "exchanged": ("SELECT", "INSERT", "DELETE"),
     "replays": ("SELECT", "INSERT", "UPDATE", "DELETE"),
+    "gaps": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "expired": ("SELECT", "INSERT", "UPDATE"),
     "drops": ("SELECT",),
     "prunes": ("SELECT",),

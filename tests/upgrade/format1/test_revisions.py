@@ -43,6 +43,7 @@ FROZEN = {
     "0011_routes.py": "50f4061f545c993721479c7df1503dc3d99f2ebf7d5eaa123c0b8ac7328e173d",
     "0012_replay_losses.py": "863b95e16a2114db647ba03ca9538110d977aa8dfea24114112041c3666ff4ec",
     "0013_key_exemptions.py": "35afbd03446a716addaad42ec506a9ae6b750b60f935f638a426b0a87f91a94f",
+    "0014_gaps.py": "f4eacdbb5b0b49def237e786e95f3e1aee5d85906b2d7a93ae35cb6d49b6864f",
 }
 EXTRA_REVISION = f"""
 from alembic import op

@@ -1,0 +1,143 @@
+"""The record of what each sink and destination lacks.
+
+An action records its gap before it writes to an external system. Only the work that fills a gap removes it, and pruning
+never does. Callers that change gaps hold the pipeline's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Any
+
+from sqlalchemy import ColumnElement, Connection, Row, delete, func, insert, select, update
+from sqlalchemy.dialects.postgresql import MultiRange, Range
+
+from ratchet.ledger.schema import gaps
+from ratchet.values.txids import Txids
+
+
+class GapCause(StrEnum):
+    """Why a sink or destination lacks rows."""
+
+    ADDED = "added"
+    """The spec did not declare the sink or destination when the transactions were committed."""
+    VOIDED = "voided"
+    ACCEPTED_LOSS = "accepted_loss"
+    """Kafka lost records before they were read."""
+    DETACHED = "detached"
+    SKIPPED = "skipped"
+    """An operator excluded rows from a destination."""
+    LOST_FILES = "lost_files"
+    """Commits of a direct sink were given up before they were published."""
+    RECOMPUTED = "recomputed"
+    """A migration changed totals that the destination has not received yet."""
+    UNKNOWN = "unknown"
+    """The ledger cannot tell whether the rows are there."""
+
+
+@dataclass(frozen=True)
+class Acceptance:
+    """An operator's decision to continue with a gap. The ledger sets `at`."""
+
+    who: str
+    reason: str
+    at: datetime | None = None
+
+
+@dataclass(frozen=True)
+class Gap:
+    """Rows that a sink or one of its destinations lacks. Without a `sink`, every sink lacks them.
+
+    `txids` are the transactions that are still affected. A destination's gap also has the sequence numbers of the
+    commits that it missed, and no `last_step` while it is detached. `id` is None until the gap is stored.
+    """
+
+    pipeline: str
+    cause: GapCause
+    txids: Txids
+    sink: str | None = None
+    destination: str | None = None
+    first_step: int | None = None
+    last_step: int | None = None
+    detail: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    accepted: Acceptance | None = None
+    id: int | None = None
+    recorded_at: datetime | None = None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether further commits extend the gap."""
+        return self.destination is not None and self.last_step is None
+
+
+def save(conn: Connection, gap: Gap) -> Gap:
+    """Insert or update a gap, and return it as stored."""
+    accepted = gap.accepted
+    values = {
+        "pipeline": gap.pipeline,
+        "cause": gap.cause.value,
+        "txids": MultiRange(Range(first, last + 1) for first, last in gap.txids.ranges),
+        "sink": gap.sink,
+        "destination": gap.destination,
+        "first_step": gap.first_step,
+        "last_step": gap.last_step,
+        "detail": dict(gap.detail),
+        "accepted_by": accepted and accepted.who,
+        "accepted_why": accepted and accepted.reason,
+        "accepted_at": accepted and (accepted.at or func.clock_timestamp()),
+    }
+    statement = insert(gaps) if gap.id is None else update(gaps).where(_is(gap))
+    return _from_row(conn.execute(statement.values(values).returning(gaps)).one())
+
+
+def fill(conn: Connection, gap: Gap, txids: Txids) -> None:
+    """Take transactions out of a gap, and remove the gap if none is left and it is not open."""
+    remaining = gap.txids - txids
+    if not (remaining or gap.is_open):
+        remove(conn, gap)
+    elif remaining != gap.txids:
+        save(conn, replace(gap, txids=remaining))
+
+
+def remove(conn: Connection, gap: Gap) -> None:
+    conn.execute(delete(gaps).where(_is(gap)))
+
+
+def of_pipelines(conn: Connection, pipelines: Sequence[str]) -> list[Gap]:
+    """Return the gaps of sinks and destinations, oldest first."""
+    return _read(conn, gaps.c.pipeline.in_(pipelines))
+
+
+def of_sinks(conn: Connection, pipeline: str) -> list[Gap]:
+    return _read(conn, gaps.c.pipeline == pipeline, gaps.c.destination.is_(None))
+
+
+def of_destination(conn: Connection, pipeline: str, address: str) -> list[Gap]:
+    return _read(conn, gaps.c.pipeline == pipeline, gaps.c.destination == address)
+
+
+def _read(conn: Connection, *conditions: ColumnElement[bool]) -> list[Gap]:
+    return [_from_row(row) for row in conn.execute(select(gaps).where(*conditions).order_by(gaps.c.id))]
+
+
+def _is(gap: Gap) -> ColumnElement[bool]:
+    return (gaps.c.pipeline == gap.pipeline) & (gaps.c.id == gap.id)
+
+
+def _from_row(row: Row[*tuple[Any, ...]]) -> Gap:
+    return Gap(
+        row.pipeline,
+        GapCause(row.cause),
+        Txids(tuple((each.lower, each.upper - 1) for each in row.txids)),
+        row.sink,
+        row.destination,
+        row.first_step,
+        row.last_step,
+        row.detail,
+        Acceptance(row.accepted_by, row.accepted_why, row.accepted_at) if row.accepted_at else None,
+        row.id,
+        row.recorded_at,
+    )
