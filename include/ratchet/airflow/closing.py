@@ -30,12 +30,17 @@ if TYPE_CHECKING:
 
 ALIAS = AssetAlias(f"x-ratchet://{PERIODS_DAG}/closed", group=GROUP)
 LOCK_SECONDS = 30.0
+_RECENT_EVENTS = 20
+"""How many asset events are searched for one of this DAG's, since users can create others."""
 DESCRIPTION = """
 Every minute, this DAG closes the periods that are due in each pipeline with `close=Periods(…)`, and announces closings
 and restatements through the asset `x-ratchet://NAME/closed`. Its tasks are skipped if there is nothing to announce.
 
 If one pipeline fails, `close` continues with the others, and `confirm` fails with a list of the errors. Pausing this
 DAG keeps periods open and delays announcements, but loses none.
+
+If a restored ledger lacks the newest event, the pipeline's periods are restated. To restate them yourself, trigger this
+DAG with the configuration `{"restate": ["NAME"]}`.
 """
 
 
@@ -67,7 +72,7 @@ class CloseOperator(BaseOperator):
     """Closes periods and adds asset events. Airflow drops a failed task's events, so it returns its errors."""
 
     def execute(self, context: Any) -> dict[str, Any]:
-        from ratchet.operate.periods import announcements
+        from ratchet.operate.periods import announcements, restores
         from ratchet.operate.periods.closing import advance
         from ratchet.operate.periods.progress import PeriodProgress
 
@@ -78,7 +83,11 @@ class CloseOperator(BaseOperator):
             log.warning(f"Skipping an invalid spec: {problem}")
         closing = [spec for spec in specs.values() if spec.close]
         announced: dict[str, int] = {}
+        uids: dict[str, str] = {}
         failures: dict[str, str] = {}
+        for spec in _to_restate(context["dag_run"].conf or {}, closing):
+            with withheld(spec), _ledger(spec) as ledger:
+                restores.restate_all(ledger, spec)
         # A pipeline that uses up the time limit must not always precede the same others.
         for spec in random.sample(closing, k=len(closing)):
             if monotonic() > deadline:
@@ -89,13 +98,14 @@ class CloseOperator(BaseOperator):
                 with _isolated(spec, failures):
                     state = advance(ledger, spec, partial(offsets_of, spec))
                     log.info(PeriodProgress.of(state).describe(state.checked_at))
-                if extra := announcements.pending(ledger, spec.name):
+                asset = Asset(f"x-ratchet://{spec.name}/closed", group=GROUP)
+                if extra := announcements.pending(ledger, spec.name, _newest_event(asset)):
                     log.info(f"Announcing {extra}")
-                    context["outlet_events"][ALIAS].add(Asset(f"x-ratchet://{spec.name}/closed", group=GROUP), extra)
-                    announced[spec.name] = extra["event_id"]
+                    context["outlet_events"][ALIAS].add(asset, extra)
+                    announced[spec.name], uids[spec.name] = extra["event_id"], extra["event_uid"]
         if not announced and not failures:
             raise AirflowSkipException("there is nothing to announce")
-        return {"announced": announced, "failures": failures}
+        return {"announced": announced, "uids": uids, "failures": failures}
 
 
 class ConfirmOperator(BaseOperator):
@@ -110,10 +120,31 @@ class ConfirmOperator(BaseOperator):
         for name, event_id in result.get("announced", {}).items():
             spec = load_pipeline(name)
             with _isolated(spec, failures), _ledger(spec) as ledger:
-                announcements.confirm(ledger, name, event_id)
+                announcements.confirm(ledger, name, event_id, result.get("uids", {}).get(name))
         if failures:
             errors = "; ".join(f"{name}: {error}" for name, error in sorted(failures.items()))
             raise AirflowFailException(f"Periods could not be closed or announced: {errors}")
+
+
+def _to_restate(conf: dict[str, Any], closing: list[Pipeline]) -> list[Pipeline]:
+    """Return the pipelines that the run's configuration asks to restate."""
+    names, known = conf.get("restate", []), sorted(spec.name for spec in closing)
+    if not isinstance(names, list) or any(name not in known for name in names):
+        raise AirflowFailException(
+            f"restate must be a list of pipelines that close periods, but is {names!r}; nothing was restated. "
+            f"Trigger the DAG again with names from {known}."
+        )
+    return [spec for spec in closing if spec.name in names]
+
+
+def _newest_event(asset: Asset) -> dict[str, Any] | None:
+    """Return the `extra` of the last announcement that Airflow has."""
+    # The context offers only declared inlets, and this DAG is built without reading the specs.
+    from airflow.sdk.execution_time.context import InletEventsAccessor
+
+    # With both the name and the URI, Airflow also finds an asset that no DAG refers to.
+    events = InletEventsAccessor(asset.name, asset.uri).ascending(False).limit(_RECENT_EVENTS)
+    return next((each.extra for each in events if each.source_dag_id == PERIODS_DAG), None)
 
 
 def _ledger(spec: Pipeline) -> Ledger:

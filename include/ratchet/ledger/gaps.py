@@ -1,7 +1,8 @@
 """The record of what each sink and destination lacks.
 
 An action records its gap before it writes to an external system. Only the work that fills a gap removes it, and pruning
-never does. Callers that change gaps hold the pipeline's lock.
+never does. Callers that change gaps hold the pipeline's lock. Taking transactions out of a destination's gap restates
+the closed periods that they can affect.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any
 from sqlalchemy import ColumnElement, Connection, Row, delete, func, insert, select, update
 from sqlalchemy.dialects.postgresql import MultiRange, Range
 
+from ratchet.ledger import periods
 from ratchet.ledger.schema import gaps
 from ratchet.values.txids import Txids
 
@@ -75,6 +77,8 @@ class Gap:
 
 def save(conn: Connection, gap: Gap) -> Gap:
     """Insert or update a gap, and return it as stored."""
+    for stored in _read(conn, _is(gap)) if gap.id else ():
+        _restate(conn, stored, stored.txids - gap.txids)
     accepted = gap.accepted
     values = {
         "pipeline": gap.pipeline,
@@ -103,7 +107,8 @@ def fill(conn: Connection, gap: Gap, txids: Txids) -> None:
 
 
 def remove(conn: Connection, gap: Gap) -> None:
-    conn.execute(delete(gaps).where(_is(gap)))
+    for stored in map(_from_row, conn.execute(delete(gaps).where(_is(gap)).returning(gaps)).all()):
+        _restate(conn, stored, stored.txids)
 
 
 def of_pipelines(conn: Connection, pipelines: Sequence[str]) -> list[Gap]:
@@ -117,6 +122,14 @@ def of_sinks(conn: Connection, pipeline: str) -> list[Gap]:
 
 def of_destination(conn: Connection, pipeline: str, address: str) -> list[Gap]:
     return _read(conn, gaps.c.pipeline == pipeline, gaps.c.destination == address)
+
+
+def _restate(conn: Connection, gap: Gap, filled: Txids) -> None:
+    # Only a replay fills a sink's gap, and its commit has a restatement of its own.
+    if gap.destination is not None and filled:
+        is_unbounded = gap.cause in (GapCause.RECOMPUTED, GapCause.UNKNOWN)
+        start = None if is_unbounded else periods.earliest_time(conn, gap.pipeline, filled.first)
+        periods.restate(conn, gap.pipeline, "fill", start, filled.last)
 
 
 def _read(conn: Connection, *conditions: ColumnElement[bool]) -> list[Gap]:

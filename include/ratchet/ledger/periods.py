@@ -6,13 +6,14 @@ A pipeline's row in `periods` is locked after its row in `pipelines`, and orders
 from __future__ import annotations
 
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime
+from uuid import NAMESPACE_URL, uuid5
 
-from sqlalchemy import Connection, insert, select, update
+from sqlalchemy import Connection, DateTime, func, insert, select, update
 
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.rows import PeriodState
-from ratchet.ledger.schema import period_events, periods, pipelines
+from ratchet.ledger.schema import period_events, periods, pipelines, transactions
 
 CLOSE = "close"
 """The kind of event that closes periods. All others are restatements."""
@@ -47,6 +48,32 @@ def record(
     """Add an event. The caller has locked the pipeline's progress."""
     values = {"kind": kind, "from_time": start, "until_time": end, "txid": txid, "incomplete": list(incomplete)}
     conn.execute(insert(period_events).values(pipeline=pipeline, **values))
+
+
+def event_uid(pipeline: str, event_id: int, recorded_at: datetime) -> str:
+    """Return an event's unique id. A restored ledger reuses event ids, but not at the same microsecond."""
+    timestamp = recorded_at.astimezone(UTC).isoformat()
+    return str(uuid5(NAMESPACE_URL, f"x-ratchet://{pipeline}/closed/{event_id}/{timestamp}"))
+
+
+def has_event(conn: Connection, pipeline: str, event_id: int, uid: str | None) -> bool:
+    """Return whether the ledger has an announced event. Earlier releases announced no `uid`."""
+    c = period_events.c
+    recorded_at = conn.scalar(select(c.at).where(c.pipeline == pipeline, c.id == event_id))
+    return recorded_at is not None and uid in (None, event_uid(pipeline, event_id, recorded_at))
+
+
+def earliest_time(conn: Connection, pipeline: str, txid: int) -> datetime | None:
+    """Return a lower bound for the records of `txid` and all later transactions, or None if there is none."""
+    state, c = read(conn, pipeline), transactions.c
+    if state is None or state.time_column is None:
+        return None
+    query = select(func.min(c.cutoff["time"].astext.cast(DateTime(timezone=True))))
+    is_bounded = func.bool_and(c.cutoff["column"].astext.is_not_distinct_from(state.time_column))
+    is_unpruned = func.min(c.txid) == txid
+    return conn.scalar(
+        query.where(c.pipeline == pipeline, c.txid >= txid, c.revision == 0).having(is_bounded, is_unpruned)
+    )
 
 
 def reopen(conn: Connection, pipeline: str) -> PeriodState:

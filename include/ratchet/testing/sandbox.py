@@ -85,6 +85,7 @@ class Sandbox:
         self._offsets: dict[int, list[int]] = {}
         self._topics: list[str] = []
         self._runs = count(1)
+        self._newest_event: dict[str, Any] | None = None
         self._stack = ExitStack()
 
     def __enter__(self) -> Self:
@@ -152,8 +153,9 @@ class Sandbox:
         if not (self.spec.close and now.tzinfo):
             raise ValueError("close_periods needs a time with a time zone, and a spec with close=Periods(…).")
         closing.advance(self._ledger, self.spec, self._topic, now)
-        if extra := announcements.pending(self._ledger, self.spec.name):
-            announcements.confirm(self._ledger, self.spec.name, extra["event_id"])
+        if extra := announcements.pending(self._ledger, self.spec.name, self._newest_event):
+            announcements.confirm(self._ledger, self.spec.name, extra["event_id"], extra["event_uid"])
+            self._newest_event = dict(extra)
         return extra
 
     def maintain(self) -> None:

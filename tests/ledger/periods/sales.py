@@ -1,7 +1,12 @@
 """A pipeline with hourly periods, and a sandbox whose topic a test can change."""
 
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+
+import psycopg
+from psycopg import sql
+from sqlalchemy import make_url
 
 from ratchet import Accumulate, Append, Json, Periods, Pipeline, Topic
 from ratchet.ledger.work import Run
@@ -46,6 +51,18 @@ class Shop(Sandbox):
 
     def abandon(self):
         self.query("update ratchet.transactions set claim_ended = true")
+
+    @contextmanager
+    def lost_in_a_restore(self):
+        """Back the database up before the block, and restore it afterwards."""
+        name = make_url(self.url).database
+        names = {"live": sql.Identifier(name), "backup": sql.Identifier(f"{name}_backup")}
+        with psycopg.connect(self._server, autocommit=True) as conn:
+            self._ledger.close()
+            conn.execute(sql.SQL("create database {backup} template {live}").format(**names))
+            yield
+            for statement in ("drop database {live} with (force)", "alter database {backup} rename to {live}"):
+                conn.execute(sql.SQL(statement).format(**names))
 
     def ids(self, table: str = "sales") -> list[int]:
         return sorted(row["id"] for row in self.query(f"table {table}"))

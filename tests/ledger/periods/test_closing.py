@@ -130,11 +130,12 @@ def test_dag_repeats_an_event_until_it_is_confirmed_and_reports_failures(shop, m
     monkeypatch.setattr(dag, "load_pipeline", specs.get)
     monkeypatch.setattr(dag, "offsets_of", Mock(side_effect=BrokerUnreachable("Kafka is down")))
     monkeypatch.setattr(dag.connections, "ledger_url", lambda _: shop.url)
+    monkeypatch.setattr(dag, "_newest_event", lambda _: None)
     close, confirm = dag.periods_dag().tasks
     shop.replay(1)
     for _ in range(2):
         events = defaultdict(Mock)
-        result = close.execute({"outlet_events": events})
+        result = close.execute({"outlet_events": events, "dag_run": Mock(conf=None)})
         asset, extra = events[dag.ALIAS].add.call_args.args
         assert (asset.uri, extra["restated"]) == ("x-ratchet://sales/closed", span(None, 10))
     with pytest.raises(AirflowFailException, match="new: .*ratchet migrate new.*sales: Kafka is down"):
@@ -142,7 +143,11 @@ def test_dag_repeats_an_event_until_it_is_confirmed_and_reports_failures(shop, m
     monkeypatch.setattr(type(HOURLY), "due_until", lambda *_: at(10))
     del specs["new"]
     with pytest.raises(AirflowSkipException):
-        close.execute({})
+        close.execute({"dag_run": Mock(conf={})})
+    for names in ("sales", ["sales", "typo"], True, [{}]):
+        with pytest.raises(AirflowFailException, match=r"nothing was restated.*\['sales'\]"):
+            close.execute({"dag_run": Mock(conf={"restate": names})})
+    assert announcements.pending(shop._ledger, "sales") is None
 
 
 def test_runs_without_close_never_touch_periods(postgres):

@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from datetime import UTC
 from typing import Any
 
-from sqlalchemy import RowMapping, exists, select, update
+from sqlalchemy import RowMapping, select, update
 
 from ratchet.ledger import periods, schema
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.periods import restores
 from ratchet.operate.periods.closing import is_delivered
 
 
-def pending(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
-    """Return the `extra` of the next asset event, or None if there is nothing to announce yet."""
+def pending(ledger: Ledger, pipeline: str, newest: Mapping[str, Any] | None = None) -> dict[str, Any] | None:
+    """Return the `extra` of the next asset event, or None if there is nothing to announce yet.
+
+    `newest` is the `extra` of the last event that was sent. If the ledger has lost it, all periods are restated first.
+    """
+    extra = _summarize(ledger, pipeline)
+    # In the other order, a failover between the two steps would hide the lost event behind a newer one.
+    return _summarize(ledger, pipeline) if newest and restores.reconcile(ledger, pipeline, newest) else extra
+
+
+def _summarize(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
     c = schema.period_events.c
     with ledger.snapshot() as conn:
         state = periods.read(conn, pipeline)
@@ -33,16 +43,17 @@ def pending(ledger: Ledger, pipeline: str) -> dict[str, Any] | None:
         "restated": _span([each for each in events if each["kind"] != periods.CLOSE]),
         "incomplete": sorted({txid for each in events for txid in each["incomplete"]}),
         "event_id": events[-1]["id"],
+        "event_uid": periods.event_uid(pipeline, events[-1]["id"], events[-1]["at"]),
     }
 
 
-def confirm(ledger: Ledger, pipeline: str, event_id: int) -> None:
+def confirm(ledger: Ledger, pipeline: str, event_id: int, uid: str | None = None) -> None:
     """Record that the events up to this one are announced, unless a restore or a drop has removed it."""
-    p, e = schema.periods.c, schema.period_events.c
-    is_known = exists().where(e.pipeline == pipeline, e.id == event_id)
-    statement = update(schema.periods).where(p.pipeline == pipeline, p.announced < event_id, is_known)
+    c = schema.periods.c
+    statement = update(schema.periods).where(c.pipeline == pipeline, c.announced < event_id)
     with ledger.begin() as conn:
-        conn.execute(statement.values(announced=event_id))
+        if periods.has_event(conn, pipeline, event_id, uid):
+            conn.execute(statement.values(announced=event_id))
 
 
 def _span(events: Sequence[RowMapping]) -> dict[str, str | None] | None:

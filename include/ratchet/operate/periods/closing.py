@@ -16,6 +16,7 @@ from ratchet.ledger.schema import destinations
 from ratchet.ledger.schema import steps as commits
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.operate.periods.gaps import incomplete_txids
+from ratchet.operate.periods.restores import record_reclosing
 from ratchet.protocol import due
 from ratchet.protocol.offsets import generations, topics
 from ratchet.protocol.plan import check_readable, course_of
@@ -57,6 +58,7 @@ def advance(
         if line is None or line.head < state.after_txid or not is_delivered(conn, spec.name, state.after_txid):
             return state
         incomplete = incomplete_txids(conn, state, state.after_txid)
+        record_reclosing(conn, state, until)
         periods.record(conn, spec.name, periods.CLOSE, state.closed_until, until, state.after_txid, incomplete)
         return periods.change(conn, spec.name, closed_until=until, **periods.NOT_CLOSING)
 
