@@ -50,7 +50,15 @@ nav:
       - guides/formats.md
       - guides/debezium.md
       - guides/mirror.md
-      - guides/destinations.md
+      - Destinations:
+          - guides/destinations.md
+          - guides/destinations/postgresql.md
+          - guides/destinations/mysql.md
+          - guides/destinations/kafka.md
+          - guides/destinations/delta-lake.md
+          - guides/destinations/iceberg.md
+          - guides/destinations/files.md
+          - guides/destinations/object-stores.md
       - guides/direct-writes.md
       - guides/participants.md
       - guides/bad-rows.md
