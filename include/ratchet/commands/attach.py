@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+from functools import partial
 from typing import Annotated
 
 import typer
 
 from ratchet.commands.context import DRY_RUN, JSON, NAME, REASON, ledger_of_environment, opener, print_done, who
 from ratchet.commands.options import DESTINATION
-from ratchet.commands.progress import progress
+from ratchet.commands.progress import ProgressReporter, progress
 from ratchet.operate.reason import parse_reason
 
 
@@ -23,6 +25,7 @@ def attach(
         bool, typer.Option("--from-here", help="Keep its existing rows and send only future commits.")
     ] = False,
     with_skipped: Annotated[bool, typer.Option("--with-skipped", help="With --anew, also send skipped rows.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask before --anew deletes expired rows.")] = False,
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
 ) -> None:
@@ -51,5 +54,14 @@ def attach(
             reporter.say,
             with_skipped=with_skipped,
             dry_run=dry_run,
+            progress=reporter.at,
+            confirm=partial(_confirm, reporter) if sys.stdin.isatty() and sys.stderr.isatty() and not yes else None,
         )
     print_done(result, destinations.lines_of(result), as_json)
+
+
+def _confirm(reporter: ProgressReporter, question: str) -> None:
+    # The progress bar would overwrite the question.
+    reporter.bar.stop()
+    typer.confirm(question, abort=True, err=True)
+    reporter.bar.start()

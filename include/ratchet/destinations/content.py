@@ -19,6 +19,7 @@ from ratchet.errors import LedgerUnreachable, StageMismatch
 from ratchet.ledger.work import Relation, counted, name_of
 from ratchet.sinks.types import SENT, sql_type
 from ratchet.spec.columns import Column
+from ratchet.values.txids import Txids
 from ratchet.values.withheld import postgres_said
 
 UTF8 = "set local client_encoding to 'UTF8'"
@@ -263,6 +264,10 @@ class Puts(Content):
     """The transactions of which only the keys that their revisions changed are sent, regardless of `since`."""
     skipped_deletions: tuple[str, ...] = field(default=(), kw_only=True)
     """The identities of keys whose deletion the destination missed. A revision that touches one offers it again."""
+    missed: Txids = field(default_factory=Txids, kw_only=True)
+    """The transactions of which the keys of all earlier revisions are sent too."""
+    all_keys: bool = field(default=False, kw_only=True)
+    """Whether every key is sent, because totals do not record the unchanged groups that a transaction has rows in."""
 
     @property
     def _key_names(self) -> sql.Composed:
@@ -270,14 +275,19 @@ class Puts(Content):
 
     def _logged_keys(self, txids: Sequence[int]) -> sql.Composed:
         """A SELECT for the keys that these steps' revisions of the transactions have logged."""
+        condition = sql.SQL(" and step > {} and step <= {} and txid = any({}::bigint[])")
+        return self._key_log + condition.format(*self.steps, list(txids))
+
+    @property
+    def _key_log(self) -> sql.Composed:
         key_parts = [
             sql.SQL("(key)[{}]::{}").format(number, sql.SQL(_type_of(column)))
             for number, column in enumerate(self.key, 1)
         ]
         return sql.SQL(
             "select {} from ratchet.exchanged join ratchet.steps using (pipeline, txid, revision) where pipeline = {} "
-            "and schema = {} and name = {} and step > {} and step <= {} and txid = any({}::bigint[])"
-        ).format(sql.SQL(", ").join(key_parts), self.pipeline, *self.relation, *self.steps, list(txids))
+            "and schema = {} and name = {}"
+        ).format(sql.SQL(", ").join(key_parts), self.pipeline, *self.relation)
 
     def _touched_keys(self, txids: Sequence[int]) -> sql.Composed:
         """A SELECT for the keys in the transactions' current and replaced deltas."""
@@ -293,7 +303,14 @@ class Puts(Content):
 
     @property
     def _rows(self) -> sql.Composed:
-        rows = self._with_state(self._touched_keys(self.txids))
+        touched = self._touched_keys(self.txids)
+        if self.all_keys:
+            touched += sql.SQL(" union select {0} from {1} union select {0} from {2} where {3}").format(
+                self._key_names, sql.Identifier(*self.relation), sql.Identifier(*self.delta), has_txid(self.missed)
+            )
+        elif self.missed:
+            touched += sql.SQL(" union {} and {}").format(self._key_log, has_txid(self.missed, "txid"))
+        rows = self._with_state(touched)
         if self.since:
             rows += sql.SQL(" where _txid is null or _txid >= {}").format(self.since)
         if not self.revised:
@@ -308,6 +325,19 @@ class Puts(Content):
                 list(self.skipped_deletions),
             )
         return self._with_state(keys)
+
+
+@dataclass(frozen=True)
+class MissingKeys(Puts):
+    """The rows of a keyed sink that were last changed by a `missed` transaction."""
+
+    @classmethod
+    def of(cls, rows: Content, missed: Txids) -> MissingKeys:
+        return cls(**vars(rows), delta=rows.relation, txids=(), writers=(), pipeline="", steps=(0, 0), missed=missed)
+
+    @property
+    def _rows(self) -> sql.Composed:
+        return sql.SQL("{} where {}").format(sql.Identifier(*self.relation), has_txid(self.missed))
 
 
 @dataclass(frozen=True)
@@ -381,6 +411,12 @@ class Change(Content):
                 "…` to send the remaining rows, or `ratchet detach NAME DESTINATION --reason …` to continue without "
                 "the destination."
             )
+
+
+def has_txid(txids: Txids, column: str = "_txid") -> sql.Composed:
+    """Build the condition that a row belongs to one of the transactions."""
+    ranges = ",".join(f"[{first},{last}]" for first, last in txids.ranges)
+    return sql.SQL("{} <@ {}::int8multirange").format(sql.Identifier(column), f"{{{ranges}}}")
 
 
 def _aliased(rows: sql.Composable) -> sql.Composed:

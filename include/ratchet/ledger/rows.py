@@ -11,6 +11,7 @@ from sqlalchemy import Result, RowMapping
 
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.refusals import Refusal, Skip
+from ratchet.ledger.restarts import Restart
 from ratchet.ledger.states import UNFINISHED, State
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, name_of, turn_of
@@ -272,12 +273,13 @@ class DestinationRow(_Row):
     direct: bool = False
     publishing: int | None = None
     cleanup_error: str | None = None
-    gap_step: int | None = None
+    restart: Restart | None = None
 
     @classmethod
     def _columns(cls, row: RowMapping) -> dict[str, Any]:
         refusal = Refusal.from_json(row["refusal"]) if row["refusal"] else None
-        return {**super()._columns(row), "refusal": refusal, "skips": tuple(Skip(**s) for s in row["skips"])}
+        skips, restart = tuple(Skip(**s) for s in row["skips"]), row["restart"] and Restart(**row["restart"])
+        return {**super()._columns(row), "refusal": refusal, "skips": skips, "restart": restart}
 
     @property
     def is_attached(self) -> bool:

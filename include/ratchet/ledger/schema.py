@@ -489,7 +489,7 @@ destinations = Table(
     ),
     Column("publishing", BigInteger, comment="the last step whose publication may have begun"),
     Column("cleanup_error", Text, comment="why obsolete staged data could not be removed"),
-    Column("gap_step", BigInteger, comment="the last step that it may have missed; null if it was rebuilt since"),
+    Column("restart", JSONB(none_as_null=True), comment="the commit marker that an unfinished attach writes"),
     CheckConstraint("num_nulls(detached_at, detached_by, detached_why) in (0, 3)", name="a_detachment_is_whole"),
     comment="places outside of this database that get the rows of a sink; a detached one gets nothing",
 )

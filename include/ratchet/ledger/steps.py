@@ -8,21 +8,21 @@ from datetime import datetime
 from itertools import groupby
 from secrets import randbits
 
-from sqlalchemy import ColumnElement, Connection, and_, exists, func, insert, select, update
+from sqlalchemy import BigInteger, ColumnElement, Connection, and_, exists, func, insert, select, update
 
 from ratchet.ledger.refusals import Refusal, Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
-from ratchet.ledger.schema import destinations, events, pipelines, steps, transactions
+from ratchet.ledger.schema import destinations, gaps, pipelines, steps, transactions
 
-ABANDON = "abandon"
-"""The history event of an unpublished commit whose direct sink was removed from the spec."""
+ABANDONED_UNTIL = "abandoned_until"
+"""The detail of a removed direct sink's open gap: the last sequence number that retention does not wait for."""
 
 
-def record(conn: Connection, row: Transaction) -> None:
+def record(conn: Connection, row: Transaction) -> bool:
     """Number the commit of a transaction or revision, where its pipeline has destinations; the caller has the lock.
 
     It is part of the decision: of a commit that has no number no destination would ever hear. Whether there are any the
-    ledger says, as the process that commits may have another spec.
+    ledger says, as the process that commits may have another spec. Returns whether there are.
     """
     # Also where all are detached: the one that is attached again has to know what it has missed.
     mine = exists().where(destinations.c.pipeline == row.pipeline)
@@ -34,6 +34,7 @@ def record(conn: Connection, row: Transaction) -> None:
                 pipeline=row.pipeline, step=step, token=new_token(), txid=row.txid, revision=row.revision
             )
         )
+    return step is not None
 
 
 def new_token() -> int:
@@ -83,14 +84,23 @@ def is_abandoned(conn: Connection, step: StepRow, address: str) -> bool:
 
 
 def _abandoned(address: str | ColumnElement[str]) -> ColumnElement[bool]:
-    c = events.c
-    same = c.pipeline == steps.c.pipeline, c.txid == steps.c.txid, c.revision == steps.c.revision
-    return exists().where(*same, c.move == ABANDON, c.detail["destination"].astext == address).correlate_except(events)
+    c = gaps.c
+    covers = c.pipeline == steps.c.pipeline, c.detail[ABANDONED_UNTIL].astext.cast(BigInteger) >= steps.c.step
+    return exists().where(*covers, c.destination == address).correlate_except(gaps)
 
 
 def published_until(conn: Connection, line: Line) -> int:
-    """Return the last txid before the first with unpublished files, which must stay replayable in case of loss."""
-    return min((row.txid - 1 for row in unpublished(conn, line.pipeline, abandoned=False)), default=line.head)
+    """Return the last txid that retention may pass.
+
+    A transaction with unpublished files must stay replayable in case of loss, and one that is committed during a
+    rebuild must stay deliverable.
+    """
+    restart = destinations.c.restart
+    holds = destinations.c.pipeline == line.pipeline, restart["holds_retention"].as_boolean()
+    oldest = select(func.min(restart["step"].astext.cast(BigInteger))).where(*holds).scalar_subquery()
+    awaited = conn.scalars(select(steps.c.txid).where(steps.c.pipeline == line.pipeline, steps.c.step > oldest))
+    txids = [*awaited, *(row.txid for row in unpublished(conn, line.pipeline, abandoned=False))]
+    return min(txids, default=line.head + 1) - 1
 
 
 def delivered_until(conn: Connection, line: Line) -> int:
@@ -137,12 +147,13 @@ def has_earlier(conn: Connection, of: StepRow) -> bool:
     return conn.execute(select(exists().where(*same))).scalar_one()
 
 
-def register(conn: Connection, line: Line | None, named: Mapping[str, object]) -> None:
+def register(conn: Connection, line: Line | None, named: Mapping[str, object]) -> DestinationRow:
     """Have a destination get what is decided from now on; the caller has the lock. `named` is what the spec says of it:
     pipeline, destination, sink, can_revise, direct.
     """
     after = {"step": line.step if line else 0, "since": line.head if line else 0}
-    conn.execute(insert(destinations).values(**named, **after, gap_step=after["step"], token=new_token()))
+    statement = insert(destinations).values(**named, **after, token=new_token())
+    return DestinationRow.one(conn.execute(statement.returning(destinations)))
 
 
 def declare(conn: Connection, pipeline: str, address: str, *, can_revise: bool) -> None:
@@ -164,7 +175,7 @@ def reached(conn: Connection, of: DestinationRow, step: int, token: int) -> None
     """
     known = exists().where(steps.c.pipeline == of.pipeline, steps.c.step == step, steps.c.token == token)
     forward = (*_is(of), destinations.c.detached_at.is_(None), destinations.c.step < step, known)
-    values = {"step": step, "token": token, "reached_at": func.clock_timestamp(), "refusal": None}
+    values = {"step": step, "token": token, "reached_at": func.clock_timestamp(), "refusal": None, "restart": None}
     conn.execute(update(destinations).where(*forward).values(values))
 
 

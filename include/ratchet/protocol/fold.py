@@ -10,7 +10,7 @@ from sqlalchemy import Connection, func
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import periods, steps, writers
+from ratchet.ledger import destination_gaps, periods, steps, writers
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
@@ -141,7 +141,8 @@ def decide(
     needs.
     """
     writers.forget_all(conn, row)
-    steps.record(conn, row)
+    if steps.record(conn, row):
+        destination_gaps.extend_backlogs(conn, row, applied)
     detail = {"applied": applied, "seconds": round(time.monotonic() - started, 4), **details}
     now = func.clock_timestamp()
     move(conn, row, State.COMMITTED, who=row.run_id, why=why, detail=detail, committed_at=now, applied=applied)

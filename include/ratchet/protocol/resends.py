@@ -2,24 +2,25 @@
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, and_, select
+from sqlalchemy import Connection, select
 
 from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.schema import steps, transactions
+from ratchet.ledger.schema import transactions
 from ratchet.sinks import changed_keys, exchanged
 from ratchet.sinks.port import Sink
+from ratchet.values.txids import Txids
 
 
-def needs_all_keys(conn: Connection, destination: DestinationRow, sink: Sink, txid: int, revision: int) -> bool:
-    """Whether the destination may lack a row that this commit touched but did not change."""
+def needs_all_keys(
+    conn: Connection, destination: DestinationRow, sink: Sink, txid: int, revision: int, missed: Txids
+) -> bool:
+    """Whether the destination may lack a row that this commit touched but did not change. `missed` has its gaps."""
     # Totals log only changed keys in the first place.
-    if not revision or sink.derived_from:
+    if not revision or sink.derived_from or txid in missed:
         return True
-    t, s = transactions.c, steps.c
-    query = (
-        select(t.releases, t.applied[sink.name].label("applied"), s.step)
-        .outerjoin_from(transactions, steps, and_(s.pipeline == t.pipeline, s.txid == t.txid, s.revision == t.revision))
-        .where(t.pipeline == destination.pipeline, t.txid == txid, t.revision <= revision, t.applied.has_key(sink.name))
+    t = transactions.c
+    query = select(t.releases, t.applied[sink.name].label("applied")).where(
+        t.pipeline == destination.pipeline, t.txid == txid, t.revision <= revision, t.applied.has_key(sink.name)
     )
     commit, *earlier = conn.execute(query.order_by(t.revision.desc())).all()
     logged = exchanged.count_changed(conn, destination.pipeline, sink.table, (txid, revision))
@@ -27,10 +28,6 @@ def needs_all_keys(conn: Connection, destination: DestinationRow, sink: Sink, tx
         # An earlier release made the commit, or its log is incomplete.
         return True
     previous = next((row for row in earlier if row.releases is None), None)
-    if destination.gap_step is not None and txid <= destination.since:
-        was_delivered = previous is not None and (previous.step or 0) > destination.gap_step
-        if not was_delivered:
-            return True
     if previous is None or commit.releases is not None:
         return False
     columns: list[str] = commit.applied["columns"]

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, Table
 from sqlalchemy.schema import CreateSchema
 
 from ratchet.errors import IllegalMove, NotMigrated
-from ratchet.ledger import steps
+from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.schema import destinations, targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation
@@ -197,7 +197,9 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
     line = lock_pipeline(conn, pipeline) if made.destinations else None
     for destination in [each for each in sink.destinations if each.address in made.destinations]:
         named = {"pipeline": pipeline, "destination": destination.address, "sink": sink.name, "direct": sink.is_direct}
-        steps.register(conn, line, {**named, "can_revise": _can_revise(sink, destination)})
+        added = steps.register(conn, line, {**named, "can_revise": _can_revise(sink, destination)})
+        if line and due.before is not None and not sink.is_direct:
+            destination_gaps.record_added(conn, line, added, is_derived=bool(sink.derived_from))
     for destination in sink.destinations:
         # Its table may be anew, and of another kind.
         steps.declare(conn, pipeline, destination.address, can_revise=_can_revise(sink, destination))

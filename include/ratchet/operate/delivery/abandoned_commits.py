@@ -5,12 +5,15 @@ An unpublished commit holds back expiry, compaction and pruning. Abandoning it l
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from sqlalchemy import Connection
 
-from ratchet.ledger import history, steps
+from ratchet.ledger import destination_gaps, gaps, history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.gaps import Acceptance, GapCause
 from ratchet.ledger.rows import DestinationRow
-from ratchet.ledger.transactions import lock_pipeline, read_transaction
+from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import counted
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -25,7 +28,7 @@ def retired_with_commits(conn: Connection, spec: Pipeline) -> list[DestinationRo
 
 
 def abandon(conn: Connection, spec: Pipeline, reason: str, who: str) -> list[str]:
-    """Record the commits in the history, and describe each destination's loss. The caller has the pipeline's lock."""
+    """Accept the commits as lost, and describe each destination's loss. The caller has the pipeline's lock."""
     messages: list[str] = []
     for retired in retired_with_commits(conn, spec):
         commits, total = steps.unpublished(conn, spec.name, retired.destination, abandoned=False), 0
@@ -34,7 +37,12 @@ def abandon(conn: Connection, spec: Pipeline, reason: str, who: str) -> list[str
             total += rows
             locked = read_transaction(conn, spec.name, commit.txid, commit.revision, lock=True)
             detail = {"why": reason, "destination": retired.destination, "rows": rows}
-            history.record(conn, locked, who=who, move=steps.ABANDON, detail=detail)
+            history.record(conn, locked, who=who, move="abandon", detail=detail)
+        line = read_line(conn, spec.name)
+        assert line is not None, "it has commits"
+        # The gap stays open, because the files are still published if the sink returns.
+        gap = replace(destination_gaps.open_backlog(conn, line, retired), cause=GapCause.LOST_FILES)
+        gaps.save(conn, replace(gap, accepted=Acceptance(who, reason), detail={steps.ABANDONED_UNTIL: line.step}))
         messages.append(
             f"WARNING: {retired.destination} never received {counted(total, 'row')} of "
             f"{spans({commit.txid for commit in commits})}, and retention no longer waits for that. Delete its staged "

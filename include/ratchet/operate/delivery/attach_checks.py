@@ -3,20 +3,24 @@
 from __future__ import annotations
 
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from sqlalchemy import Connection, func, select
+from psycopg import sql
+from sqlalchemy import Connection
 
-from ratchet.destinations.port import Mark, Outside, Presence
-from ratchet.errors import DestinationRefused, DestinationUnreachable, IllegalMove
-from ratchet.ledger import schema
+from ratchet.destinations.content import has_txid
+from ratchet.destinations.port import Destination, Mark, Outside, Presence, Undecided
+from ratchet.errors import DestinationRefused, DestinationUnreachable
+from ratchet.ledger import destination_gaps, gaps
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
 from ratchet.operate.delivery.direct_sinks import transactions_named
+from ratchet.operate.delivery.kinds import kind_of
 from ratchet.protocol.applied import voted
+from ratchet.protocol.delivery.rows import all_rows
 from ratchet.protocol.ownership import is_known
+from ratchet.sinks import retention
 from ratchet.sinks.port import Sink
-from ratchet.spec.quoting import command_for
 
 
 @dataclass(frozen=True)
@@ -24,12 +28,35 @@ class Store:
     """An open destination, with its marker and contents as `attach` found them."""
 
     destination: DestinationRow
+    sink: Sink
+    declared: Destination
     client: Outside
     marker: Mark | None
     presence: Presence
+    counts: Counter[int] | None = None
+    """The delivered rows by txid, or None if the store cannot be inspected."""
+    count_error: str | None = None
 
-    def rows_by_txid(self) -> Counter[int] | None:
-        """Count the delivered rows, or return None if the store cannot be inspected."""
+    def with_counts(self, *, may_fail: bool) -> Store:
+        """Count the rows. A rebuild tolerates a failure, because it is also the remedy for a damaged store."""
+        try:
+            return replace(self, counts=self._count())
+        except (DestinationRefused, DestinationUnreachable) as error:
+            if not may_fail:
+                raise
+            return replace(self, count_error=error.code)
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether the table or topic is no longer the one that the marker was written for."""
+        try:
+            if self.declared.is_log:
+                self.client.look()
+        except (DestinationRefused, Undecided) as error:
+            return isinstance(error, DestinationRefused)
+        return self.presence is Presence.MISSING
+
+    def _count(self) -> Counter[int] | None:
         if self.presence in (Presence.MISSING, Presence.EMPTY):
             return Counter()
         # A client that does not report its presence may have no table to count before it has a marker.
@@ -44,20 +71,42 @@ class Store:
 
 def rebuild_effect(store: Store) -> tuple[int | None, str]:
     """Return how many rows a rebuild deletes, or None if that is unknown, and a description."""
-    address = store.destination.destination
-    try:
-        counts = store.rows_by_txid()
-    except (DestinationRefused, DestinationUnreachable) as error:
-        # A rebuild is also the remedy for a damaged store.
-        return None, f"WARNING: the rebuild deletes all delivered rows in {address}; counting failed with {error.code}"
+    address, counts = store.destination.destination, store.counts
+    if code := store.count_error:
+        return None, f"WARNING: the rebuild deletes all delivered rows in {address}; counting failed with {code}"
     if counts is None:
         return None, f"WARNING: ratchet cannot inspect {address}, so any rows still in it may be replaced or duplicated"
     return counts.total(), f"the rebuild deletes {counted(counts.total(), 'row')} in {address}"
 
 
-def check_kept_rows(
-    conn: Connection, store: Store, counts: Counter[int] | None, sink: Sink, head: int
-) -> tuple[list[str], list[int]]:
+def check_expired_rows(conn: Connection, store: Store) -> str | None:
+    """Return a question for the operator if a rebuild may delete the last copy of rows."""
+    expired = retention.last_expired_txid(conn, store.destination.pipeline, [store.sink.table])
+    count = sum(rows for txid, rows in (store.counts or {}).items() if txid <= expired)
+    if not (count or (expired and store.counts is None and store.marker)):
+        return None
+    return (
+        f"The rebuild deletes {counted(count, 'row') if count else 'any rows'} of transactions up to {expired} from "
+        f"{store.destination.destination}. They have expired from {store.sink.name} and cannot be sent again. Continue?"
+    )
+
+
+def has_unknown_rows(conn: Connection, store: Store, head: int) -> bool:
+    """Whether the store may differ from the sink in the transactions that the ledger regards as delivered."""
+    destination = store.destination
+    if not is_known(conn, destination, store.marker):
+        return destination.started or store.marker is not None
+    if destination.direct:
+        # Every `verify` compares its rows with the ledger.
+        return False
+    if store.presence is not Presence.EMPTY:
+        return store.is_replaced
+    lacking = destination_gaps.txids_of(gaps.of_destination(conn, destination.pipeline, destination.destination))
+    delivered = all_rows(conn, store.sink, kind_of(destination).last_delivered(conn, head))
+    return bool(delivered.matching([sql.Literal(1)], sql.SQL("not ") + has_txid(lacking), 1))
+
+
+def check_kept_rows(conn: Connection, store: Store, head: int) -> tuple[list[str], list[int]]:
     """Check the rows that `--from-here` keeps, by txid.
 
     Returns warnings, and the transactions of which a direct sink has more rows than the ledger has committed.
@@ -65,14 +114,14 @@ def check_kept_rows(
     Raises:
         IllegalMove: Later commits would duplicate some of the rows, or replays would delete them.
     """
-    destination = store.destination
+    destination, sink, counts, kind = store.destination, store.sink, store.counts, kind_of(store.destination)
     is_trusted = is_known(conn, destination, store.marker)
-    last = head if is_trusted else _last_delivered(conn, destination, head)
+    last = head if is_trusted else kind.last_delivered(conn, head) if destination.started else 0
+    rebuild = ["only --anew removes a key that this ledger has never had"] if sink.key_columns else []
     if counts is None:
-        return ([] if is_trusted else [_uninspected(destination, last)]), []
+        return ([] if is_trusted else [_uninspected(destination, last), *(rebuild if last else [])]), []
     if reused := sum(rows for txid, rows in counts.items() if txid > last):
-        raise _refusal(
-            destination,
+        raise kind.refuse_rows(
             f"has {counted(reused, 'row')} with _txid > {last}, which this ledger has not delivered. It reuses those "
             "txids, so commits would duplicate the rows and replays would delete them",
             "delete those rows and repeat the command",
@@ -81,28 +130,14 @@ def check_kept_rows(
         return [], []
     warnings = [
         "WARNING: the commit marker was not this ledger's; if the ledger was restored, replay each transaction that "
-        "was replayed or released after the backup"
+        "was replayed or released after the backup",
+        *rebuild,
     ]
     votes = () if sink.key_columns else voted(conn, destination.pipeline, sink, 1, last)
     if surplus := [vote.txid for vote in votes if counts[vote.txid] > vote.rows]:
         problem = f"has more rows of {transactions_named(surplus)} than this ledger has committed"
-        if not destination.direct:
-            raise _refusal(destination, problem, "delete those transactions' rows, repeat the command and replay them")
-        # These rows are the only copy, so they stay until a replay replaces them.
-        warnings.append(f"it {problem}, so their dead letters cannot be released until you replay them")
+        warnings.append(kind.check_surplus(problem))
     return warnings, surplus
-
-
-def _last_delivered(conn: Connection, destination: DestinationRow, head: int) -> int:
-    """Return the highest txid that this ledger can have written to the store."""
-    if not destination.started:
-        return 0
-    if destination.direct:
-        # Its marker is checked before each commit. With other destinations, a restored ledger can commit first.
-        return head
-    c = schema.steps.c
-    delivered = select(func.max(c.txid)).where(c.pipeline == destination.pipeline, c.step <= destination.step)
-    return max(destination.since, conn.execute(delivered).scalar() or 0)
 
 
 def _uninspected(destination: DestinationRow, last: int) -> str:
@@ -115,12 +150,3 @@ def _uninspected(destination: DestinationRow, last: int) -> str:
         )
         warning += ", so replay those transactions instead" if destination.can_revise else ""
     return warning
-
-
-def _refusal(destination: DestinationRow, problem: str, remedy: str) -> IllegalMove:
-    pipeline, address = destination.pipeline, destination.destination
-    if destination.direct:
-        advice = f"Use another location, or check that Kafka still has their records, {remedy}"
-    else:
-        advice = f"Rebuild it with `{command_for('attach', pipeline, address, '--anew')}`, or {remedy}"
-    return IllegalMove(f"{pipeline}: {address} {problem}; nothing was changed. {advice}.")

@@ -10,7 +10,7 @@ from sqlalchemy import Connection, func, update
 from ratchet.errors import IllegalMove
 from ratchet.ledger import history, steps
 from ratchet.ledger.channel import notify
-from ratchet.ledger.rows import DestinationRow, Line, Transaction
+from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.schema import pipelines
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_transaction
@@ -21,8 +21,6 @@ from ratchet.protocol.pause import DETACHED
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
 
-LOST = "lost"
-"""The key under which an attach event lists the unpublished commits that it gave up."""
 _MOVED = " (after transaction {} once all direct sinks are attached)"
 """Appended to the reason of an operator's pause while a detachment holds it at the head."""
 _MOVED_REASON = re.compile("(.*)" + "([0-9]+)".join(map(re.escape, _MOVED.split("{}"))), re.DOTALL)
@@ -80,15 +78,6 @@ def transactions_named(txids: Collection[int]) -> str:
     return f"transaction{'s' if len(txids) > 1 else ''} {', '.join(map(str, first))}{more}"
 
 
-def refuse_rebuild(destination: DestinationRow) -> IllegalMove:
-    """Return the error for `attach --anew`."""
-    replay = ", and replay the transactions that `ratchet verify` then reports" if destination.can_revise else ""
-    return IllegalMove(
-        f"{destination.pipeline}: {destination.destination} has the only copy of its rows, so --anew would empty it; "
-        f"nothing was changed. Attach it with --from-here{replay}."
-    )
-
-
 def record_surplus(conn: Connection, destination: DestinationRow, txids: list[int], who: str) -> None:
     """Rule out releases of transactions whose dead letters may already be rows in the destination."""
     for txid in txids:
@@ -99,8 +88,3 @@ def record_surplus(conn: Connection, destination: DestinationRow, txids: list[in
                 "sink": destination.sink,
             }
             history.record(conn, row, who=who, move=SURPLUS, detail=detail)
-
-
-def as_lost(commits: list[Transaction], sink: str) -> list[dict[str, object]]:
-    """Return the history's record of unpublished commits."""
-    return [{"txid": row.txid, "revision": row.revision, "rows": (row.applied or {})[sink]["rows"]} for row in commits]

@@ -16,15 +16,17 @@ from ratchet.destinations.content import Content
 from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Mark
 from ratchet.errors import IllegalMove, SettingsError, StageMismatch
-from ratchet.ledger import history, steps
+from ratchet.ledger import destination_gaps, history, steps
 from ratchet.ledger.channel import notify
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
+from ratchet.ledger.gaps import Acceptance, GapCause
 from ratchet.ledger.refusals import RowReference, Skip
 from ratchet.ledger.rows import DestinationRow, Line
 from ratchet.ledger.transactions import lock_pipeline, read_transaction
 from ratchet.ledger.work import counted
-from ratchet.operate.delivery.destinations import known_destination
+from ratchet.operate.delivery.kinds import kind_of
+from ratchet.operate.delivery.transitions import known_destination
 from ratchet.operate.naming import resolve_partition
 from ratchet.protocol.delivery import rows as delivery_rows
 from ratchet.protocol.delivery.deliver import Open, find_declaration, find_refused
@@ -32,6 +34,7 @@ from ratchet.protocol.delivery.refused_row import references
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
+from ratchet.values.txids import Txids
 
 MOVE = "skip-row"
 MAX_ROWS = 1_000
@@ -82,19 +85,11 @@ def skip_row(
         IllegalMove: No undelivered row matches, or too many do.
         SettingsError: The selector is invalid.
     """
-    for into in (sink.destinations[0] for sink in spec.sinks if sink.is_direct):
-        if into.address == address and into.is_log:
-            raise IllegalMove(
-                f"{spec.name}: {address} has the only copy of its rows, so no row can be skipped. Restore the topic's "
-                "previous settings until the commit is published."
-            )
-        if into.address == address:
-            raise IllegalMove(
-                f"{spec.name}: {address} receives whole files, so no row can be skipped. Replay the transaction with a "
-                "transform that omits the row."
-            )
+    with ledger.begin() as conn:
+        destination = known_destination(conn, spec.name, address)
+    kind_of(destination).check_skip(find_declaration(spec, destination)[1])
     if selector is None:
-        selector = _refused_id(ledger, spec, address, opens)
+        selector = _refused_id(ledger, spec, destination, opens)
     with ledger.begin(dry_run=dry_run) as conn:
         # The commit lock keeps the undelivered rows unchanged.
         line = lock_pipeline(conn, spec.name)
@@ -120,6 +115,7 @@ def skip_row(
         detail = {"why": reason, "destination": address, "sink": destination.sink, "skipped": entries}
         history.record(conn, audited, who=who, move=MOVE, detail=detail)
         steps.add_skips(conn, destination, [Skip(row.id, line.step, audited.txid) for row in rows])
+        _record_gap(conn, line, destination, [row.id for row in rows], Acceptance(who, reason))
         notify(conn, spec.name)
     return SkippedRows(spec.name, address, destination.is_attached, tuple(rows), dry_run)
 
@@ -144,9 +140,20 @@ def verify_skips(conn: Connection, line: Line, destination: DestinationRow, sinc
     yield Check(subject, len(skips), tuple(faults.lines))
 
 
-def _refused_id(ledger: Ledger, spec: Pipeline, address: str, opens: Open) -> str:
-    with ledger.begin() as conn:
-        destination = known_destination(conn, spec.name, address)
+def _record_gap(
+    conn: Connection, line: Line, destination: DestinationRow, ids: list[str], accepted: Acceptance
+) -> None:
+    txids = Txids.of(map(row_ids.txid_of, ids))
+    if 0 in txids:
+        # A deletion has no txid, and may come from any of the undelivered commits.
+        pending = destination_gaps.committed_txids(conn, line, destination, destination.step, line.step)
+        txids = (txids - Txids.of([0])) | pending
+    span = min(destination.step + 1, line.step), line.step
+    destination_gaps.record(conn, destination, GapCause.SKIPPED, txids, span, accepted, rows=ids)
+
+
+def _refused_id(ledger: Ledger, spec: Pipeline, destination: DestinationRow, opens: Open) -> str:
+    address = destination.destination
     # Commits continue while it is detached, so the rows could change between trials.
     row = find_refused(ledger, spec, opens, destination) if destination.is_attached else None
     if row is None:

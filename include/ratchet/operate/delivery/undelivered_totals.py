@@ -1,44 +1,39 @@
-"""Finds the destinations that lack totals which a migration has recomputed.
-
-This reads the history, because the reader role, which may run `status`, cannot read the log of changed keys.
-"""
+"""Finds the destinations that lack totals which a migration has recomputed."""
 
 from __future__ import annotations
 
-from sqlalchemy import Connection, exists, select
+from sqlalchemy import Connection
 
 from ratchet.errors import TotalsUndelivered
-from ratchet.ledger import history, steps
+from ratchet.ledger import destination_gaps, history, steps
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.gaps import Gap, GapCause
 from ratchet.ledger.rows import DestinationRow, Line
-from ratchet.ledger.schema import events
-from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import command_for
-
-REBUILT_AFTER = "recomputation"
-"""The field of an attach event that names the migration event whose totals it has sent."""
+from ratchet.values.txids import Txids
 
 
 def record(conn: Connection, line: Line, sink: str, who: str) -> None:
     """Record that a migration has changed groups of this sink. The caller holds the pipeline lock."""
     detail: dict[str, object] = {"why": f"{sink}: recomputed", "tables": {}, "recomputed": sink, "head": line.head}
     history.record_migration(conn, line.pipeline, who=who, detail=detail)
+    for each in steps.destinations_of(conn, line.pipeline):
+        if each.sink == sink:
+            destination_gaps.record(conn, each, GapCause.RECOMPUTED, Txids.of([line.head]), (line.step, line.step))
 
 
-def missing_event(conn: Connection, destination: DestinationRow) -> int | None:
-    """Return the id of the last recomputation's event, unless a commit or a rebuild has taken over its groups."""
-    c, sink = events.c, destination.sink
-    mine = c.pipeline == destination.pipeline
-    query = select(c.id, c.detail).where(mine, c.txid == 0, c.detail["recomputed"].astext == sink)
-    last = conn.execute(query.order_by(c.seq.desc()).limit(1)).first()
-    if last is None:
-        return None
-    committed = exists().where(mine, c.move == State.COMMITTED.value, c.id > last.id, c.detail["applied"].has_key(sink))
-    attachment = {"destination": destination.destination, REBUILT_AFTER: last.id}
-    rebuilt = exists().where(mine, c.txid >= last.detail["head"], c.detail.contains(attachment))
-    return None if conn.scalar(select(committed | rebuilt)) else last.id
+def is_committed(conn: Connection, destination: DestinationRow, gap: Gap, last: int) -> bool:
+    """Whether a commit up to sequence number `last` has taken over the groups of a recomputation."""
+    return conn.execute(destination_gaps.commits(destination, gap.last_step or 0, last).limit(1)).first() is not None
+
+
+def awaits_commit(conn: Connection, destination: DestinationRow) -> bool:
+    """Whether the destination lacks recomputed groups that no commit has taken over."""
+    recomputed = destination_gaps.read(conn, destination, GapCause.RECOMPUTED)
+    line = read_line(conn, destination.pipeline) if recomputed else None
+    return line is not None and not is_committed(conn, destination, recomputed[-1], line.step)
 
 
 def addresses(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
@@ -46,7 +41,7 @@ def addresses(conn: Connection, spec: Pipeline) -> tuple[str, ...]:
     declared = {each.address for sink in spec.sinks if sink.derived_from for each in sink.destinations}
     known = steps.destinations_of(conn, spec.name) if declared else []
     attached = (each for each in known if each.is_attached and each.destination in declared)
-    return tuple(each.destination for each in attached if missing_event(conn, each))
+    return tuple(each.destination for each in attached if awaits_commit(conn, each))
 
 
 def check_idle(ledger: Ledger, spec: Pipeline) -> None:

@@ -6,18 +6,14 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 
-from sqlalchemy import Connection, or_, select
-
 from ratchet.destinations.port import Undecided
 from ratchet.destinations.postgres.reader import count_rows
 from ratchet.destinations.reader import Reader
 from ratchet.errors import RatchetError
-from ratchet.ledger import schema, steps
+from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.faults import Faults
-from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.work import counted
-from ratchet.operate.delivery.destinations import How
 from ratchet.operate.delivery.direct_sinks import transactions_named
 from ratchet.operate.verification.allowance import Allowance, allowance_of
 from ratchet.operate.verification.contents import Contents
@@ -29,6 +25,7 @@ from ratchet.sinks import retention
 from ratchet.sinks.port import Check
 from ratchet.sinks.stored_sums import Sums
 from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
 
 Say = Callable[[str], None]
 """Receives a line of progress."""
@@ -79,9 +76,16 @@ def _check(
     conn, line, sink, destination, stored = pinned.conn, pinned.line, pinned.sink, pinned.destination, pinned.stored
     address, notes = destination.destination, list[str]()
     first = since if sink.key_columns else max(since, line.pruned + 1)
-    if destination.since >= first and not _was_rebuilt(conn, destination):
-        first = destination.since + 1
-        notes.append(f"transactions up to {destination.since}, which precede its attachment")
+    missed = destination_gaps.txids_of(destination_gaps.missed(conn, destination))
+    if missed and sink.key_columns:
+        # A missed commit also leaves outdated rows under other txids.
+        missed = Txids.between(1, max(destination.since, missed.last))
+    missed &= Txids.between(first, line.head)
+    if first in missed:
+        first = missed.ranges[0][1] + 1
+        notes.append(f"transactions up to {first - 1}, which precede its attachment")
+    if later := missed - Txids.between(1, first):
+        notes.append(f"{transactions_named(later)}, which it has missed")
     allowance, contents = allowance_of(conn, sink, line, destination, first), None
     if with_contents and isinstance(stored, Reader):
         with reading(f"{spec.name}: {sink.name}", private=spec.private):
@@ -101,6 +105,7 @@ def _check(
     if absent := {txid for txid, rows in wanted.items() if txid <= expired and rows and not sums.rows[txid]}:
         notes.append(f"{transactions_named(absent)}, whose rows may have expired before the rebuild")
     txids = sorted(txid for txid in (wanted.keys() | sums.rows.keys()) - changing - absent if txid >= first)
+    txids = [txid for txid in txids if txid not in missed]
     faults, remarks, uncertain = _compare(address, txids, wanted, sums, allowance, contents)
     if uncertain:
         notes.append(f"the values of {transactions_named(uncertain)}, of which the sink no longer has every row")
@@ -108,20 +113,6 @@ def _check(
     left_out = [f"1 to {first - 1} are left out"] if first > 1 else []
     unchecked = (*(f"{address}: {note}" for note in notes), *foreign_rows(address, sums))
     return Check("; ".join([title, *left_out, *remarks]), sum(wanted[txid] for txid in txids), faults, unchecked)
-
-
-def _was_rebuilt(conn: Connection, destination: DestinationRow) -> bool:
-    """Return whether `attach --anew` has sent the transactions up to `destination.since`."""
-    c = schema.events.c
-    why = c.detail["why"].astext
-    attached = (
-        c.pipeline == destination.pipeline,
-        c.move == "attach",
-        c.detail["destination"].astext == destination.destination,
-    )
-    restarts = or_(why.startswith(How.ANEW.value), why.startswith(How.FROM_HERE.value))
-    newest = select(why.startswith(How.ANEW.value)).where(*attached, restarts, c.txid >= destination.since)
-    return bool(conn.execute(newest.order_by(c.id.desc()).limit(1)).scalar())
 
 
 def _committed_counts(pinned: Pinned, first: int) -> Counter[int]:

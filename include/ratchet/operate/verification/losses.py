@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from sqlalchemy import Connection, exists, select
+from sqlalchemy import Connection, select
 
+from ratchet.ledger import destination_gaps
+from ratchet.ledger.gaps import GapCause
 from ratchet.ledger.rows import DestinationRow, Transaction
-from ratchet.ledger.schema import events, steps, transactions
-from ratchet.operate.delivery.direct_sinks import LOST
+from ratchet.ledger.schema import transactions
 from ratchet.protocol.applied import are_applied
 from ratchet.protocol.votes import read_votes
 from ratchet.sinks.checksum import MODULUS
@@ -29,16 +30,11 @@ class Remainder:
 
 def remainders(conn: Connection, destination: DestinationRow, since: int) -> dict[int, Remainder]:
     """Return the remainder of each transaction from `since` on whose accepted loss no replay has repaired."""
-    c = events.c
-    attached = (
-        c.pipeline == destination.pipeline,
-        c.move == "attach",
-        c.detail["destination"].astext == destination.destination,
-    )
     lost: dict[int, set[int]] = {}
-    for commits in conn.execute(select(c.detail[LOST]).where(*attached, c.detail.has_key(LOST))).scalars():
-        for commit in commits:
-            lost.setdefault(commit["txid"], set()).add(commit["revision"])
+    for gap in destination_gaps.read(conn, destination, GapCause.LOST_FILES):
+        for txid, revision in gap.detail[destination_gaps.COMMITS]:
+            if txid in gap.txids:
+                lost.setdefault(txid, set()).add(revision)
     results = {
         txid: _remainder(conn, destination, txid, revisions) for txid, revisions in lost.items() if txid >= since
     }
@@ -59,28 +55,9 @@ def _remainder(conn: Connection, destination: DestinationRow, txid: int, lost: s
         rows, checksum = sum(vote.rows for vote in votes), sum(vote.checksum for vote in votes)
         before = {(0, 0)} if row.releases is None else sums
         published = {(count + rows, (total + checksum) % MODULUS) for count, total in before}
-        if _is_given_up(conn, destination, row, lost):
+        if row.revision in lost:
             sums |= published
         else:
             sums, columns = published, set[str]() if row.releases is None else columns
         columns.add(str((row.applied or {})[destination.sink].get("columns")))
     return Remainder(sums, len(columns) == 1)
-
-
-def _is_given_up(conn: Connection, destination: DestinationRow, row: Transaction, lost: set[int]) -> bool:
-    """Return whether a commit was lost, or was still unpublished when a replay that was then lost superseded it."""
-    if row.revision in lost:
-        return True
-    t, c, s = transactions.c, events.c, steps.c
-    replays = select(t.revision).where(t.pipeline == destination.pipeline, t.txid == row.txid, t.releases.is_(None))
-    if not any(each > row.revision and each in lost for each in conn.execute(replays).scalars()):
-        return False
-    # Only a detached destination can be behind when a replay commits, and it is still behind when it is attached.
-    step = select(s.step).where(s.pipeline == destination.pipeline, s.txid == row.txid, s.revision == row.revision)
-    attached = (
-        c.pipeline == destination.pipeline,
-        c.move == "attach",
-        c.detail["destination"].astext == destination.destination,
-    )
-    behind = step.scalar_subquery().between(c.detail["step"].as_integer() + 1, c.detail["of"].as_integer() - 1)
-    return conn.execute(select(exists().where(*attached, behind))).scalar_one()

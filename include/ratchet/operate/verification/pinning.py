@@ -98,7 +98,7 @@ def _sink_rows(
 ) -> sql.Composable | None:
     if not isinstance(sink, Keyed):
         return sql.Identifier(*sink.home)
-    if isinstance(sink, Totals) and undelivered_totals.missing_event(conn, destination):
+    if isinstance(sink, Totals) and undelivered_totals.awaits_commit(conn, destination):
         raise NotComparable("a migration has recomputed the totals, which the next commit delivers")
     if not undelivered:
         return sql.Identifier(*sink.table)

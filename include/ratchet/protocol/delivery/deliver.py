@@ -33,6 +33,7 @@ from ratchet.ledger.work import clause
 from ratchet.logs import get_logger
 from ratchet.protocol import cleanup_errors, ownership
 from ratchet.protocol.delivery import rows as delivery_rows
+from ratchet.protocol.delivery.gaps import fill_delivered
 from ratchet.protocol.delivery.refused_row import identify
 from ratchet.protocol.delivery.report import DeliveryReport
 from ratchet.sinks.lookup import sink_of
@@ -201,6 +202,7 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
             cleanup_errors.clear_if_upkeep_is_off(ledger, target, destination)
             while True:
                 with ledger.begin() as conn:
+                    fill_delivered(conn, sink, target, at)
                     steps.reached(conn, target, at.step, at.token)
                 delivered = _deliver_next(ledger, target, sink, destination, client, at, report)
                 if delivered is None:
@@ -208,12 +210,21 @@ def _catch_up(ledger: Ledger, spec: Pipeline, opens: Open, target: DestinationRo
                 # False means that another process has delivered first or has written to the destination.
                 at = delivered or current_mark(ledger, client, target)
     except (DestinationRefused, MarkMoved, StageMismatch) as error:
+        if isinstance(error, MarkMoved) and (current := _restarted(ledger, target, at)):
+            return _catch_up(ledger, spec, opens, current) if current.is_attached else []
         attempted = target if at.step == target.step else replace(target, step=at.step, token=at.token, refusal=None)
         # If the ledger fails now, the next attempt records the refusal.
         with suppress(RatchetError):
             _record_refusal(ledger, spec, opens, attempted, error, deadline - monotonic())
         raise
     return [report.summary(at.step - target.step)] if at.step > target.step else []
+
+
+def _restarted(ledger: Ledger, target: DestinationRow, at: Mark) -> DestinationRow | None:
+    """Return the destination's current state if `attach` may have replaced the marker that a delivery expected."""
+    with ledger.begin() as conn:
+        current = steps.destination(conn, target.pipeline, target.destination)
+    return current if current and (not current.is_attached or current.token not in (target.token, at.token)) else None
 
 
 @contextmanager

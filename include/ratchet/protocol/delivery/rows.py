@@ -12,8 +12,9 @@ from ratchet.destinations.content import Change, Content, Puts
 from ratchet.destinations.direct import Staged
 from ratchet.destinations.port import Destination, Mark
 from ratchet.errors import StageMismatch
-from ratchet.ledger import schema, steps
+from ratchet.ledger import destination_gaps, schema, steps
 from ratchet.ledger.connection import driver_of
+from ratchet.ledger.gaps import GapCause
 from ratchet.ledger.refusals import Skip
 from ratchet.ledger.rows import DestinationRow, Line, StepRow, Transaction
 from ratchet.ledger.schema import slices, transactions
@@ -29,6 +30,7 @@ from ratchet.sinks.port import Sink
 from ratchet.sinks.schema.widening import with_stored_types
 from ratchet.sinks.totals import key_log
 from ratchet.spec.columns import Column
+from ratchet.values.txids import Txids
 
 
 def all_rows(conn: Connection, sink: Sink, head: int, skips: Sequence[Skip] = ()) -> Content:
@@ -138,9 +140,14 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
     writers = tuple(writer for commit in current for vote in commit.votes for writer in vote.writers)
     all_txids = tuple({commit.txid: None for commit in current})
     _check_deltas(conn, target, sink, all_txids, writers, sum(vote.rows for commit in current for vote in commit.votes))
+    revised = Txids.of(commit.txid for commit in commits if commit.revision)
+    gaps = [gap for gap in destination_gaps.missed(conn, target) if gap.txids & revised] if revised else []
+    missed = destination_gaps.txids_of(gaps)
     txids = tuple(
-        {commit.txid: None for commit in commits if needs_all_keys(conn, target, sink, commit.txid, commit.revision)}
+        {each.txid: None for each in commits if needs_all_keys(conn, target, sink, each.txid, each.revision, missed)}
     )
+    # A missed commit may have deleted keys, but a destination that was added later has never had them.
+    outdated = destination_gaps.txids_of(gap for gap in gaps if gap.cause is not GapCause.ADDED)
     committed = voted_of(conn, target.pipeline, sink, commits[-1].txid) if commits else None
     fields = with_stored_types(conn, sink.table, (committed and committed.columns) or sink.declared)
     return Puts(
@@ -154,6 +161,8 @@ def _puts(conn: Connection, target: DestinationRow, sink: Sink, line: Line, afte
         skipped_deletions=tuple(
             row_ids.identity_of(skip.row) for skip in target.skips if not row_ids.txid_of(skip.row)
         ),
+        missed=outdated if sink.derived_from else outdated & revised,
+        all_keys=bool(sink.derived_from and gaps),
         writers=writers,
         pipeline=target.pipeline,
         steps=(after, last.step),
