@@ -33,6 +33,7 @@ _UNDEFINED_TABLE = "42P01"
 _NOT_ALLOWED = "42501"
 _HAS_TRANSACTION_TIMEOUT = 170_000
 _LOCK_NOT_AVAILABLE = "55P03"
+_READ_ONLY = "25006"
 _IDLE = "idle_in_transaction_session_timeout"
 _LOST_BEFORE = "8s2b"
 """SQLAlchemy's code for a statement on a connection that an earlier statement has lost."""
@@ -144,6 +145,11 @@ class Ledger:
             # A session that was idle for too long ends with an InternalError.
             if error.connection_invalidated or error.statement is None:
                 raise self._lost(" ".join(str(error.orig).split()), in_commit) from error
+            if engine is self.engine and getattr(error.orig, "sqlstate", None) == _READ_ONLY:
+                # After a failover, only a new connection reaches the primary.
+                engine.dispose()
+                why = f"the session is read-only, as on a standby ({str(error.orig).splitlines()[0]})"
+                raise self._lost(why, in_commit=False) from error
             if self._lock_seconds and getattr(error.orig, "sqlstate", None) == _LOCK_NOT_AVAILABLE:
                 raise Locked(
                     f"another session has held a lock for more than {self._lock_seconds:g} s; nothing was changed"
