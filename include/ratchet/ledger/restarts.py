@@ -27,4 +27,4 @@ class Restart:
     holds_retention: bool = True
     """Whether later commits must stay deliverable, although the destination is detached."""
     is_recorded: bool = False
-    """Whether the ledger has the changes, so that only the catch-up remains."""
+    """Whether the ledger has the changes."""

@@ -16,6 +16,7 @@ from ratchet.ledger.schema import destinations, gaps, pipelines, steps, transact
 
 ABANDONED_UNTIL = "abandoned_until"
 """The detail of a removed direct sink's open gap: the last sequence number that retention does not wait for."""
+_RELEASED = destinations.c.restart.concat({"holds_retention": False})
 
 
 def record(conn: Connection, row: Transaction) -> bool:
@@ -175,8 +176,13 @@ def reached(conn: Connection, of: DestinationRow, step: int, token: int) -> None
     """
     known = exists().where(steps.c.pipeline == of.pipeline, steps.c.step == step, steps.c.token == token)
     forward = (*_is(of), destinations.c.detached_at.is_(None), destinations.c.step < step, known)
-    values = {"step": step, "token": token, "reached_at": func.clock_timestamp(), "refusal": None, "restart": None}
+    values = {"step": step, "token": token, "reached_at": func.clock_timestamp(), "refusal": None, "restart": _RELEASED}
     conn.execute(update(destinations).where(*forward).values(values))
+
+
+def release_retention(conn: Connection, of: DestinationRow) -> None:
+    """Stop keeping commits deliverable for an `attach` that has ended."""
+    conn.execute(update(destinations).where(*_is(of)).values(restart=_RELEASED))
 
 
 def set_refusal(conn: Connection, of: DestinationRow, refusal: Refusal) -> None:

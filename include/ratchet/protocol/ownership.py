@@ -16,10 +16,12 @@ def label_of(destination: DestinationRow) -> str:
 
 
 def is_known(conn: Connection, destination: DestinationRow, marker: Mark | None) -> bool:
-    """Return whether the marker is the destination's recorded position, or a commit in this ledger."""
+    """Return whether the marker is the destination's recorded position, its last rebuild or a commit in this ledger."""
     if marker is None:
         return False
     if marker == Mark(destination.step, destination.token):
+        return True
+    if (restart := destination.restart) and restart.is_recorded and marker == Mark(restart.step, restart.token):
         return True
     step = steps.step_of(conn, destination.pipeline, marker.step)
     return step is not None and step.token == marker.token

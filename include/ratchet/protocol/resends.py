@@ -7,7 +7,10 @@ from sqlalchemy import Connection, select
 from ratchet.ledger.rows import DestinationRow
 from ratchet.ledger.schema import transactions
 from ratchet.sinks import changed_keys, exchanged
+from ratchet.sinks.lookup import all_sinks_of
 from ratchet.sinks.port import Sink
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 from ratchet.values.txids import Txids
 
 
@@ -34,6 +37,18 @@ def needs_all_keys(
     before: list[str] = previous.applied.get("columns", columns)
     # Other column names make every delivered row different. Other types change only the ids of skipped rows.
     return set(before) != set(columns) if destination.skips else _names(before) != _names(columns)
+
+
+def describe_unsent(spec: Pipeline) -> list[str]:
+    """Explain that a replay does not repair the destinations of keyed sinks, if the spec has any."""
+    addresses = [each.address for sink in all_sinks_of(spec) if sink.key_columns for each in sink.destinations]
+    if not addresses:
+        return []
+    rebuild = command_for("attach", spec.name, addresses[0] if len(addresses) == 1 else "DESTINATION", "--anew")
+    return [
+        f"Unchanged rows are not sent again to {', '.join(addresses)}. To restore rows that were deleted or modified "
+        f"there, run `{rebuild}`."
+    ]
 
 
 def _names(declarations: list[str]) -> set[str]:

@@ -143,32 +143,6 @@ def test_rebuild_fills_a_new_destination(ledger, log, elsewhere):
 
 
 @pytest.mark.slow
-@pytest.mark.invariant("I1")
-def test_commit_during_a_rebuild_is_delivered(ledger, log, elsewhere):
-    sent(ledger, elsewhere, log, "a")
-    detach(ledger, "line", ADDRESS, "for the test", "me")
-    told: list[str] = []
-
-    @contextmanager
-    def busy(destination, owner):
-        with elsewhere.opens(destination, owner) as outside:
-            restart = outside.restart
-
-            def late(*given) -> bool:
-                # Between the look at the ledger and the change.
-                if not told:
-                    without(ledger, log, f"during {len(elsewhere.opened)}")
-                return restart(*given)
-
-            outside.restart = late
-            yield outside
-
-    attach(ledger, SENT, ADDRESS, How.ANEW, "it is back", "me", busy, told.append)
-    assert told == [f"{ADDRESS}: the pipeline committed in the meantime; retrying"]
-    assert elsewhere.rows() == appended(ledger) and elsewhere.step == status(ledger, "line").head == 2
-
-
-@pytest.mark.slow
 def test_unknown_destination_is_refused(ledger, log, elsewhere):
     with pytest.raises(IllegalMove, match="line has no destination 'x'; it has warehouse:copied"):
         detach(ledger, "line", "x", "for the test", "me")

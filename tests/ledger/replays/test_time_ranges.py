@@ -99,9 +99,13 @@ def test_prune_and_drop(ledger, log, monkeypatch):
 def create_previous_schema(conn):
     for name in (schema.SCHEMA, schema.STAGE_SCHEMA, schema.DELTA_SCHEMA):
         conn.exec_driver_sql(f"create schema {name}")
+    upgrade(conn, "0007_destination_checks")
+
+
+def upgrade(conn, revision):
     config = Config(attributes={"connection": conn})
     config.set_main_option("script_location", str(Path(migrations.__file__).parent))
-    command.upgrade(config, "0007_destination_checks")
+    command.upgrade(config, revision)
 
 
 @pytest.mark.parametrize("by_superuser", [False, pytest.param(True, marks=pytest.mark.all)])
@@ -131,7 +135,7 @@ def test_upgrade_finds_destinations_with_gaps(ledger_url):
                 for seq, mode in enumerate(modes, 1):
                     detail = {"destination": name, "why": f"{mode}: test"}
                     conn.execute(insert(schema.events).values(**event, txid=since, seq=seq, detail=detail))
+            upgrade(conn, "0008_backfills")
+            gaps = dict(conn.exec_driver_sql("select destination, gap_step from ratchet.destinations").all())
         migrate(ledger_url, [])
-        with ledger.begin() as conn:
-            gaps = {row.destination: row.gap_step for row in conn.execute(select(schema.destinations))}
     assert gaps == {"original": None, "late": 9, "rebuilt": None, "skipped": 9}

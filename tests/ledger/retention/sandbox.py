@@ -52,8 +52,8 @@ class OperatedSandbox(Sandbox):
     def detach(self, destination):
         return destinations.detach(self.ledger, "shop", destination.address, *AUDIT)
 
-    def attach(self, destination, how=How.ON):
-        return destinations.attach(self.ledger, self.spec, destination.address, how, *AUDIT, self._open)
+    def attach(self, destination, how=How.ON, **options):
+        return destinations.attach(self.ledger, self.spec, destination.address, how, *AUDIT, self._open, **options)
 
     def resume(self, **options):
         return pauses.resume(self.ledger, self.spec, *AUDIT, **options)

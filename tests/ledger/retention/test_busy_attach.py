@@ -8,7 +8,7 @@ from tests.participants.recording import Recording, recorded
 from .sandbox import COLUMNS, records
 
 
-def test_a_retry_accepts_its_own_first_marker(sandbox, tmp_path, monkeypatch):
+def test_from_here_delivers_a_concurrent_commit(sandbox, tmp_path, monkeypatch):
     def restart_and_commit(*arguments):
         monkeypatch.undo()
         moved = CustomClient.restart(*arguments)
@@ -22,4 +22,4 @@ def test_a_retry_accepts_its_own_first_marker(sandbox, tmp_path, monkeypatch):
     monkeypatch.setattr(CustomClient, "restart", restart_and_commit)
     box.attach(custom, How.FROM_HERE)
     box.commit(records(3))
-    assert [row["id"] for entry in recorded(tmp_path) for row in entry["rows"]] == [3]
+    assert [row["id"] for entry in recorded(tmp_path) for row in entry["rows"]] == [2, 3]

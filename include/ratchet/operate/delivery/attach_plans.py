@@ -107,7 +107,8 @@ def _complete(conn: Connection, line: Line | None, store: Store, restart: Restar
     destination, earlier = store.destination, store.destination.restart
     if not ownership.is_known(conn, destination, store.marker) or store.is_replaced:
         return None
-    if earlier and earlier.skips_after is None and store.marker == Mark(earlier.step, earlier.token):
+    is_unfinished = earlier and earlier.skips_after is None and earlier.holds_retention
+    if earlier and is_unfinished and store.marker == Mark(earlier.step, earlier.token):
         marker = plan_resume(conn, line, store, check_rows=True).marker
         return Plan(marker, ["an interrupted rebuild had already copied the rows"])
     missed = destination_gaps.missed(conn, destination)

@@ -12,7 +12,7 @@ from sqlalchemy import Connection, func
 from ratchet.destinations.content import MissingKeys
 from ratchet.destinations.port import Mark
 from ratchet.errors import DestinationRefused, Fenced, IllegalMove, MarkMoved, RatchetError, StageMismatch
-from ratchet.ledger import destination_gaps
+from ratchet.ledger import destination_gaps, steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.restarts import Restart
 from ratchet.ledger.rows import DestinationRow, Line
@@ -65,6 +65,7 @@ class Attachment:
     def __post_init__(self) -> None:
         self._address, self._kind = self.original.destination, kind_of(self.original)
         self._detached_at, self._has_begun = self.original.detached_at, False
+        self._last_restart = self.original.restart
 
     def run(self) -> tuple[Plan, int]:
         """Attach the destination, and return the plan and the pipeline's last sequence number.
@@ -108,7 +109,7 @@ class Attachment:
                     # Detach again, or the pipeline would wait forever. Only the code is stored, because the message may
                     # quote a row and the history is never erased.
                     why = f"catch-up delivery failed with {error.code}"
-                    transitions.set_restart(conn, destination, None)
+                    steps.release_retention(conn, destination)
                     transitions.suspend(conn, line, destination, self.who, why)
                     transitions.audit(conn, line, destination, self.who, "detach", why)
             if not is_caught_up:
@@ -117,7 +118,7 @@ class Attachment:
             sent = [f"another destination failed: {error}"]
         with self._locked() as (conn, line, destination):
             if destination.is_attached:
-                transitions.set_restart(conn, destination, None)
+                steps.release_retention(conn, destination)
             return sent + self._kind.after_attach(conn, self.spec, line)
 
     @contextmanager
@@ -130,6 +131,7 @@ class Attachment:
             pending = destination.restart
             if pending and not pending.is_recorded and marker == Mark(pending.step, pending.token):
                 destination = self._record(pending)
+                self._last_restart = destination.restart
             store = Store(
                 destination, sink, declared, client, marker, ownership.check_rows(destination, client, marker)
             )
@@ -252,7 +254,7 @@ class Attachment:
             return
         with self._locked() as (conn, line, destination):
             self._check_undisturbed(destination)
-            transitions.set_restart(conn, destination, None)
+            transitions.set_restart(conn, destination, self._last_restart)
             if self.original.is_attached:
                 transitions.resume(conn, line, destination, store.sink, Mark(destination.step, destination.token))
                 self._kind.after_attach(conn, self.spec, line)

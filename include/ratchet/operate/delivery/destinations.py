@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from ratchet.errors import IllegalMove
+from ratchet.ledger import steps
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import counted, utc
 from ratchet.operate.delivery import transitions
@@ -54,7 +55,7 @@ def detach(ledger: Ledger, pipeline: str, address: str, reason: str, who: str, *
     with ledger.begin(dry_run=dry_run) as conn:
         line, destination = transitions.lock_destination(conn, pipeline, address)
         if destination.restart and destination.restart.holds_retention:
-            transitions.set_restart(conn, destination, replace(destination.restart, holds_retention=False))
+            steps.release_retention(conn, destination)
         elif not destination.is_attached:
             raise IllegalMove(
                 f"{pipeline}: {address} was detached at {utc(destination.detached_at)} by {destination.detached_by}: "
