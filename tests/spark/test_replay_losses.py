@@ -1,13 +1,17 @@
 """Every execution path stops a replay that would lose values, and its dry run says so first."""
 
 import json
+from base64 import b64encode
 
+import psycopg
 import pytest
 
-from ratchet import Append, Json, Pipeline, Sql, Topic
+from ratchet import Accumulate, Append, Json, KafkaConnect, Pipeline, Sql, Topic
 from ratchet.errors import ReplayLoss
+from ratchet.ledger.work import Run
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.diff import differences
+from ratchet.protocol.claims import settle
 from ratchet.protocol.commit import commit
 from ratchet.spark.slice import encode
 
@@ -50,3 +54,48 @@ def test_the_dry_run_predicts_the_stop(rig, reader, transform):
     with pytest.raises(ReplayLoss) as raised:
         run(renamed, "replay")
     assert str(raised.value) == predicted
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("recorded", [True, False])
+def test_several_slices_of_many_batches(rig, recorded):
+    topic, size, renamed = rig.topic(2), 300, (140, 220, 299)
+    for partition in (0, 1):
+        rows = (
+            {"price" if partition and n in renamed else "cost": 1, "v": b64encode((n + partition).to_bytes(2)).decode()}
+            for n in range(size)
+        )
+        # The padding gives each slice 30 MB, and a batch holds a few megabytes.
+        rig.send(topic, *(json.dumps(row).encode() + b" " * 100_000 for row in rows), partition=partition)
+
+    def run(fields, scale):
+        value = KafkaConnect(f"n int from {fields}, v decimal(12,4)", scales={"v": scale})
+        sinks = [Append(SINK, columns="n int"), Accumulate("totals", sum="v decimal(12,4)")]
+        spec = Pipeline(
+            name="shop", source=Topic(topic, value=value), sinks=sinks, slice_records=size, max_records=2 * size
+        )
+        if fields != "price":
+            replay.ask(rig.ledger, spec, 1, 1, "changed", "test")
+        works, errors = rig.begin(spec, f"{fields} {scale}"), []
+        assert len(works) == 2
+        for work in works:
+            try:
+                rig.check(spec, work, rig.run(spec, work))
+            except ReplayLoss as error:
+                errors.append(str(error))
+        if errors:
+            settle(rig.ledger, spec, Run("dag", f"{fields} {scale}"), succeeded=False, reason=ReplayLoss.code)
+        else:
+            commit(rig.ledger, spec, rig.claim)
+        return errors
+
+    with psycopg.connect(rig.ledger.url, autocommit=True) as conn:
+        run("price", 2)
+        if not recorded:
+            conn.execute("delete from ratchet.code_versions")
+        (error,) = run("cost", 2)
+        assert f"in 3 records ({topic}-1 offset 140)" in error
+        first, second = run("cost or price", 4)
+        assert f"in 299 records ({topic}-0 offset 1)" in first and f"in 300 records ({topic}-1 offset 0)" in second
+        assert run("cost or price", 2) == []
+        assert conn.execute("select sum(n), (select v_sum from totals) from rows").fetchone() == (600, 900)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -35,3 +35,5 @@ class Baseline:
     """The last load or replay, followed by its releases."""
     drift: tuple[Mapping[str, Any], ...]
     """The slice's schema drift in the first of these commits."""
+    writers: Mapping[str, Sequence[int]]
+    """The slice's writers in that commit, by sink."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import cast
+from typing import Any, cast
 
 from sqlalchemy import Connection, select
 from sqlalchemy.dialects.postgresql import insert
@@ -53,7 +53,9 @@ def baseline(conn: Connection, spec: Pipeline, txid: int, slice_number: int) -> 
     known = load(conn, spec.name, {row.code_hash for row in rows})
     commits = (Commit(known.get(row.code_hash), _columns(conn, spec, row), row.decoder_version) for row in rows)
     same_slice = s.pipeline == spec.name, s.txid == txid, s.epoch == rows[0].epoch, s.slice == slice_number
-    return Baseline(tuple(commits), tuple(conn.scalar(select(s.drift).where(*same_slice)) or ()))
+    drift, votes = conn.execute(select(s.drift, s.sinks).where(*same_slice)).first() or (None, None)
+    writers = {sink: vote.get("writers", ()) for sink, vote in cast("dict[str, Any]", votes or {}).items()}
+    return Baseline(tuple(commits), tuple(drift or ()), writers)
 
 
 def _columns(conn: Connection, spec: Pipeline, row: Transaction) -> dict[str, dict[str, str]]:

@@ -13,17 +13,20 @@ from ratchet.formats.envelope import Envelope, Opened, needs_value_in_every_row,
 from ratchet.ledger.cutoff import Cutoff
 from ratchet.ledger.topics import PER_TOPIC, Topics
 from ratchet.ledger.work import MOST_PARTS, PART_OFFSETS, ExemptKeyFields, OffsetRange, SliceWork, divided
+from ratchet.sinks.lookup import sinks_of
+from ratchet.sinks.port import Sink
 from ratchet.source.coalescing import coalesce
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.letters import Letters
 from ratchet.source.port import Origin
 from ratchet.source.properties import check_for_spark, unfit_for_columnar
 from ratchet.spark.late import reject_late
-from ratchet.spark.losses.comparison import Comparison, DeadLetters
+from ratchet.spark.losses.comparison import Comparison
+from ratchet.spark.losses.stored import DeadLetters
 from ratchet.spark.routing import reject_unrouted, split_by_topic
 from ratchet.spark.servers import Servers
 from ratchet.spark.tally import Tally
-from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.spec.source import DeletionColumns, Topic
 
 
@@ -50,7 +53,7 @@ class Intake:
     cutoff: Cutoff | None = None
     routes: Mapping[str, Intake] | None = None
     """The decoding settings of each route, by topic."""
-    sinks: tuple[str, ...] = ()
+    sinks: tuple[Sink, ...] = ()
     has_transform: bool = False
     replay: SliceWork | None = None
     """The slice, if its records are compared with the result that it replaces."""
@@ -80,7 +83,7 @@ class Intake:
             whole_key=needs_whole_key(spec),
             routes={branch.source.title: cls.of(branch, topics, servers, None) for branch in branches},
             has_transform=spec.transform is not None,
-            sinks=tuple(sink.name for sink in spec.sinks),
+            sinks=tuple(sink for sink in sinks_of(spec) if sink.name != DEAD_LETTERS),
         )
 
     def for_work(self, work: SliceWork) -> Intake:

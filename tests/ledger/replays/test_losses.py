@@ -80,6 +80,10 @@ def to_amount(rows: pa.Table):
     return {"t": rows.append_column("amount", rows.column(1))}
 
 
+def unchanged(rows: pa.Table):
+    return {"t": rows}
+
+
 def rejecting(rows: pa.Table):
     return {"t": rows.filter(pc.field("id") == 1), "dead_letters": rows.filter(pc.field("id") != 1)}
 
@@ -219,8 +223,8 @@ LOSSES = {
 @pytest.mark.slow(except_first=True)
 @pytest.mark.parametrize(("before", "after", "record", "match"), LOSSES.values(), ids=LOSSES)
 def test_a_loss_stops_the_replay(loaded, before, after, record, match):
-    box = loaded(shop(before), [record])
-    box.deploy(shop(after))
+    box = loaded(shop(before, transform=f"{__name__}:unchanged"), [record])
+    box.deploy(shop(after, transform=f"{__name__}:unchanged"))
     refusal(box, match)
     box.replay(1, accept_loss=True)
     assert box.query("select state from ratchet.transactions where revision = 2") == [{"state": "COMMITTED"}]
@@ -238,6 +242,7 @@ INTENDED = {
     ),
     "added column": (*pair(Json, "v int", "v int, w int"), {"id": 1, "v": 1, "x": 1}, [1]),
     "removed column": (*pair(Json, "v int, w int", "v int"), {"id": 1, "w": 1}, [1]),
+    "exchanged column": (*pair(Json, "v int", "w int"), {"id": 1, "v": 1}, [1]),
     "corrected path": (*pair(Json, "v int from net", "v int from gross"), {"id": 1, "net": 1, "gross": 2}, [1]),
     "corrected spelling": (*pair(Json, "prize int", "price int"), {"id": 1}, [1]),
     "renamed column": (*pair(Json, "v int", "w int from v, x int"), {"id": 1, "v": 1}, [1]),
@@ -255,6 +260,30 @@ def test_an_intended_change_is_replayed(loaded, before, after, record, ids):
     box.deploy(shop(after, private=True))
     box.replay(1)
     assert column(box, "id") == ids
+
+
+@slow
+@pytest.mark.parametrize("recorded", [True, False])
+@pytest.mark.parametrize(
+    ("stored", "added", "transform"),
+    [("", "w int", None), (", v int", "w string", None), ("", "w string", f"{__name__}:unchanged")],
+)
+def test_an_added_column_can_be_unrelated_to_a_removed_one(loaded, stored, added, transform, recorded):
+    records = [{"id": 1, "v": 5}, {"id": 2, "v": 6, "w": 7 if added == "w int" else "7"}]
+    box = loaded(shop(Json("id int, v int"), f"id int{stored}", transform=transform), records, recorded)
+    box.deploy(shop(Json(f"id int, {added}"), f"id int, {added}", transform=transform))
+    box.replay(1)
+    assert column(box, "w") == [None, records[1]["w"]]
+
+
+@slow
+@pytest.mark.parametrize(("stored", "transform"), [("price", None), ("amount", f"{__name__}:to_amount")])
+@pytest.mark.parametrize("recorded", [True, False])
+def test_an_added_column_cannot_replace_stored_values_with_nulls(loaded, stored, transform, recorded):
+    before = shop(Json("id int, price int"), f"id int, {stored} int", transform=transform)
+    box = loaded(before, [{"id": 1, "price": 5}], recorded)
+    box.deploy(shop(Json("id int, amount int"), "id int, amount int"))
+    refusal(box, "from amount or price")
 
 
 @slow
@@ -282,8 +311,8 @@ def test_released_records_count_as_loaded(loaded):
     box = loaded(shop(Json("id int, v int")), [{"id": 1}, {"id": 2, "v": "secret"}])
     box.deploy(shop(Json("id int, v string")))
     box.release(1)
-    box.deploy(shop(Json("id int, w string")))
-    refusal(box, "w is null.*offset 1")
+    box.deploy(shop(Json("id int, v string from w")))
+    refusal(box, "v is null.*offset 1")
     box.deploy(shop(Json("id int, v int"), private=True))
     assert "secret" not in refusal(box, "rejects.*offset 1")
 

@@ -7,52 +7,28 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
-from functools import cache, cached_property
+from functools import cache
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from sqlalchemy import func, select
 
 from ratchet.formats.columnar.arrays import Rows
 from ratchet.formats.envelope import NO_KEY, Envelope, Opened
-from ratchet.ledger import letters
-from ratchet.ledger.connection import Ledger
-from ratchet.ledger.schema import dead_letter_deltas
 from ratchet.ledger.work import SliceWork
+from ratchet.sinks.port import Sink
 from ratchet.spark.losses import declarations, report
-from ratchet.spark.losses.fields import Changes, Field
+from ratchet.spark.losses.fields import Changes, Field, Usage
+from ratchet.spark.losses.positions import Position, positions_of, rows_at
 from ratchet.spark.losses.report import Loss
+from ratchet.spark.losses.stored import DeadLetters, StoredSink
+from ratchet.spark.losses.unrecorded import StoredComparison
 from ratchet.spec.source import Topic
 
-Position = tuple[int, int]
-"""A record's partition and offset."""
 _ROW_ID = ["_partition", "_offset", "_n"]
 _NOT_NULL = re.compile(r"(?:row \d+, )?(?:key )?column (\w+).*, wanted .* not null", re.DOTALL)
-
-
-class DeadLetters:
-    """The positions of a slice's committed dead letters, which are read from the ledger on first use."""
-
-    def __init__(self, work: SliceWork):
-        self._work = work
-
-    @cached_property
-    def _offsets(self) -> dict[int, Rows]:
-        c, token = dead_letter_deltas.c, self._work.token
-        # A list of millions of Python integers would be five times as large.
-        query = select(c._partition, func.string_agg(func.int8send(c._offset), b"")).group_by(c._partition)
-        query = query.where(*letters.taken(token.pipeline, token.txid, ""), letters.within(self._work.ranges))
-        with Ledger(self._work.ledger_url, name="ratchet letters") as ledger, ledger.snapshot() as conn:
-            rows = conn.execute(query).all()
-        return {partition: np.sort(np.frombuffer(packed, ">i8").astype(np.int64)) for partition, packed in rows}
-
-    def __contains__(self, position: Position) -> bool:
-        partition, offset = position
-        offsets = self._offsets.get(partition)
-        return offsets is not None and offsets[offsets.searchsorted(offset, "right") - 1] == offset
 
 
 @dataclass(frozen=True)
@@ -74,7 +50,7 @@ class Comparison:
         self,
         work: SliceWork,
         topic: Topic,
-        sinks: Collection[str],
+        sinks: Sequence[Sink],
         connections: Collection[str],
         unused: Collection[str],
         envelope: Callable[[Topic], Envelope],
@@ -86,36 +62,57 @@ class Comparison:
         self._work, self._topic, self._unused, self._dead_letters = work, topic, unused, dead_letters
         self._is_corrected = any(commit.decoder_version < topic.corrected_in for commit in work.baseline.commits)
         self._earlier: list[_Earlier] = []
+        names, stored = [sink.name for sink in sinks], [StoredSink(work, sink) for sink in sinks]
+        refilled = {name for sink in stored for name in sink.inputs}
+        added = {column.name for sink in sinks for column in sink.needed} - refilled
+        usage = Usage(declarations.stored_names(work.baseline.commits, names), refilled, added, has_transform)
         for commit in work.baseline.commits:
             recorded = declarations.recorded(commit, topic, connections)
-            earlier = recorded or declarations.inferred(commit, topic, sinks)
-            renames = declarations.renames(commit, sinks) if recorded else {}
-            changes = Changes(earlier, topic, renames, has_transform=has_transform)
+            earlier = recorded or declarations.inferred(commit, topic, names)
+            renames = declarations.renames(commit, names) if recorded else {}
+            changes = Changes(earlier, topic, renames, usage)
             self._earlier.append(_Earlier(earlier, changes, recorded is not None))
         self._earlier_envelope = cache(lambda index: envelope(self._earlier[index].topic))
         self._current_envelope = cache(lambda: envelope(topic))
+        self._stored: StoredComparison | None = None
+        if not all(earlier.is_recorded for earlier in self._earlier):
+            self._stored = StoredComparison(
+                work.baseline,
+                topic,
+                stored,
+                usage,
+                unused,
+                envelope,
+                dead_letters,
+                lambda at: self._example(at, {}),
+                is_corrected=self._is_corrected,
+            )
 
     def losses(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         """Compare `opened`, the result of some or all of the records."""
+        losses = self._by_declaration(records, opened)
+        return losses or (list(self._stored.losses(records, opened)) if self._stored else [])
+
+    def _by_declaration(self, records: pa.RecordBatch, opened: Opened) -> list[Loss]:
         errors = {at: error for at, error in _errors(opened).items() if at not in self._dead_letters}
         pairs = [self._pairs(earlier, opened) for earlier in self._earlier]
         if not (errors or any(pairs) or any(earlier.changes.rescaled for earlier in self._earlier)):
             return []
         causes: dict[Position, report.Cause] = {}
         loaded_by: dict[Position, _Earlier] = {}
-        reasons = errors | (_errors(self._current_envelope().open(_only(records, errors))) if errors else {})
+        reasons = errors | (_errors(self._current_envelope().open(rows_at(records, errors))) if errors else {})
         required = {at: match[1] for at, reason in reasons.items() if (match := _NOT_NULL.fullmatch(reason))}
         for index, earlier in enumerate(self._earlier):
             before = self._earlier_envelope(index).open(records)
             causes |= self._changed(earlier, pairs[index], before.rows, opened.rows)
-            rejected = _only(before.rows, errors)
-            loaded_by |= dict.fromkeys(_positions(rejected), earlier)
+            rejected = rows_at(before.rows, errors)
+            loaded_by |= dict.fromkeys(positions_of(rejected), earlier)
             for old, new in earlier.changes.moved:
-                had_value = _positions(rejected.filter(pa.array(old.counts(rejected) > 0)))
+                had_value = positions_of(rejected.filter(pa.array(old.counts(rejected) > 0)))
                 if renamed := [at for at in had_value if required.get(at) == new.column.name]:
                     causes = dict.fromkeys(renamed, report.absent(old, new)) | causes
             # A release has loaded only records that were dead letters before it.
-            if not (records := _only(records, set(_positions(before.dead)))).num_rows:
+            if not (records := rows_at(records, set(positions_of(before.dead)))).num_rows:
                 break
         for at in errors.keys() - causes.keys():
             if not self._is_intended(reasons[at], required.get(at), loaded_by.get(at)):
@@ -145,7 +142,7 @@ class Comparison:
                 if self._topic.deletes and new.column.name in self._unused:
                     mask &= ~after.column("_deleted").to_numpy(zero_copy_only=False)
                 if mask.any():
-                    positions = _positions(after.select(_ROW_ID).filter(pa.array(mask)))
+                    positions = positions_of(after.select(_ROW_ID).filter(pa.array(mask)))
                     causes = dict.fromkeys(positions, describe(old, new)) | causes
         return causes
 
@@ -177,16 +174,8 @@ def _settings(topic: Topic) -> list[object]:
     return [each.model_dump(exclude={"columns"}) for each in formats if each and not isinstance(each, str)]
 
 
-def _positions(batch: pa.RecordBatch) -> Iterator[Position]:
-    return zip(batch.column("_partition").to_pylist(), batch.column("_offset").to_pylist(), strict=True)
-
-
 def _errors(opened: Opened) -> dict[Position, str]:
-    return dict(zip(_positions(opened.dead), opened.dead.column("error").to_pylist(), strict=True))
-
-
-def _only(batch: pa.RecordBatch, positions: Collection[Position]) -> pa.RecordBatch:
-    return batch.filter(pa.array([at in positions for at in _positions(batch)], pa.bool_())) if positions else batch[:0]
+    return dict(zip(positions_of(opened.dead), opened.dead.column("error").to_pylist(), strict=True))
 
 
 def _aligned(before: pa.RecordBatch, after: pa.RecordBatch) -> tuple[pa.RecordBatch, pa.RecordBatch]:

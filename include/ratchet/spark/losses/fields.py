@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -15,7 +15,7 @@ from ratchet.formats.debezium import Debezium
 from ratchet.spec.columns import Column, FieldPath
 from ratchet.spec.source import Topic
 from ratchet.spec.stored_formats import Declared
-from ratchet.spec.types import Array, Decimal, Map, Struct, Type
+from ratchet.spec.types import Array, Decimal, Floating, Integer, Map, Struct, Type
 
 
 @dataclass(frozen=True)
@@ -33,6 +33,14 @@ class Field:
     @property
     def name(self) -> str:
         return ".".join((self.column.name, *self.members))
+
+    @property
+    def is_number(self) -> bool:
+        return isinstance(self.type, Integer | Decimal | Floating)
+
+    def resembles(self, other: Field) -> bool:
+        """Whether the types are similar enough for one field to be the other under a new name."""
+        return type(self.type) is type(other.type) or (self.is_number and other.is_number)
 
     def is_read_by(self, others: Sequence[Field]) -> bool:
         prefixes = {path for other in others for path in other.paths}
@@ -57,31 +65,54 @@ class Field:
         return np.bincount(self.values(rows)[1], minlength=rows.num_rows)
 
 
+@dataclass(frozen=True)
+class Usage:
+    """The columns that a topic's sinks take from the source or the transform."""
+
+    stored: Collection[str]
+    """Those that were stored before."""
+    refilled: Collection[str]
+    """Those that replace stored values in the replay."""
+    added: Collection[str]
+    """Those that have no stored values."""
+    has_transform: bool
+
+    def may_replace(self, removed: Field, added: Field) -> bool:
+        """Whether a null in an added field could take the place of a value that was stored from a removed one."""
+        if added.column.name in (removed.column.name, *self.refilled):
+            return True
+        if self.has_transform:
+            return removed.resembles(added) or added.column.name not in self.added
+        # A null in a required column rejects the whole record.
+        return removed.resembles(added) and (removed.column.name in self.stored or not added.column.nullable)
+
+
 class Changes:
     """The pairs of an earlier and a current field, by the way in which a value could be lost.
 
     - `moved`: the current field may replace the earlier one, but does not read all of its locations. Unless a sink's
-      `renames` show which added column replaces a removed one, each is paired with each.
+      `renames` show which added column replaces a removed one, each is paired with each that it may replace.
     - `kept`: both read the same location.
     - `rescaled`: they assume different scales.
     """
 
-    def __init__(self, earlier: Topic, current: Topic, renames: Mapping[str, str], *, has_transform: bool):
-        before, after = _fields(earlier), _fields(current)
+    def __init__(self, earlier: Topic, current: Topic, renames: Mapping[str, str], usage: Usage):
+        before, after = fields_of(earlier), fields_of(current)
         added = [field for name, field in after.items() if name not in before]
         self.moved: list[tuple[Field, Field]] = []
         self.kept: list[tuple[Field, Field]] = []
         for name, old in before.items():
             renamed = after.get(".".join((renames.get(old.column.name, ""), *old.members)))
             # A transform can fill the renamed column from any field that is still declared.
-            if renamed and not (has_transform and old.is_read_by([*after.values()])):
+            if renamed and not (usage.has_transform and old.is_read_by([*after.values()])):
                 (self.kept if old.is_read_by([renamed]) else self.moved).append((old, renamed))
             elif name in after:
                 (self.kept if old.is_read_by([after[name]]) else self.moved).append((old, after[name]))
             elif old.is_read_by([*after.values()]):
                 self.kept += [(old, new) for new in added if old.paths & new.paths]
             else:
-                self.moved += [(old, new) for new in sorted(added, key=lambda new: new.type != old.type)]
+                successors = [new for new in added if usage.may_replace(old, new)]
+                self.moved += [(old, new) for new in sorted(successors, key=lambda new: new.type != old.type)]
         self.rescaled = [
             (old, new)
             for old, new in (*self.kept, *self.moved)
@@ -89,7 +120,7 @@ class Changes:
         ]
 
 
-def _fields(topic: Topic) -> dict[str, Field]:
+def fields_of(topic: Topic) -> dict[str, Field]:
     fields: dict[str, Field] = {}
     for part, declared, columns in (("value", topic.value, topic.value.fields), ("key", topic.key, topic.key_columns)):
         for column in columns:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
@@ -12,7 +13,6 @@ from ratchet.ledger.work import SliceWork, counted
 from ratchet.spark.losses.fields import Field
 from ratchet.spec.quoting import python_fragment
 from ratchet.spec.source import DeclaredFormat
-from ratchet.spec.types import Decimal, Floating, Integer
 from ratchet.values.drift import Drift
 
 Cause = tuple[str, str]
@@ -23,10 +23,21 @@ _LISTED = 3
 
 @dataclass(frozen=True)
 class Loss:
+    """A problem in some records. Other batches of the slice can show that a suspected one is harmless."""
+
     problem: str
     remedy: str
-    records: int
-    example: str
+    records: int = 0
+    example: str = ""
+    is_refuted: bool = False
+    total: float = 0
+    stored_totals: Sequence[float] = ()
+    """The slice's committed sums. The field is read as before if its `total` over all batches is one of them."""
+
+    @property
+    def stops_replay(self) -> bool:
+        is_same = any(math.isclose(self.total, each, rel_tol=1e-12) for each in self.stored_totals)
+        return self.records > 0 and not (self.is_refuted or is_same)
 
 
 def absent(old: Field, new: Field) -> Cause:
@@ -35,8 +46,7 @@ def absent(old: Field, new: Field) -> Cause:
     names = dict.fromkeys(map(str, (*new.column.sources, *old.column.sources)))
     constraint = "" if new.column.nullable else " not null"
     declaration = f"{new.column.name} {new.column.type} from {' or '.join(names)}{constraint}"
-    kinds = {type(old.type), type(new.type)}
-    if old.name != new.name and len(kinds) > 1 and not kinds <= {Integer, Decimal, Floating}:
+    if old.name != new.name and not old.resembles(new):
         return problem, f"If the columns are unrelated, keep {old.name} in the format"
     if old.members != new.members or len(names) == 1 or not _is_valid(new, declaration):
         return problem, REJECTED[1]
@@ -66,17 +76,33 @@ def rescaled(old: Field, new: Field) -> Cause:
     )
 
 
+def unconfirmed(field: Field) -> Cause:
+    return (
+        f"column {field.name} has no schema and is read at scale {field.scale}, which neither the ledger nor the "
+        "stored values confirm",
+        "If the code that loaded it used the same scale, nothing is lost",
+    )
+
+
 def combine_losses(losses: Iterable[Loss]) -> tuple[Loss, ...]:
     """Add up the records of each problem, and keep its first example."""
     totals: dict[str, Loss] = {}
     for loss in losses:
-        known = totals.get(loss.problem)
-        totals[loss.problem] = replace(known, records=known.records + loss.records) if known else loss
+        known = totals.get(loss.problem) or Loss(loss.problem, loss.remedy)
+        totals[loss.problem] = replace(
+            known,
+            records=known.records + loss.records,
+            example=known.example or loss.example,
+            is_refuted=known.is_refuted or loss.is_refuted,
+            total=known.total + loss.total,
+            stored_totals=known.stored_totals or loss.stored_totals,
+        )
     return tuple(totals.values())
 
 
 def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> None:
     """Raise ReplayLoss if the tasks of a replayed slice have found a loss, or if its drift shows one."""
+    losses = [each for each in losses if each.stops_replay]
     if work.baseline is None or not (losses := (losses or list(_vanished(work.baseline, drift)))[:_LISTED]):
         return
     pipeline, txid = work.token.pipeline, work.token.txid
@@ -84,24 +110,22 @@ def check(work: SliceWork, losses: Sequence[Loss], drift: Sequence[Drift]) -> No
     remedies = ". ".join(dict.fromkeys(each.remedy for each in losses))
     raise ReplayLoss(
         f"{pipeline}: replaying transaction {txid} would lose data: {problems}. {remedies}. To replace the rows "
-        f"anyway, run `ratchet replay {pipeline} --from {txid} --accept-loss --reason …`"
+        f"anyway, run `ratchet replay {pipeline} --from {txid} --accept-loss --reason …`, first with --dry-run"
     )
 
 
 def _vanished(baseline: Baseline, drift: Sequence[Drift]) -> Iterator[Loss]:
     """Find the missing fields that a second decoding cannot, by comparing the drift of both commits.
 
-    Either the declaration is unchanged and the schema registry answers differently, or the declaration is unknown.
+    The declaration is then unchanged, but the schema registry answers differently.
     """
     earlier = {each.topic: each for each in map(Drift.from_json, baseline.drift)}
     for now in drift:
-        if not (before := earlier.get(now.topic)):
+        if not (before := earlier.get(now.topic)) or before.declaration != now.declaration:
             continue
         known = {each.field for each in before.undeclared}
-        # A sample can miss a rare field, so only a common one shows that the earlier declaration read it.
+        # A sample can miss a rare field, so only a common one shows that it was read before.
         unread = [each.field for each in now.undeclared if each.field not in known and 2 * each.rows >= now.sampled]
-        if before.declaration != now.declaration and not (unread and baseline.commits[0].routes is None):
-            continue
         names = python_fragment(" or ".join(unread))
         remedy = f"If it was called `{names}`, add that name to its from clause" if unread else REJECTED[1]
         for each in now.vanished:
