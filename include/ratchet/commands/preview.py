@@ -22,7 +22,7 @@ from ratchet.commands.context import (
     print_json,
     servers,
 )
-from ratchet.commands.local_code import warn_if_shadowed
+from ratchet.commands.local_code import check_not_shadowed
 from ratchet.commands.output import print_parts
 from ratchet.commands.progress import progress
 from ratchet.errors import RatchetError
@@ -56,7 +56,7 @@ def preview(
     if (partition is None) != (offset is None):
         raise typer.BadParameter("--partition and --offset must be used together")
     spec = load_pipeline(name)
-    warn_if_shadowed(spec)
+    check_not_shadowed(spec)
     connections = servers(spec)
     with Kafka(connections.kafka) as brokers:
         if partition is not None and offset is not None:

@@ -12,6 +12,8 @@ from rich.progress import BarColumn, MofNCompleteColumn, Progress, SpinnerColumn
 
 EVERY_SECONDS = 10.0
 """The minimum interval between progress lines when stderr is not a terminal."""
+REPEAT_SECONDS = 300.0
+"""The interval for an unchanged line, which keeps CI systems from ending a silent job."""
 
 
 class ProgressReporter:
@@ -20,6 +22,7 @@ class ProgressReporter:
     def __init__(self, console: Console, description: str, parts: int | None):
         self._console, self._parts, self._done = console, parts, 0
         self._line, self._last = description, monotonic()
+        self._printed = ""
         self.bar = Progress(
             SpinnerColumn(),
             TextColumn("{task.description}", markup=False),
@@ -50,10 +53,12 @@ class ProgressReporter:
         self._console.print(line, markup=False, highlight=False, soft_wrap=True)
 
     def _print_if_due(self) -> None:
-        if self._console.is_terminal or monotonic() - self._last < EVERY_SECONDS:
+        line = f"{self._line}: {self._done} of {self._parts} done" if self._parts else self._line
+        interval = REPEAT_SECONDS if line == self._printed else EVERY_SECONDS
+        if self._console.is_terminal or monotonic() - self._last < interval:
             return
-        self._last = monotonic()
-        self.say(f"{self._line}: {self._done} of {self._parts} done" if self._parts else self._line)
+        self._printed, self._last = line, monotonic()
+        self.say(line)
 
 
 @contextmanager

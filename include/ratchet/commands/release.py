@@ -21,7 +21,7 @@ from ratchet.commands.context import (
     print_tried,
     who,
 )
-from ratchet.commands.local_code import warn_if_shadowed
+from ratchet.commands.local_code import check_not_shadowed
 from ratchet.commands.progress import progress
 from ratchet.operate.reason import parse_reason
 from ratchet.spec.pipeline import Pipeline
@@ -73,7 +73,7 @@ def _dry_run(spec: Pipeline, first: int | None, last: int | None, errors: str, *
     from ratchet.spark.engine import session_for
     from ratchet.spark.trial import failing
 
-    warn_if_shadowed(spec)
+    check_not_shadowed(spec)
     url = optional_spark_url()
     results: list[Trial] = []
     with ExitStack() as stack:

@@ -19,6 +19,7 @@ from ratchet.commands.context import (
     print_done,
     who,
 )
+from ratchet.commands.local_code import check_not_shadowed
 from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
@@ -123,6 +124,8 @@ def replay(
     if reason is None and not dry_run:
         raise typer.BadParameter("a reason is required for the history", param_hint="--reason")
     reason = "dry run" if dry_run else parse_reason(reason or "")
+    if dry_run and not cancel:
+        check_not_shadowed(spec)
     with ledger_of_environment() as ledger:
         if period:
             _scan(ledger, spec, period)
@@ -182,7 +185,8 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
     if not txids:
         return asked
     hint = f"{spec.name}: waiting; its DAG and the maintenance DAG must be unpaused. Ctrl-C leaves the replays queued."
-    print_lines([*lines_of(asked), hint], err=True)
+    # The final report has the period, the notes and the problems.
+    print_lines([*lines_of(replace(asked, period=None, notes=(), problems=(), left_out=())), hint], err=True)
     shown, warning = 0, None
     with progress(f"{spec.name}: replaying", len(txids)) as reporter:
         while True:
@@ -210,9 +214,13 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
 
 
 def _report(asked: Asked, as_json: bool) -> None:
-    from ratchet.operate.replays.replay import lines_of
+    from ratchet.operate.replays.replay import describe_gaps, lines_of
 
-    print_done(asked, lines_of(asked), as_json)
+    lines = lines_of(asked)
+    if asked.problems and not as_json:
+        # The error below states the first problem.
+        lines.remove(*describe_gaps(asked.pipeline, (), asked.problems[:1]))
+    print_done(asked, lines, as_json)
     if asked.problems:
         action = "cancellation" if asked.is_taken_back else "replay"
         raise NotRevisable(f"{asked.pipeline}: the {action} is incomplete: {asked.problems[0]}")

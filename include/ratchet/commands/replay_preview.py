@@ -9,7 +9,6 @@ from functools import partial
 import typer
 
 from ratchet.commands.context import optional_spark_url, print_json, print_tried, servers, spark_url
-from ratchet.commands.local_code import warn_if_shadowed
 from ratchet.commands.output import print_lines
 from ratchet.commands.progress import progress
 from ratchet.commands.retained_offsets import retained_offsets
@@ -25,7 +24,6 @@ _WITHOUT_SPARK = (
 
 def preview(ledger: Ledger, spec: Pipeline, selection: Selection, *, as_json: bool) -> None:
     """Print the preview, and exit with status 1 if the replay would be incomplete."""
-    warn_if_shadowed(spec)
     txids = None if selection.stale else selection.txids
     # Scripts rely on the dry run of a txid range to test the transform.
     spark = spark_url() if txids else optional_spark_url()

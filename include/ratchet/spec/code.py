@@ -72,6 +72,12 @@ def mentions(module: str, word: str) -> bool:
     return any(re.search(rf"\b{word}\b".encode(), file.read_bytes()) for file in files if file and file.is_file())
 
 
+def source_file(module: str) -> Path | None:
+    """Return the file from which Python would import a module, without importing it."""
+    file = _file(module, {})
+    return file if file and file.is_file() else None
+
+
 def source_hash(module: str) -> str | None:
     """A hash of one module's file; None if it has none."""
     file = _file(module, {})
