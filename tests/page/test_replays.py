@@ -13,6 +13,7 @@ from ratchet.operate.dates import parse_period
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.plan import Selection
 from ratchet.page import replays
+from tests.until import until
 
 from .conftest import As
 from .dated import ZONE, Sales
@@ -120,3 +121,22 @@ def test_pages_load_without_the_transform_source(as_: As, sales: Sales):
     for path in ("", "/transactions/1", "/runs?run_id=a"):
         assert client.get(f"/pipelines/sales{path}").status_code == 200
     assert "'absent.job' was not found" in client.get("/pipelines/sales/staleness").json()["message"]
+
+
+def test_a_stopped_replay_has_current_advice(as_: As, sales: Sales):
+    client = as_("ulf")
+
+    def reason() -> str:
+        status = client.get("/pipelines/sales").json()["status"]
+        standing = client.get("/pipelines/sales/transactions/1").json()["standing"]
+        (text,) = {each["reason"] for each in (*status["given_up_replays"], *status["unfinished"], standing)}
+        return text
+
+    replay.ask(sales.ledger, sales.spec, 1, 1, "renamed", "test")
+    sales.run("RAT-407: a is null. Otherwise run `ratchet replay sales --from 1 --accept-loss`, first with --dry-run")
+    assert "--accept-loss" in reason()
+    sales.deploy("orders", "audit")
+    until("the new spec is loaded", lambda: "has changed since" in client.get("/pipelines").text)
+    assert "`ratchet replay sales --from 1 --reason …`" in reason()
+    sales.delete_days(1)
+    assert reason().endswith("It can no longer be replayed, because Kafka no longer has all the records")

@@ -29,6 +29,7 @@ from ratchet.operate.snapshot.timeline import timeline
 from ratchet.operate.snapshot.transaction import of_run, transaction
 from ratchet.operate.snapshot.versions import summaries, time_ranges_of
 from ratchet.page.access import MAY_READ, User, editable, readable
+from ratchet.page.advice import advised_standing, advised_status
 from ratchet.page.pipelines import Pipelines
 from ratchet.page.replays import parse_txids, retained_offsets
 from ratchet.page.responses import document, error_response, json_response
@@ -66,6 +67,7 @@ def all_pipelines(request: Request, user: User) -> JSONResponse:
         try:
             with pipelines.ledger(specs[0]).snapshot() as conn:
                 by_name = statuses(conn, [spec.name for spec in specs])
+                by_name = {s.name: advised_status(conn, s, by_name[s.name], ask_kafka=False) for s in specs}
         except RatchetError as error:
             unknown.append({"pipelines": [s.name for s in specs], "code": error.code, "message": str(error)})
             continue
@@ -108,9 +110,10 @@ def one_pipeline(
     pipelines = pipeline_cache(request)
     spec = pipelines.spec(dag_id)
     page = timeline(pipelines.ledger(spec), dag_id, before, most)
-    status = _status_document(spec, page.status, bool(editable(user, {dag_id})))
     with pipelines.ledger(spec).snapshot() as conn:
         times = time_ranges_of(conn, dag_id, [bar.txid for bar in page.bars]) if page.bars else {}
+        advised = advised_status(conn, spec, page.status, ask_kafka=True)
+    status = _status_document(spec, advised, bool(editable(user, {dag_id})))
     result = document(page)
     for bar, fields in zip(page.bars, result["bars"], strict=True):  # pyright: ignore[reportArgumentType]: a list
         fields["what"] = words.describe_revision(bar)
@@ -155,6 +158,7 @@ def one_transaction(request: Request, dag_id: str, txid: int, user: User) -> JSO
         return error_response(404, error.code, type(error).__name__, str(error))
     # Without the transform's source, `stale` stays null.
     with suppress(SpecError), pipelines.ledger(spec).snapshot() as conn:
+        result = replace(result, standing=advised_standing(conn, spec, result.standing))
         if summary := summaries(conn, spec, [txid]).get(txid):
             result = replace(result, stale=summary.stale, missing_sinks=summary.missing_sinks)
     page_of = spark_page(spec.spark)

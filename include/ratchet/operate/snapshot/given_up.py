@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from sqlalchemy import ColumnElement, and_, func, select
 
+from ratchet.errors import ReplayLoss, SpecError
 from ratchet.ledger.schema import events, replays, transactions
 from ratchet.ledger.transactions import is_newest, is_unfinished
-from ratchet.protocol.eligibility import Eligibility
+from ratchet.protocol.eligibility import Eligibility, Reason, lasting_cause
 
 DISMISS = "dismiss"
 """The history event with which an operator accepts that a revision was given up."""
-_REPLAY_ADVICE = re.compile(r"\. [^.`]*`ratchet replay [^`]*`")
+_REPLAY_ADVICE = re.compile(r"\. [^.`]*`ratchet replay [^`]*`(, first with --dry-run)?")
 
 
 @dataclass(frozen=True)
@@ -28,12 +30,23 @@ class GivenUp:
 
 
 def with_current_advice(entries: Sequence[GivenUp], eligibility: Eligibility) -> Iterator[GivenUp]:
-    """Withdraw each replay that a stored error recommends but that has since become impossible."""
+    """Replace a stored error's advice if the replay has become impossible, or if the code that it faults is gone."""
     refusals = eligibility.refusals(sorted({each.txid for each in entries if _REPLAY_ADVICE.search(each.reason)}))
+    stopped = {each.txid for each in entries if each.revision and lasting_cause(each.reason) is Reason.LOSES_VALUES}
+    outdated = set[int]()
+    # Without the transform's source, the current code version is unknown.
+    with suppress(SpecError):
+        outdated = stopped - eligibility.obstacles(sorted(stopped)).keys()
     for entry in entries:
         if refusal := refusals.get(entry.txid):
             advice = f". It can no longer be replayed, because {refusal.reason.value}"
             yield replace(entry, reason=_REPLAY_ADVICE.sub(advice, entry.reason))
+        elif entry.txid in outdated and not entry.is_release:
+            reason = (
+                f"{ReplayLoss.code}: it would have lost data. The code has changed since, so repeat it with "
+                f"`ratchet replay {eligibility.spec.name} --from {entry.txid} --reason …`"
+            )
+            yield replace(entry, reason=reason)
         else:
             yield entry
 
