@@ -60,10 +60,12 @@ class AskedRevision:
     reason: str = field(default="", compare=False)
     entry: str = field(default="", compare=False)
     """Identifies the entry in the queue."""
+    is_release: bool = False
 
     @property
     def message(self) -> str:
-        return f"Replay of transaction {self.txid}, requested by {self.who}: {self.reason[:300]}"
+        work = "Release of dead letters" if self.is_release else "Replay"
+        return f"{work} of transaction {self.txid}, requested by {self.who}: {self.reason[:300]}"
 
 
 Wanted = AbandonedWork | WaitingRecords | AskedRevision
@@ -140,4 +142,8 @@ def asked_revision(ledger: Ledger, spec: Pipeline) -> AskedRevision | None:
     """Return the queued replay or release that could start now."""
     with ledger.begin() as conn:
         replay = replays.next_due(conn, spec.name)
-    return AskedRevision(replay.txid, replay.who, replay.reason, str(replay.at.timestamp())) if replay else None
+    if replay is None:
+        return None
+    return AskedRevision(
+        replay.txid, replay.who, replay.reason, str(replay.at.timestamp()), replay.releases is not None
+    )

@@ -6,9 +6,10 @@ from ratchet import Accumulate, Append, First, Json, Pipeline, Topic
 from ratchet.errors import RecordsLost
 from ratchet.ledger import requests
 from ratchet.ledger.transactions import read_transaction
-from ratchet.operate.replays import replay
+from ratchet.operate.replays import release, replay
 from ratchet.operate.runs.outcome import describe_commit, finish
 from ratchet.protocol.failures import errors_recorded
+from ratchet.protocol.follow_up_runs import asked_revision
 from ratchet.protocol.process import process_slice
 from ratchet.protocol.votes import take_try
 from ratchet.testing import Record
@@ -96,3 +97,17 @@ def test_cause_is_given_once(box, serial):
             requests.change(conn, request, failure=f"sales: {cause} ({RecordsLost.code}).")
     summary = " ".join(finish(box._ledger, box.spec, runner.run, request, f"failed tasks: process[0]: {cause}.").lines)
     assert "given up" in summary and summary.count(cause) == summary.count(f"({RecordsLost.code}") == 1, summary
+
+
+@pytest.mark.slow
+def test_release(box):
+    box.commit([sale(1, on=1), sale(2, on=1, wrong="text"), sale(3, on=1, wrong="text"), b"broken"])
+    box.deploy(declare("fee bigint from correct"))
+    release.ask(box._ledger, box.spec, 1, 1, "", *AUDIT)
+    assert asked_revision(box._ledger, box.spec).message.startswith("Release of dead letters of transaction 1,")
+    box.commit()
+    with box._ledger.begin() as conn:
+        row = read_transaction(conn, "sales", 1, 1)
+    assert describe_commit(box._ledger, box.spec, row) == [
+        "Released 2 of 3 dead letters of transaction 1; 1 failed again."
+    ]

@@ -1,4 +1,4 @@
-"""Describes what replays have changed, from the row counts and checksums in the ledger."""
+"""Describes what replays and releases have changed, from the row counts and checksums in the ledger."""
 
 from __future__ import annotations
 
@@ -9,8 +9,10 @@ from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.period import Period
 from ratchet.ledger.requests import among
-from ratchet.ledger.schema import time_ranges, transactions
+from ratchet.ledger.rows import Transaction
+from ratchet.ledger.schema import slices, time_ranges, transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
@@ -40,6 +42,16 @@ def describe_replays(conn: Connection, spec: Pipeline, txids: Sequence[int], sin
         *_describe_dead_letters(before[DEAD_LETTERS], after[DEAD_LETTERS]),
         f"Rows before and after: {counts}.",
     ]
+
+
+def describe_release(conn: Connection, row: Transaction) -> list[str]:
+    """Count the dead letters that a committed release has processed, and those that it has produced again."""
+    c = slices.c
+    query = select(func.sum(c.records), func.sum(c.dead_letters))
+    counts = conn.execute(query.where(c.pipeline == row.pipeline, c.txid == row.txid, c.epoch == row.epoch)).one()
+    taken, failed = (int(count or 0) for count in counts)
+    released = f"Released {max(taken - failed, 0):,} of {counted(taken, 'dead letter')} of transaction {row.txid}"
+    return [f"{released}; {failed:,} failed again." if failed else f"{released}."]
 
 
 def describe_span(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> str:

@@ -15,7 +15,7 @@ from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import lock_pipeline, read_line, read_transaction
 from ratchet.ledger.work import Run, clause, counted
-from ratchet.operate.runs.changes import describe_replays, describe_rows, describe_span
+from ratchet.operate.runs.changes import describe_release, describe_replays, describe_rows, describe_span
 from ratchet.operate.runs.progress import problems, up_to_date
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
@@ -64,10 +64,12 @@ def preview(conn: Connection, spec: Pipeline, request: Request) -> list[str]:
 
 
 def describe_commit(ledger: Ledger, spec: Pipeline, row: Transaction) -> list[str]:
-    """Describe the transaction of a run without a request, if it is a replay or has dead letters."""
-    if row.state != State.COMMITTED or row.releases is not None:
+    """Describe the transaction of a run without a request, if it is a revision or has dead letters."""
+    if row.state != State.COMMITTED:
         return []
     with ledger.snapshot() as conn:
+        if row.releases is not None:
+            return describe_release(conn, row)
         if row.revision:
             return describe_replays(conn, spec, [row.txid], row.opened_at)
         count = letters.count(conn, spec.name, row.txid, "")
