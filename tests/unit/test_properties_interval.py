@@ -3,6 +3,7 @@
 from datetime import UTC, datetime, timedelta
 
 import numpy as np
+import pendulum
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -125,3 +126,9 @@ def test_a_time_of_the_interval_has_a_zone_and_one_long_ago_is_the_beginning():
 )
 def test_a_time_is_said_though_its_year_has_five_digits(ahead, said):
     assert str(ahead) == said
+
+
+def test_bounds_can_be_pendulum_datetimes():
+    at = pendulum.datetime(2026, 1, 1, 1, microsecond=1500, tz="Europe/Berlin")
+    end = IntervalEnd(at, at, {}, 1)
+    assert (end.since, end.last) == (1_767_225_600_002, 1_767_225_600_001)

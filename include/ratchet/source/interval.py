@@ -54,12 +54,17 @@ class IntervalEnd:
     @property
     def last(self) -> int:
         """`latest` as a Kafka timestamp."""
-        return (self.latest - _EPOCH) // _MILLISECOND
+        return _since_epoch(self.latest) // _MILLISECOND
 
 
 def millis(at: datetime) -> int:
     """Round up to milliseconds since 1970. The minimum is 0, because Kafka gives negative values special meanings."""
-    return max(0, -((_EPOCH - at) // _MILLISECOND))
+    return max(0, -(-_since_epoch(at) // _MILLISECOND))
+
+
+def _since_epoch(at: datetime) -> timedelta:
+    # Airflow passes pendulum datetimes, whose own subtraction gives a type that a timedelta cannot divide.
+    return datetime.__sub__(at, _EPOCH)
 
 
 class Stamps(NamedTuple):
