@@ -83,3 +83,17 @@ def test_reasons(routed):
     records = [Record({"a": reason}, topic="orders") for reason in (MESSAGE, None, "", "no rate")]
     letters = run(spec_of("reject", routed=routed), records, endpoints={"rates": ENDPOINT}).dead_letters
     assert list(letters.values()) == [MASKED, "given up by the transform", "", "no rate"]
+
+
+def test_settings_with_secret_sounding_names_stay_readable():
+    settings = {
+        "auth_type": "basic",
+        "auth.Method": "oauth",
+        "auth-mechanism": "scram",
+        "key_columns": ["region"],
+        "key_field": "country",
+    }
+    secrets = {"key_type_secret": "first", "keytype": "second", "credentials": {"token_type": "third"}}
+    endpoints = {"rates": Endpoint("http://rates", extra=settings | secrets)}
+    result = run(spec_of("reject"), [{"a": "basic oauth scram region country first second third"}], endpoints=endpoints)
+    assert list(result.dead_letters.values()) == ["basic oauth scram region country *** *** ***"]
