@@ -180,6 +180,7 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
     from ratchet.operate.replays.replay import lines_of
     from ratchet.operate.snapshot.versions import summaries
     from ratchet.protocol.replays import waiting
+    from ratchet.protocol.resends import describe_unsent
 
     txids = sorted((*asked.txids, *asked.before))
     if not txids:
@@ -208,6 +209,7 @@ def _wait(ledger: Ledger, spec: Pipeline, asked: Asked, *, voided: bool) -> Aske
         skipped = left_out if voided else summaries(conn, spec, left_out)
         problems = *asked.problems, *state.problems, *(f"transaction {txid} was skipped" for txid in skipped)
         notes = tuple(note for note in asked.notes if note != KAFKA_UNCHECKED)
+        notes += tuple(describe_unsent(spec)) if state.committed else ()
         return replace(
             asked, committed=state.committed, notes=notes, problems=problems, waiting=waiting(conn, spec.name)
         )

@@ -14,6 +14,7 @@ from ratchet.ledger.schema import slices, time_ranges, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.work import counted
 from ratchet.protocol.applied import voted
+from ratchet.protocol.resends import describe_unsent
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.spec.pipeline import DEAD_LETTERS, Pipeline
 from ratchet.values.spans import spans
@@ -41,6 +42,7 @@ def describe_replays(conn: Connection, spec: Pipeline, txids: Sequence[int], sin
         f"Changed sinks: {', '.join(changed)}." if changed else "Every sink received the same rows as before.",
         *_describe_dead_letters(before[DEAD_LETTERS], after[DEAD_LETTERS]),
         f"Rows before and after: {counts}.",
+        *describe_unsent(spec),
     ]
 
 
