@@ -13,6 +13,7 @@ from ratchet import Append, KafkaTopic
 from ratchet.destinations import send_lock
 from ratchet.destinations.kafka import producer as kafka_producer
 from ratchet.destinations.kafka.marks import Marks
+from ratchet.destinations.kafka.size_limit import SizeLimit
 from ratchet.dev.stack import Stack
 from ratchet.errors import DestinationRefused, DestinationUnreachable
 from ratchet.ledger.connection import Ledger
@@ -48,7 +49,7 @@ def test_a_quota_slows_a_step_down_without_failing_it(sent, monkeypatch, queue_b
 def test_a_broker_lost_during_a_step_is_reported_as_an_outage(tmp_path, monkeypatch):
     with Stack(tmp_path, {"kafka"}) as stack:
         topic = make_topic(stack.kafka)
-        producer = kafka_producer.TransactionalProducer(stack.kafka, "outage", "here", topic, 1_000_000)
+        producer = kafka_producer.TransactionalProducer(stack.kafka, "outage", "here", topic, SizeLimit(1_000_000))
         producer.begin()
         producer.put(topic, b"first", b"key")
     monkeypatch.setattr(kafka_producer, "ANSWER_SECONDS", 1)
@@ -104,7 +105,7 @@ def test_the_marks_topic_is_created_with_the_settings_that_a_policy_allows(ledge
     with Stack(tmp_path / "stack", {"kafka"}, alter=install_policy) as stack:
         sent = sending(ledger, stack.kafka, spec_of(make_topic(stack.kafka, 3)))
         # The broker creates its transaction log on first use, under the same policy.
-        kafka_producer.TransactionalProducer(stack.kafka, "first", "here", sent.topic, 1_000_000).close()
+        kafka_producer.TransactionalProducer(stack.kafka, "first", "here", sent.topic, SizeLimit(1_000_000)).close()
         for setting in ("segment.bytes", "segment.ms", "cleanup.policy"):
             (tmp_path / setting).touch()
         with pytest.raises(DestinationRefused, match="cleanup.policy is not allowed here") as raised:

@@ -13,6 +13,7 @@ from ratchet import Append, Json, KafkaTopic, Text
 from ratchet.destinations.kafka import marks as kafka_marks
 from ratchet.destinations.kafka import producer as kafka_producer
 from ratchet.destinations.kafka.producer import TransactionalProducer
+from ratchet.destinations.kafka.size_limit import SizeLimit
 from ratchet.errors import (
     DestinationRefused,
     DestinationUnreachable,
@@ -117,7 +118,7 @@ def test_an_older_copy_of_the_marks_is_told(sent):
 def test_another_pipelines_undecided_mark_is_waited_for_and_never_read_past(sent, monkeypatch):
     monkeypatch.setattr(kafka_marks, "DECIDED_SECONDS", 0.3)
     sent.run("a")
-    other = TransactionalProducer(sent.properties, f"other-{uuid4().hex}", "other", sent.topic, 1_000_000)
+    other = TransactionalProducer(sent.properties, f"other-{uuid4().hex}", "other", sent.topic, SizeLimit(1_000_000))
     other.begin()
     other.put(MARKS, b"{}", b"of another pipeline")
     begun = sent.prepare("b")
@@ -258,7 +259,7 @@ def test_one_that_only_the_broker_finds_too_large_is_told_too(sent, monkeypatch,
 
     sent.run("a")
     client.admin.alter_configs([ConfigResource(ConfigResourceType.TOPIC, sent.topic, {"max.message.bytes": "2000"})])
-    monkeypatch.setattr(kafka_marks.Marks, "longest_record", lambda *_: 1_000_000)
+    monkeypatch.setattr(kafka_marks.Marks, "size_limit", lambda *_: SizeLimit(1_000_000))
     with pytest.raises(
         DestinationRefused, match="a row of .* bytes, or another in the same batch, exceeds the topic's"
     ):

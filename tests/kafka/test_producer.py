@@ -17,6 +17,7 @@ from ratchet.destinations.kafka import producer as kafka_producer
 from ratchet.destinations.kafka.batches import HEADER
 from ratchet.destinations.kafka.connection import ProducerConnection
 from ratchet.destinations.kafka.producer import ProducerFenced, TransactionalProducer
+from ratchet.destinations.kafka.size_limit import SizeLimit
 from ratchet.errors import DestinationRefused
 from ratchet.source.kafka import Kafka
 from ratchet.source.wire import ConnectionLost
@@ -45,7 +46,7 @@ print(*sys.modules.keys() & {"pandas", "numba"})
 
 @contextmanager
 def transaction(properties: dict[str, str], topic: str, limit: int = LIMIT) -> Iterator[TransactionalProducer]:
-    with closing(TransactionalProducer(properties, f"id-{topic}", "here", topic, limit)) as sender:
+    with closing(TransactionalProducer(properties, f"id-{topic}", "here", topic, SizeLimit(limit))) as sender:
         sender.begin()
         yield sender
 

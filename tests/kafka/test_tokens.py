@@ -8,6 +8,7 @@ from collections import Counter
 import pytest
 
 from ratchet.destinations.kafka.producer import TransactionalProducer
+from ratchet.destinations.kafka.size_limit import SizeLimit
 from ratchet.dev.stack import Stack
 from ratchet.dev.stack.kafka import Security
 from ratchet.dev.stack.server import Server
@@ -100,7 +101,7 @@ def test_all_clients_get_in_by_one_token(secure, properties, identity, caplog):
 
 def test_a_topic_is_sent_to_with_a_token(secure, properties, identity):
     topic, before = make_topic(secure.kafka, 1), len(identity.issued)
-    producer = TransactionalProducer(properties, "by-token", "line: it", topic, 1 << 20)
+    producer = TransactionalProducer(properties, "by-token", "line: it", topic, SizeLimit(1 << 20))
     producer.begin()
     producer.put(topic, b"a", b"key")
     producer.commit()

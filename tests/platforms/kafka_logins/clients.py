@@ -4,6 +4,7 @@ from contextlib import closing
 from uuid import uuid4
 
 from ratchet.destinations.kafka.producer import TransactionalProducer
+from ratchet.destinations.kafka.size_limit import SizeLimit
 from ratchet.ledger.work import OffsetRange
 from ratchet.source.fetch.reader import ColumnarSource
 from ratchet.source.kafka import Kafka
@@ -41,7 +42,7 @@ def reader(properties: dict[str, str], topic: str) -> None:
 
 
 def producer(properties: dict[str, str], topic: str) -> closing[TransactionalProducer]:
-    return closing(TransactionalProducer(properties, uuid4().hex, "test", topic, 1 << 20))
+    return closing(TransactionalProducer(properties, uuid4().hex, "test", topic, SizeLimit(1 << 20)))
 
 
 def check_all(plain: dict[str, str], properties: dict[str, str], topic: str) -> None:

@@ -34,7 +34,7 @@ class _KafkaDestination(KafkaTopicConfig, ABC, frozen=True):
             for topic in self.topics:
                 # This reports a missing topic at once, whereas a request for its settings would be retried.
                 brokers.topic_id(topic)
-            settings = {topic: (brokers.longest_record(topic), brokers.is_compacted(topic)) for topic in self.topics}
+            settings = {topic: (brokers.size_limit(topic), brokers.is_compacted(topic)) for topic in self.topics}
             return rules_of(self, owner, settings)
 
     @contextmanager

@@ -124,7 +124,7 @@ class KafkaTopicClient(Outside):
                 with self._transaction(producer, moved, send_lock.heartbeat(change.conn)):
                     for topic, part in parts.items():
                         if self._config.route_column is not None:
-                            producer.switch(topic, self._marks.longest_record(topic))
+                            producer.switch(topic, self._marks.size_limit(topic))
                         with suppress(TrialEnded):
                             self._send(producer, serializers[topic], topic, part, moved.step)
                     producer.flush()
@@ -319,9 +319,9 @@ class KafkaTopicClient(Outside):
     def _new_producer(self) -> TransactionalProducer:
         self._close_producer()
         topic, transactional_id = self._config.topics[0], self._transactional_id
-        longest = self._marks.longest_record(topic)
+        limit = self._marks.size_limit(topic)
         try:
-            self._producer = TransactionalProducer(self._properties, transactional_id, self._where, topic, longest)
+            self._producer = TransactionalProducer(self._properties, transactional_id, self._where, topic, limit)
         except ProducerFenced as error:
             raise DestinationUnreachable(
                 f"{self._where}: another process has started sending to the topic. Try again."

@@ -12,13 +12,14 @@ import pyarrow.compute as pc
 from ratchet.checks.rule import Rule, Violation
 from ratchet.checks.vectors import true_indexes
 from ratchet.destinations.kafka import encoded_sizes as sizes
-from ratchet.destinations.kafka.config import PRODUCER_MAX_BYTES, KafkaTopicConfig
+from ratchet.destinations.kafka.config import KafkaTopicConfig
+from ratchet.destinations.kafka.size_limit import MAX_MESSAGE_BYTES, SizeLimit
 from ratchet.destinations.output_values import OutputValues
 from ratchet.destinations.port import Owner
 from ratchet.sinks.types import DELETED, POSITION
 from ratchet.spec.columns import Column
 
-_DEFAULT_MAX_BYTES = 1_048_588
+_DEFAULT_LIMIT = SizeLimit(1_048_588)
 """Kafka's default max.message.bytes."""
 _APPEND_HEADER = '{"pipeline":"","txid":999999999,"source":99999,"partition":,"offset":,"n":}'
 _KEYED_HEADER = '{"pipeline":"","step":999999999,"txid":999999999}'
@@ -30,12 +31,14 @@ _FRAMING_BOUND = 150
 """More than those two, all length prefixes, the registry's framing and the digits of a position together."""
 
 
-def rules_of(config: KafkaTopicConfig, owner: Owner, settings: Mapping[str, tuple[int, bool] | None]) -> list[Rule]:
+def rules_of(
+    config: KafkaTopicConfig, owner: Owner, settings: Mapping[str, tuple[SizeLimit, bool] | None]
+) -> list[Rule]:
     """Return the rules of a destination, given each topic's size limit and whether it is compacted, if known."""
     by_topic: dict[str, list[Rule]] = {}
     for topic, known in settings.items():
-        max_bytes, compacted = known or (_DEFAULT_MAX_BYTES, False)
-        by_topic[topic] = topic_rules(config, owner, max_bytes, compacted=compacted)
+        limit, compacted = known or (_DEFAULT_LIMIT, False)
+        by_topic[topic] = topic_rules(config, owner, limit, compacted=compacted)
     if config.route_column is None:
         return by_topic[config.name]
     stored = {topic: [rule.to_json() for rule in rules] for topic, rules in by_topic.items()}
@@ -43,17 +46,19 @@ def rules_of(config: KafkaTopicConfig, owner: Owner, settings: Mapping[str, tupl
 
 
 def topic_rules(
-    config: KafkaTopicConfig, owner: Owner, max_bytes: int = _DEFAULT_MAX_BYTES, *, compacted: bool = False
+    config: KafkaTopicConfig, owner: Owner, limit: SizeLimit = _DEFAULT_LIMIT, *, compacted: bool = False
 ) -> list[Rule]:
     """Return the rules of a topic with these settings."""
     header = _KEYED_HEADER if owner.key else _APPEND_HEADER
     size = RecordSize(
         format=config.format,
         key=(config.key,) if config.key else tuple(column.name for column in owner.key),
-        max_bytes=min(max_bytes, PRODUCER_MAX_BYTES),
+        max_bytes=limit.batch_bytes,
         header_bytes=len(header) + len(owner.pipeline),
         header_has_position=not owner.key,
     )
+    if limit.settings != MAX_MESSAGE_BYTES:
+        size = StoredSize(**size.model_dump(), settings=limit.settings)
     key = [RecordKey(column=config.key)] if compacted and config.key else []
     return [OutputValues(format=config.format), *key, size]
 
@@ -113,7 +118,10 @@ class RecordSize(Rule, frozen=True):
             row = {name: sizes.python_value(rows.column(name)[index]) for name in rows.column_names}
             size = self._batch_size(row, columns, key)
             if size > self.max_bytes:
-                yield index, f"its record needs {size:,} bytes, and max.message.bytes allows {self.max_bytes:,}"
+                yield index, f"its record needs {size:,} bytes, and {self._settings()} allows {self.max_bytes:,}"
+
+    def _settings(self) -> str:
+        return MAX_MESSAGE_BYTES
 
     def _batch_size(self, row: sizes.Row, columns: Sequence[Column], key: Sequence[Column]) -> int:
         value_size = sizes.json_size if self.format == "json" else sizes.avro_size
@@ -124,3 +132,13 @@ class RecordSize(Rule, frozen=True):
             self.header_bytes + sum(len(str(row[column.name])) for column in position),
         )
         return _BATCH_HEADER + sizes.prefixed_size(_RECORD_FIELDS + sum(map(sizes.prefixed_size, lengths)))
+
+
+class StoredSize(RecordSize, frozen=True):
+    """A record fits a topic whose segments or codec allow less than max.message.bytes."""
+
+    name: ClassVar[str] = "kafka_stored_size"
+    settings: str
+
+    def _settings(self) -> str:
+        return self.settings

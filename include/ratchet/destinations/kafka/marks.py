@@ -10,6 +10,8 @@ import kafka.errors as client_errors
 from kafka import IsolationLevel, OffsetSpec  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
 from kafka.admin import ConfigResource, ConfigResourceType
 
+from ratchet.destinations.kafka.config import PRODUCER_MAX_BYTES
+from ratchet.destinations.kafka.size_limit import COMPRESSION_TYPE, MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeLimit
 from ratchet.destinations.port import Mark, Undecided
 from ratchet.errors import DestinationRefused, UnknownTopic
 from ratchet.ledger.topics import Topics
@@ -143,9 +145,12 @@ class Marks(Kafka):
         ranges = [OffsetRange(topic, p, begins[p], ends[p]) for p in partitions]
         return self._with_retries(lambda: any(map(any, map(self._committed, ranges))), f"READ on topic {topic!r}")
 
-    def longest_record(self, topic: str) -> int:
-        """Return the topic's batch size limit in bytes."""
-        return int(self._config(topic, "max.message.bytes"))
+    def size_limit(self, topic: str) -> SizeLimit:
+        """Return the topic's limit on the size of a batch."""
+        settings = self._configs(topic, MAX_MESSAGE_BYTES, SEGMENT_BYTES, COMPRESSION_TYPE)
+        # A Kafka-compatible service may have no segments or codec to report.
+        segment_bytes = max(int(settings.get(SEGMENT_BYTES) or 0), 0) or PRODUCER_MAX_BYTES
+        return SizeLimit(int(settings[MAX_MESSAGE_BYTES]), segment_bytes, settings.get(COMPRESSION_TYPE) or "producer")
 
     def is_compacted(self, topic: str) -> bool:
         """Whether the topic is compacted, and therefore rejects records without a key."""
@@ -172,15 +177,18 @@ class Marks(Kafka):
             )
 
     def _config(self, topic: str, name: str) -> str:
-        def ask() -> str:
+        return self._configs(topic, name)[name]
+
+    def _configs(self, topic: str, *names: str) -> dict[str, str]:
+        def ask() -> dict[str, str]:
             admin = self._open()
             # The client's public method reports denied access as an empty configuration.
-            resource = ConfigResource(ConfigResourceType.TOPIC, topic, {name: None})  # pyright: ignore[reportArgumentType]: outdated stubs
+            resource = ConfigResource(ConfigResourceType.TOPIC, topic, dict.fromkeys(names))  # pyright: ignore[reportArgumentType]: outdated stubs
             request = admin._describe_configs_request([resource])  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
             (result,) = admin._manager.run(admin._manager.send, request).results  # pyright: ignore[reportAttributeAccessIssue]: outdated stubs
             error = client_errors.for_code(result.error_code)
             if error is not client_errors.NoError:
                 raise error(f"topic {topic!r}: {result.error_message}")
-            return {config.name: config.value for config in result.configs}[name]
+            return {config.name: config.value for config in result.configs}
 
         return self._with_retries(ask, f"DESCRIBE_CONFIGS on topic {topic!r}")

@@ -24,6 +24,7 @@ from ratchet.destinations.kafka.connection import TopicPartition
 from ratchet.destinations.kafka.partitioner import partitions_of
 from ratchet.destinations.kafka.send_queue import BatchRejected, SendQueue
 from ratchet.destinations.kafka.serializers import Records
+from ratchet.destinations.kafka.size_limit import MAX_MESSAGE_BYTES, SEGMENT_BYTES, SizeLimit
 from ratchet.destinations.port import no_answer
 from ratchet.errors import DestinationRefused, RatchetError
 from ratchet.source.properties import client_settings
@@ -48,7 +49,10 @@ _FENCED = (
     client_errors.InvalidProducerEpochError,
     client_errors.InvalidProducerIdMappingError,
 )
-_TOO_LARGE = (client_errors.MessageSizeTooLargeError, client_errors.RecordListTooLargeError)
+_TOO_LARGE: dict[type, str] = {
+    client_errors.MessageSizeTooLargeError: MAX_MESSAGE_BYTES,
+    client_errors.RecordListTooLargeError: SEGMENT_BYTES,
+}
 _REJECTED = (
     client_errors.InvalidRecordError,
     client_errors.InvalidTimestampError,
@@ -82,10 +86,10 @@ class TransactionalProducer:
     the prefix of errors.
     """
 
-    def __init__(self, properties: dict[str, str], transactional_id: str, where: str, topic: str, longest: int):
-        """Connect and resolve earlier producers' open transactions. `longest` is the topic's size limit in bytes."""
+    def __init__(self, properties: dict[str, str], transactional_id: str, where: str, topic: str, limit: SizeLimit):
+        """Connect and resolve earlier producers' open transactions."""
         self._where, self._id, self._topic = where, transactional_id, topic
-        self._longest = min(longest, PRODUCER_MAX_BYTES)
+        self._limit = limit
         self._began = monotonic()
         self._heartbeat: Callable[[], None] | None = None
         self._brokers = Brokers(client_settings(properties), transactional_id, topic)
@@ -103,24 +107,26 @@ class TransactionalProducer:
 
     @property
     def max_bytes(self) -> int:
-        """The topic's size limit."""
-        return self._longest
+        """The uncompressed size up to which every batch fits the topic."""
+        return self._limit.batch_bytes
 
     def begin(self, heartbeat: Callable[[], None] | None = None) -> None:
         """Begin a transaction. `heartbeat` is called regularly while the producer waits for the brokers."""
         self._began, self._heartbeat = monotonic(), heartbeat
 
-    def switch(self, topic: str, longest: int) -> None:
+    def switch(self, topic: str, limit: SizeLimit) -> None:
         """Direct later calls of `send` to another topic, within the same transaction."""
-        self._topic, self._longest = topic, min(longest, PRODUCER_MAX_BYTES)
+        self._topic, self._limit = topic, limit
 
     def send(self, records: Records, partitions: int) -> None:
         """Queue records for the topic, which has this many partitions. A later call may report their failure."""
         if not len(records):
             return
-        index = first_too_large(records, max(self._longest, _SMALLEST_LIMIT))
+        # A committed record above `max_bytes` may still fit once it is compressed, so the broker decides.
+        longest = min(self._limit.max_message_bytes, PRODUCER_MAX_BYTES)
+        index = first_too_large(records, max(longest, _SMALLEST_LIMIT))
         if index is not None:
-            raise self._too_large(f"the record of {records.header(index)}")
+            raise self._too_large(f"the record of {records.header(index)}", MAX_MESSAGE_BYTES)
         with self._translating_errors():
             leaders = self._retrying(lambda: self._brokers.leaders(self._topic))
             available = [number for number in range(partitions) if number in leaders] or range(partitions)
@@ -165,7 +171,7 @@ class TransactionalProducer:
         self._brokers.close()
 
     def _enqueue(self, topic: str, records: Records, partitions: Integers) -> None:
-        self._enqueue_batches(topic, list(batches_of(records, partitions, min(self._longest, BATCH_BYTES))))
+        self._enqueue_batches(topic, list(batches_of(records, partitions, min(self.max_bytes, BATCH_BYTES))))
 
     def _enqueue_batches(self, topic: str, batches: Sequence[Batch]) -> None:
         new = {TopicPartition(topic, batch.partition) for batch in batches} - self._in_transaction
@@ -233,16 +239,16 @@ class TransactionalProducer:
         try:
             yield
         except BatchRejected as rejected:
-            if isinstance(rejected.error, _TOO_LARGE):
+            if setting := _TOO_LARGE.get(type(rejected.error)):
                 row = f"a row of {rejected.longest_value:,} bytes, or another in the same batch,"
-                raise self._too_large(row) from rejected.error
+                raise self._too_large(row, setting) from rejected.error
             raise self._translate(rejected.error) from rejected.error
         except (BrokerResponseError, _TimedOut) as error:
             raise self._translate(error) from error
 
-    def _too_large(self, subject: str) -> DestinationRefused:
+    def _too_large(self, subject: str, setting: str) -> DestinationRefused:
         return DestinationRefused(
-            f"{self._where}: {subject} exceeds the topic's max.message.bytes; nothing was sent. Raise that limit."
+            f"{self._where}: {subject} exceeds the topic's {setting}; nothing was sent. Raise that limit."
         )
 
     def _translate(self, error: BrokerResponseError | _TimedOut) -> Exception:

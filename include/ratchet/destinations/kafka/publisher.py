@@ -46,7 +46,7 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
     def staging(self) -> Staging:
         with self._translating_errors():
             _, partitions = self._topic()
-            batch_bytes = min(self._marks.longest_record(self._config.name), BATCH_BYTES)
+            batch_bytes = min(self._marks.size_limit(self._config.name).batch_bytes, BATCH_BYTES)
         return TopicStaging(self._owner, self._config.keyed(self._owner.fields), partitions, batch_bytes)
 
     def check(self, staged: Staged) -> None:
@@ -59,8 +59,9 @@ class KafkaTopicPublisher(KafkaTopicClient, Publisher):
             # The commit task publishes earlier commits first, and then repeats this check.
             if not is_behind:
                 self._refuse_changed_topic()
-            if max((each.required_limit for each in manifests.values()), default=0) > self._marks.longest_record(topic):
-                raise self._unusable(staged, "have a record that exceeds the topic's current max.message.bytes")
+            limit = self._marks.size_limit(topic)
+            if max((each.required_limit for each in manifests.values()), default=0) > limit.batch_bytes:
+                raise self._unusable(staged, f"have a record that exceeds the topic's current {limit.settings}")
             if any(each.has_null_keys for each in manifests.values()) and self._marks.is_compacted(topic):
                 self._check_key()
                 raise self._unusable(staged, "have a record without a key, and the topic is now compacted")

@@ -32,7 +32,7 @@ class Manifest(msgspec.Struct):
     batch_bytes: int
     """The size limit of batches with several records."""
     required_limit: int = 0
-    """The lowest max.message.bytes that admits every record."""
+    """The lowest batch size limit that admits every record."""
     has_null_keys: bool = False
     digest: str = ""
 
