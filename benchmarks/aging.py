@@ -4,6 +4,9 @@ Each commit adds 100 rows in four partitions with `into=`, and upkeep runs every
 runs a day. The table is aged by ratchet's own writer and publisher without the ledger, which takes a third of the time.
 It then takes turns with a new table for one cycle of whole Sandbox commits. Costs are the mean CPU time of this
 process, so they include the occasional manifest merge or checkpoint, but not PostgreSQL.
+
+No snapshot becomes a day old here, so an Iceberg table gets a minimum snapshot age of zero. `--snapshots` measures the
+cost of the default instead, by adding a day's snapshots at once.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from deltalake import DeltaTable
 from pyiceberg.catalog.sql import SqlCatalog
+from pyiceberg.table.update import AddSnapshotUpdate, SetSnapshotRefUpdate, TableUpdate
 
 from ratchet import Append, DeltaLake, Iceberg, Json, Pipeline, Topic
 from ratchet.destinations.direct import Publisher, Staged
@@ -69,6 +73,20 @@ class Table:
                 if mark is None or not publisher.publish(mark, mark, staged):
                     raise SystemExit(f"{self.kind}: the commit marker has moved")
                 yield (time.process_time() - start) * 1000
+
+    def set_history(self, snapshots: int) -> None:
+        """Add copies of an Iceberg table's snapshot or, if there are none to add, remove the minimum snapshot age."""
+        with SqlCatalog("lake", **catalog_properties(self.folder)) as catalog:
+            table, updates = catalog.load_table("a.t"), list[TableUpdate]()
+            if not snapshots:
+                table.transaction().set_properties({"history.expire.max-snapshot-age-ms": "0"}).commit_transaction()
+                return
+            last, first = table.snapshots()[-1], table.metadata.next_sequence_number()
+            for number in range(first, first + snapshots):
+                ids = {"snapshot_id": number, "sequence_number": number, "parent_snapshot_id": last.snapshot_id}
+                last, ref = last.model_copy(update=ids), {"ref-name": "main", "type": "branch", "snapshot-id": number}
+                updates += [AddSnapshotUpdate(snapshot=last), SetSnapshotRefUpdate.model_validate(ref)]
+            catalog.commit_table(table, (), tuple(updates))
 
     def read_ids(self) -> list[int]:
         if self.kind == "delta":
@@ -122,9 +140,11 @@ def create_table(kind: str, upkeep: bool, server: str | None = None) -> Generato
             yield table
 
 
-def measure(kind: str, commits: int, cycle: int, upkeep: bool) -> float:
+def measure(kind: str, commits: int, cycle: int, upkeep: bool, snapshots: int) -> float:
     """Age a table, and return the cost of its commits and upkeep relative to a new table's commits alone."""
     with create_table(kind, upkeep) as aged:
+        if kind == "iceberg":
+            aged.set_history(snapshots)
         while aged.commits < commits:
             costs = list(aged.age(min(cycle - aged.commits % cycle, commits - aged.commits)))
             report(f"without the ledger, up to {aged.commits:,}", aged, costs, aged.optimize())
@@ -159,8 +179,10 @@ def main() -> None:
     parser.add_argument("--commits", type=int, help="by default 1,000 for delta and 3,000 for iceberg")
     parser.add_argument("--cycle", type=int, default=125, help="the commits between two upkeeps")
     parser.add_argument("--upkeep", action=argparse.BooleanOptionalAction, default=True)
+    parser.add_argument("--snapshots", type=int, default=0, help="the Iceberg snapshots of the last day")
     options = parser.parse_args()
-    if measure(options.kind, options.commits or COMMITS[options.kind], options.cycle, options.upkeep) > MAX_GROWTH:
+    commits = options.commits or COMMITS[options.kind]
+    if measure(options.kind, commits, options.cycle, options.upkeep, options.snapshots) > MAX_GROWTH:
         raise SystemExit(f"{options.kind}: the target of {MAX_GROWTH} was missed")
 
 

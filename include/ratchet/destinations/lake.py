@@ -39,6 +39,8 @@ class UpkeepCounts:
     deleted_files: int = 0
     """The unreferenced files that were deleted from storage."""
     expired_snapshots: int = 0
+    corrected_snapshots: int = 0
+    """The snapshots whose parent id an earlier expiry had cleared. The snapshot log is corrected with them."""
 
 
 class LakeClient(Outside, ABC):
@@ -54,6 +56,10 @@ class LakeClient(Outside, ABC):
     @abstractmethod
     def upkeep_backlog(self, before: datetime) -> str | None:
         """Describe the files or snapshots from before a time that await upkeep, or return None if there are few."""
+
+    def property_warnings(self) -> list[tuple[str, str]]:
+        """Return the problem and remedy of each table property that the owner should change."""
+        return []
 
 
 def with_upkeep(spec: Pipeline) -> list[Lake]:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import operator
 import os
+import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -102,8 +103,8 @@ def read_with_duckdb(home: Lake, filters: Sequence[Filter]) -> Iterator[list[int
 class Spark:
     """A local session of the Spark in `.jars/lakes`, which is another release than the installed pyspark."""
 
-    def __init__(self, session):
-        self._session, self._catalog_uri = session, None
+    def __init__(self, session, jvm):
+        self._session, self._jvm, self._catalog_uri = session, jvm, None
 
     def sql(self, statement: str) -> list:
         """Run a statement, and return the first column of its result."""
@@ -121,6 +122,21 @@ class Spark:
             arguments = f"table => '{home.name}', options => map('rewrite-all', 'true')"
             self.sql(f"call {self._catalog(home)}.system.rewrite_data_files({arguments})")
         assert home.data_files() > before
+
+    def changes(self, home: IcebergHome, since_ms: int) -> list[int]:
+        name = f"{self.name_of(home)}.changes"
+        rows = self._session.read().option("start-timestamp", str(since_ms)).table(name).collect()
+        return sorted(row.getAs("a") for row in rows)
+
+    def begin_rewrite(self, home: IcebergHome):
+        """Copy a data file, and return the uncommitted operation with which `rewrite_data_files` would swap it in."""
+        name, iceberg = self.name_of(home), self._jvm.org.apache.iceberg
+        table = iceberg.spark.Spark3Util.loadIcebergTable(self._session, name)
+        old = table.currentSnapshot().addedDataFiles(table.io()).iterator().next()
+        path = old.location().removeprefix("file://")
+        new = iceberg.DataFiles.builder(table.spec()).copy(old).withPath(shutil.copy(path, f"{path}.parquet")).build()
+        rewrite = table.newRewrite().validateFromSnapshot(table.currentSnapshot().snapshotId())
+        return rewrite.deleteFile(old).addFile(new)
 
     def name_of(self, home: Lake) -> str:
         return f"delta.`{home.where.name}`" if isinstance(home, DeltaHome) else f"{self._catalog(home)}.{home.name}"
@@ -181,7 +197,7 @@ def started_spark(directory: Path) -> Iterator[Spark]:
     try:
         session = gateway.jvm.org.apache.spark.sql.SparkSession.builder().getOrCreate()
         session.sparkContext().setLogLevel("WARN")
-        yield Spark(session)
+        yield Spark(session, gateway.jvm)
     finally:
         gateway.shutdown()
         process.kill()

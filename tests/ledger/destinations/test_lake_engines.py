@@ -1,4 +1,4 @@
-"""Arrow, DuckDB and Spark filter lake tables correctly, also after Spark has compacted them."""
+"""Arrow, DuckDB and Spark read lake tables and their history correctly, also after compaction and upkeep."""
 
 # ruff: noqa: S608 (the statements contain only the tests' own values)
 
@@ -14,13 +14,15 @@ from ratchet.destinations.delta_lake.client import DeltaLakeClient
 from ratchet.dev.stack import CHECKOUT
 from ratchet.operate.delivery.destinations import How
 
+from . import histories
 from .filtered import EVERY_FILTER, LAST_TIMESTAMP, LONG_DECIMAL, FilteredPipeline, corrected, inserted, updated
 from .lake_readers import Filter, read_with_arrow, read_with_duckdb, started_spark
 from .spark_log import as_logged, directory_of
-from .upkeep import MAX_SNAPSHOTS, run_upkeep
+from .upkeep import MAX_SNAPSHOTS, MIN_AGE, run_upkeep
 
 pytestmark = [pytest.mark.all, pytest.mark.timeout(900)]
 in_delta = pytest.mark.parametrize("home", ["delta"], indirect=True)
+in_iceberg = pytest.mark.parametrize("home", ["iceberg"], indirect=True)
 EVERY_ROW = Filter("a", ">", -1)
 FEW_FILTERS = [
     EVERY_ROW,
@@ -142,7 +144,86 @@ def test_spark_reads_a_table_after_upkeep(bare, log, home, spark):
     pipeline = FilteredPipeline(bare, log, home, "b string, ts timestamp").migrate()
     pipeline.run(inserted)
     # Without a checkpoint, Spark has to parse the commit that ratchet wrote.
-    with patch(MAX_SNAPSHOTS, 1), patch("deltalake.DeltaTable.create_checkpoint"):
+    with patch(MAX_SNAPSHOTS, 1), patch(MIN_AGE, 0), patch("deltalake.DeltaTable.create_checkpoint"):
         counts = run_upkeep(pipeline)
     assert counts.compacted_files or counts.expired_snapshots
     assert pipeline.wrong_results(spark.read, [EVERY_ROW, Filter("ts", "=", LAST_TIMESTAMP)]) == []
+
+
+@pytest.mark.parametrize("expired_by", ["upkeep", "an earlier release"])
+@in_iceberg
+def test_time_travel_and_changelog_fail_beyond_the_history(postgres, home, spark, expired_by):
+    def as_of(number: int) -> list[int]:
+        at = snapshots[number].timestamp_ms
+        return sorted(spark.sql(f"select a from {spark.name_of(home)} timestamp as of timestamp_millis({at})"))
+
+    def changes_after(number: int) -> list[int]:
+        return spark.changes(home, snapshots[number].timestamp_ms + 1)
+
+    with histories.loaded(postgres, home, 9) as box:
+        snapshots = histories.snapshots_of(home)
+        histories.tag(home, snapshots[1])
+        assert (as_of(5), changes_after(2)) == ([1, 2, 3, 4, 5], [3, 4, 5, 6, 7, 8, 9])
+        if expired_by != "upkeep":
+            histories.expire_with_pyiceberg(home, [snapshots[0], *snapshots[2:7]])
+            assert (as_of(5), changes_after(2)) == ([1], [7, 8, 9])
+        histories.keep_newest(box, 3)
+    for read, number in [(as_of, 5), (changes_after, 2)]:
+        with pytest.raises(Py4JJavaError, match="Cannot find (a )?snapshot older than"):
+            read(number)
+    assert (as_of(7), changes_after(7)) == ([1, 2, 3, 4, 5, 6, 7], [8, 9])
+    assert spark.sql(f"select a from {spark.name_of(home)} version as of 'audit_2'") == [1]
+
+
+@in_iceberg
+def test_a_rewrite_outlasts_upkeep(postgres, home, spark):
+    with histories.loaded(postgres, home, 1) as box:
+        rewrites = [spark.begin_rewrite(home) for _ in range(2)]
+        histories.commit(box, 2, 3, 4)
+        with patch(MAX_SNAPSHOTS, 1):
+            box.optimize()
+        rewrites[0].commit()
+        assert sorted(*spark.read(home, [EVERY_ROW])) == [1, 2, 3, 4]
+        histories.keep_newest(box, 1)
+        with pytest.raises(Py4JJavaError, match="Cannot determine history"):
+            rewrites[1].commit()
+
+
+@in_delta
+def test_spark_keeps_the_history_that_its_properties_ask_for(postgres, home, spark):
+    name = spark.name_of(home)
+    with histories.loaded(postgres, home, 2) as box:
+        version = home.where.delta().version()
+        box.replay(1)
+        retentions = "delta.logRetentionDuration = '365 days', delta.deletedFileRetentionDuration = '30 days'"
+        spark.sql(f"alter table {name} set tblproperties ({retentions})")
+        histories.set_delta_properties(home, {"delta.checkpointInterval": "1"})
+        histories.age_delta_table(home, written=40, removed=10)
+        histories.commit(box, 3)
+        histories.age_delta_table(home, written=40)
+        histories.commit(box, 4)
+    spark.sql(f"vacuum {name}")
+    assert sorted(spark.sql(f"select a from {name} version as of {version}")) == [1, 2]
+
+
+@pytest.mark.parametrize("mode", ["into", "to", "upsert"])
+@in_delta
+def test_the_marker_outlasts_the_retention_of_transaction_ids(postgres, home, spark, mode):
+    with histories.loaded(postgres, home, 1, mode) as box:
+        properties = "delta.setTransactionRetentionDuration = 'interval 1 millisecond', delta.checkpointInterval = 1"
+        spark.sql(f"alter table {spark.name_of(home)} set tblproperties ({properties})")
+        assert any(name.endswith(".checkpoint.parquet") for name in home.stored())
+        histories.commit(box, 2, 3)
+    assert sorted(home.table()["a"].to_pylist()) == [1, 2, 3]
+
+
+@pytest.mark.parametrize(("mode", "reported"), [("into", [1, 2, 3, 4]), ("to", [2])])
+@in_delta
+def test_the_change_feed_of_a_replay_after_compaction(postgres, home, spark, mode, reported):
+    with histories.loaded(postgres, home, 4, mode) as box:
+        histories.set_delta_properties(home, {"delta.enableChangeDataFeed": "true"})
+        box.optimize()
+        box.replay(2)
+    feed = f"table_changes('{spark.name_of(home)}', {home.where.delta().version()})"
+    changes = spark.sql(f"select concat(_change_type, a) from {feed}")
+    assert sorted(changes) == [f"{kind}{a}" for kind in ("delete", "insert") for a in reported]

@@ -15,7 +15,7 @@ from .direct import DeltaHome, second
 from .filtered import EVERY_FILTER, FilteredPipeline, corrected, inserted, updated
 from .lake_readers import Filter, read_with_arrow, read_with_duckdb
 from .test_direct_erasures import delete
-from .upkeep import MAX_SNAPSHOTS, content_faults, doctor_warnings, homes, run_upkeep
+from .upkeep import MAX_SNAPSHOTS, MIN_AGE, content_faults, doctor_warnings, homes, run_upkeep
 
 FILTERS = [Filter("a", ">", -1), *[each for each in EVERY_FILTER if each.comparison == "="][::3]]
 
@@ -23,6 +23,7 @@ FILTERS = [Filter("a", ">", -1), *[each for each in EVERY_FILTER if each.compari
 @pytest.fixture(autouse=True)
 def short_history(monkeypatch):
     monkeypatch.setattr(MAX_SNAPSHOTS, 1)
+    monkeypatch.setattr(MIN_AGE, 0)
 
 
 @pytest.fixture

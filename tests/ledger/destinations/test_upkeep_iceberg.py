@@ -9,7 +9,7 @@ from ratchet.errors import DestinationRefused, MarkMoved
 from ratchet.protocol.delivery.deliver import deliver_pending
 
 from .direct import second
-from .upkeep import MAX_SNAPSHOTS, before, homes, kill_upkeep_after, run_upkeep
+from .upkeep import MAX_SNAPSHOTS, MIN_AGE, before, homes, kill_upkeep_after, run_upkeep
 
 pytestmark = pytest.mark.slow
 EXPIRE = "ratchet.destinations.iceberg.expiry.expire"
@@ -19,6 +19,7 @@ in_iceberg, in_both_catalogs = homes("iceberg"), homes("iceberg", "iceberg-rest"
 @pytest.fixture(autouse=True)
 def two_commits(pipeline, monkeypatch):
     monkeypatch.setattr(MAX_SNAPSHOTS, 1)
+    monkeypatch.setattr(MIN_AGE, 0)
     pipeline.run()
     pipeline.run()
 
@@ -100,7 +101,7 @@ def test_a_rollback_during_expiry_is_still_detected(pipeline, home):
 def test_a_kill_after_each_step(pipeline, home, monkeypatch):
     batch = "ratchet.destinations.iceberg.expiry.BATCH"
     for step, left in [("pyiceberg.serializers.ToOutputFile.table_metadata", 3), (EXPIRE, 2)]:
-        kill_upkeep_after(pipeline, step, {MAX_SNAPSHOTS: 1, batch: 1})
+        kill_upkeep_after(pipeline, step, {MAX_SNAPSHOTS: 1, MIN_AGE: 0, batch: 1})
         assert len(snapshot_ids(home)) == left
     pipeline.run()
     monkeypatch.setattr(batch, 1)

@@ -41,6 +41,7 @@ with Ledger(url) as ledger, patch(target, call_and_die):
     optimize(ledger, spec, lambda destination, owner: destination.open(owner, by))
 """
 MAX_SNAPSHOTS = "ratchet.destinations.iceberg.expiry.MAX_SNAPSHOTS"
+MIN_AGE = "ratchet.destinations.iceberg.expiry.MIN_AGE_MS"
 
 
 def homes(*kinds: str):

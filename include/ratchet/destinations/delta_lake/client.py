@@ -16,12 +16,13 @@ from typing import Literal, TypeVar
 
 import pyarrow as pa
 import pyarrow.compute as pc
+import structlog
 from deltalake import CommitProperties, DeltaTable, PostCommitHookProperties, QueryBuilder, Transaction, write_deltalake
 from deltalake.exceptions import CommitFailedError, DeltaError, TableNotFoundError
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.delta_lake import compaction, int96, log, relocation, vacuum
+from ratchet.destinations.delta_lake import compaction, int96, log, relocation, retention, vacuum
 from ratchet.destinations.delta_lake.config import DeltaLakeConfig
 from ratchet.destinations.delta_lake.files import all_files, of_transaction, with_foreign_rows
 from ratchet.destinations.delta_lake.statistics import STATS_COLUMNS, corrected_stats_columns, merge_properties
@@ -36,6 +37,7 @@ from ratchet.destinations.storage.volume import Bucket, Directory, volume_at
 from ratchet.errors import DestinationRefused, DestinationUnreachable, RatchetError
 from ratchet.spec.columns import Column
 from ratchet.values.arrow import arrow_schema
+from ratchet.values.ignored_settings import WARNINGS
 
 PIPELINE, SINK = "ratchet.pipeline", "ratchet.sink"
 """The table properties that identify its owner."""
@@ -46,6 +48,9 @@ _CONVERSIONS = 32
 """The maximum number of files to convert in one commit, so that a task that times out has still made progress."""
 MANY_FILES = 500
 """The number of files awaiting compaction that `doctor` reports."""
+_NEVER_EXPIRES_MS = 7_258_118_400_000
+"""The marker's `lastUpdated`, in the year 2200. Under delta.setTransactionRetentionDuration, engines drop transaction
+identifiers with an old timestamp, and Spark also drops those without one."""
 T = TypeVar("T")
 _WriteFunction = Callable[[DeltaTable, pa.RecordBatchReader, bool, CommitProperties], None]
 """Writes rows as one table version. The flag states whether the table has exactly their columns."""
@@ -69,8 +74,6 @@ class DeltaLakeClient(LakeClient):
         self._store, self._storage = store, Storage.of(config.name, store)
         self._step = f"ratchet:{owner.pipeline}:{owner.sink}"
         self._token = f"{self._step}:token"
-        # Otherwise delta-rs lists the whole log after every commit.
-        self._hooks = PostCommitHookProperties(cleanup_expired_logs=False if config.upkeep else None)
 
     def mark(self) -> Mark | None:
         with self._translating_errors():
@@ -148,7 +151,7 @@ class DeltaLakeClient(LakeClient):
             if committed:
                 table = self._existing_table()
                 table.create_checkpoint()
-            if table.metadata().configuration.get("delta.enableExpiredLogCleanup", "true").lower() == "true":
+            if retention.allows_log_cleanup(table.metadata().configuration):
                 table.cleanup_metadata()
             compacted = sum(len(each.group.files) for each in committed)
             written = sum(len(each.written) for each in committed)
@@ -163,6 +166,40 @@ class DeltaLakeClient(LakeClient):
             count = sum(each for each in older if each > 1)
             return f"{count:,} small files" if count >= MANY_FILES else None
 
+    def property_warnings(self) -> list[tuple[str, str]]:
+        with self._translating_errors():
+            return self._warnings(self._existing_table())
+
+    def _warnings(self, table: DeltaTable) -> list[tuple[str, str]]:
+        warnings = retention.warnings(table.metadata().configuration, direct=self._owner.direct)
+        return [(f"{self._where}: {problem}", remedy) for problem, remedy in warnings]
+
+    def _check_retention(self, table: DeltaTable) -> bool:
+        """Log unsafe retentions and respell an unreadable file retention. Return whether that took a commit.
+
+        A checkpoint would otherwise omit the files that were removed over a week ago, and VACUUM would delete them
+        early. Unlike log cleanup, checkpoints cannot stay off, because each commit would be slower than the last.
+        """
+        properties, name = table.metadata().configuration, retention.FILE_RETENTION
+        if value := retention.respelled(properties, name):
+            structlog.get_logger("ratchet").warning(
+                f"{self._where}: changing {name} from {properties[name]!r} to the equal {value!r}, which delta-rs reads"
+            )
+            self._set_property(table, name, value)
+            return True
+        for problem, remedy in self._warnings(table):
+            WARNINGS.add(problem, remedy)
+        return False
+
+    def _hooks(self, table: DeltaTable) -> PostCommitHookProperties:
+        """Return the work that delta-rs may do after a commit. Every commit through delta-rs must pass it."""
+        properties = table.metadata().configuration
+        return PostCommitHookProperties(
+            create_checkpoint=retention.respelled(properties, retention.FILE_RETENTION) is None,
+            # Cleanup lists the whole log, so it is left to upkeep where there is one.
+            cleanup_expired_logs=not self._config.upkeep and retention.allows_log_cleanup(properties),
+        )
+
     def _table_for_upkeep(self) -> DeltaTable:
         """Load the table. Raises DestinationRefused if upkeep would not follow its features or settings."""
         table = self._existing_table()
@@ -175,10 +212,10 @@ class DeltaLakeClient(LakeClient):
                 f"{self._where} uses {', '.join(features)}, which upkeep does not support. Leave upkeep off, and run "
                 "OPTIMIZE and VACUUM with another engine."
             )
-        if names := vacuum.unreadable_retentions(properties):
+        if names := retention.unreadable(properties):
             raise DestinationRefused(
-                f"{self._where}: upkeep cannot interpret {names[0]} = {properties[names[0]]!r}. Set that table "
-                "property in the form 'interval 30 days'."
+                f"{self._where}: upkeep cannot interpret {names[0]} = {properties[names[0]]!r}. "
+                f"{retention.remedy(properties, names[0])}"
             )
         self._string_partitions(table)
         return table
@@ -221,7 +258,7 @@ class DeltaLakeClient(LakeClient):
         if isinstance(change, Puts):
             return self._write(table, at, to, change, self._merge) and self._ensure_mark(at, to)
         predicate = f"_txid = {change.txid}" if change.replaces else None
-        return self._write(table, at, to, change, partial(_write_rows, predicate=predicate, hooks=self._hooks))
+        return self._write(table, at, to, change, partial(_write_rows, predicate=predicate, hooks=self._hooks(table)))
 
     def _restart(self, at: Mark | None, to: Mark, content: Content | None) -> bool:
         table = self._ensure_table()
@@ -235,12 +272,12 @@ class DeltaLakeClient(LakeClient):
             return self._restart(at, to, content)
         # Rows that users inserted have no txid, and are kept.
         return self._write(
-            table, at, to, content, partial(_write_rows, predicate="_txid is not null", hooks=self._hooks)
+            table, at, to, content, partial(_write_rows, predicate="_txid is not null", hooks=self._hooks(table))
         )
 
     def _prepare_for(self, table: DeltaTable, change: Change | Puts) -> bool:
         """Make one correction that the change needs, and return whether there was any to make."""
-        if self._correct_statistics(table, change.columns):
+        if self._correct_statistics(table, change.columns) or self._check_retention(table):
             return True
         if isinstance(change, Puts):
             return self._relocate(table, all_files(table))
@@ -259,12 +296,15 @@ class DeltaLakeClient(LakeClient):
         # A table that refuses the rows must stay unchanged.
         self._check_columns(table, columns)
         self._string_partitions(table)
+        self._set_property(table, STATS_COLUMNS, selection)
+        return True
+
+    def _set_property(self, table: DeltaTable, name: str, value: str) -> None:
         version, mark = table.version(), self._mark(table)
         try:
-            table.alter.set_table_properties({STATS_COLUMNS: selection})
+            table.alter.set_table_properties({name: value}, post_commithook_properties=self._hooks(table))
         except CommitFailedError as error:
             self._handle_failed_commit(version, mark, error)
-        return True
 
     def _relocate(self, table: DeltaTable, rewritten: pa.Table | None = None, *, tildes: bool = False) -> bool:
         """Replace files that delta-rs mishandles, and return whether that took a commit, which outdates `table`.
@@ -280,6 +320,9 @@ class DeltaLakeClient(LakeClient):
                 f"{self._where} uses {', '.join(unknown)}, which ratchet does not support; no rows were changed. Drop "
                 "that feature from the table."
             )
+        # Relocation may write a checkpoint.
+        if self._check_retention(table):
+            return True
         if not relocation.relocate(table, self._volume, paths, overflowing):
             raise ConcurrentChange(
                 f"{self._where}: another writer committed while data files were being copied. If this persists, pause "
@@ -340,7 +383,9 @@ class DeltaLakeClient(LakeClient):
         if self._mark(table) is None and PIPELINE not in table.metadata().configuration:
             self._check_columns(table, self._owner.columns)
             properties = {PIPELINE: self._owner.pipeline, SINK: self._owner.sink}
-            table.alter.set_table_properties(properties, raise_if_not_exists=False)
+            table.alter.set_table_properties(
+                properties, raise_if_not_exists=False, post_commithook_properties=self._hooks(table)
+            )
         return table
 
     def _mark(self, table: DeltaTable) -> Mark | None:
@@ -352,7 +397,7 @@ class DeltaLakeClient(LakeClient):
         before = table.version()
         nothing = pa.RecordBatchReader.from_batches(pa.schema(table.schema().to_arrow()), iter(()))
         try:
-            write_deltalake(table, nothing, mode="append", commit_properties=self._commit_properties(to))
+            _write_rows(table, nothing, True, self._commit_properties(to), predicate=None, hooks=self._hooks(table))
         except CommitFailedError as error:
             return self._handle_failed_commit(before, at, error)
         self.written_version = f"table version {table.version()}"
@@ -407,7 +452,7 @@ class DeltaLakeClient(LakeClient):
             merge_schema=not same_columns,
             writer_properties=merge_properties(table, reader.schema),
             commit_properties=commit_properties,
-            post_commithook_properties=self._hooks,
+            post_commithook_properties=self._hooks(table),
         )
         merging = merging.when_matched_delete("puts._txid is null")
         merging = merging.when_matched_update({c: v for c, v in values.items() if c not in keys})
@@ -449,7 +494,10 @@ class DeltaLakeClient(LakeClient):
         metadata = {"ratchet.pipeline": self._owner.pipeline, "ratchet.step": to.step}
         return CommitProperties(
             custom_metadata=metadata if txid is None else {**metadata, "ratchet.txid": txid},
-            app_transactions=[Transaction(self._step, to.step), Transaction(self._token, to.token)],
+            app_transactions=[
+                Transaction(self._step, to.step, _NEVER_EXPIRES_MS),
+                Transaction(self._token, to.token, _NEVER_EXPIRES_MS),
+            ],
         )
 
     def _check_columns(self, table: DeltaTable, columns: tuple[Column, ...]) -> bool:

@@ -81,7 +81,11 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
         missing = arrow_schema(tuple(column for column in columns if column.name not in existing))
         try:
             if missing.names:
-                table.alter.add_columns(Schema.from_arrow(missing).fields, commit_properties=once)
+                table.alter.add_columns(
+                    Schema.from_arrow(missing).fields,
+                    commit_properties=once,
+                    post_commithook_properties=self._hooks(table),
+                )
             return table
         except CommitFailedError as error:
             raise ConcurrentChange(f"{self._where}: another writer changed the table concurrently") from error
@@ -99,7 +103,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
             AddAction(file.path, file.bytes, file.metadata["partition"], now, True, _statistics(file))
             for file in (*files, *rewritten)
         ]
-        if self._correct_statistics(table, (), [action.stats for action in added]):
+        if self._correct_statistics(table, (), [action.stats for action in added]) or self._check_retention(table):
             return self._publish(at, to, staged)
         properties, version = self._commit_properties(to, staged.txid), table.version()
         properties.max_commit_retries = 0
@@ -110,7 +114,7 @@ class DeltaLakePublisher(DeltaLakeClient, Publisher):
                 schema=table.schema(),
                 partition_by=table.metadata().partition_columns,
                 commit_properties=properties,
-                post_commithook_properties=self._hooks,
+                post_commithook_properties=self._hooks(table),
             )
         except CommitFailedError as error:
             return self._handle_failed_commit(version, at, error)

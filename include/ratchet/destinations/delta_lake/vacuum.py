@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Mapping
 from datetime import timedelta
 from math import ceil
 from pathlib import PurePosixPath
@@ -12,18 +10,11 @@ from urllib.parse import unquote
 from deltalake import DeltaTable
 
 from ratchet.destinations.delta_lake.files import all_files
+from ratchet.destinations.delta_lake.retention import FILE_RETENTION, duration
 
-FILE_RETENTION, LOG_RETENTION = "delta.deletedFileRetentionDuration", "delta.logRetentionDuration"
 MINIMUM = timedelta(days=7)
 MARGIN = timedelta(days=1)
 """Added to the age of a pending attempt, for clocks that differ and for the time that upkeep itself takes."""
-_INTERVAL = re.compile(r"interval (\d+) (microsecond|millisecond|second|minute|hour|day|week)s?")
-
-
-def unreadable_retentions(properties: Mapping[str, str]) -> list[str]:
-    """Return the retention properties that delta-rs might silently replace with its defaults."""
-    names = FILE_RETENTION, LOG_RETENTION
-    return [name for name in names if name in properties and not _INTERVAL.fullmatch(properties[name])]
 
 
 def obsolete_files(table: DeltaTable, pending: timedelta) -> list[str]:
@@ -31,9 +22,8 @@ def obsolete_files(table: DeltaTable, pending: timedelta) -> list[str]:
 
     A full VACUUM would also delete unrelated files, and all data of a table in a subdirectory.
     """
-    metadata, retention = table.metadata(), max(MINIMUM, pending + MARGIN)
-    if configured := _INTERVAL.fullmatch(metadata.configuration.get(FILE_RETENTION, "")):
-        retention = max(retention, timedelta(**{f"{configured[2]}s": int(configured[1])}))
+    metadata = table.metadata()
+    retention = max(MINIMUM, pending + MARGIN, duration(metadata.configuration, FILE_RETENTION) or MINIMUM)
     hours = ceil(retention / timedelta(hours=1))
     candidates = table.vacuum(hours, dry_run=True, enforce_retention_duration=False, full=True)
     # Writers spell the same directory in different ways, so a live file is recognized by its name alone.

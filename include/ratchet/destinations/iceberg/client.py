@@ -47,7 +47,7 @@ from sqlalchemy.exc import IntegrityError, InterfaceError, OperationalError
 
 from ratchet.destinations.arrow_rows import arrow_rows
 from ratchet.destinations.content import Change, Content, Puts
-from ratchet.destinations.iceberg import expiry
+from ratchet.destinations.iceberg import expiry, history
 from ratchet.destinations.iceberg.catalog import create_catalog_tables, has_tables, opened
 from ratchet.destinations.iceberg.config import IcebergConfig, Part
 from ratchet.destinations.iceberg.deletes import Deletion, KeyDeletion, TransactionDeletion
@@ -154,18 +154,20 @@ class IcebergClient(LakeClient):
 
     def optimize(self, pending: timedelta, *, dry_run: bool = False) -> UpkeepCounts:
         with self._translating_errors():
-            expired = conflicts = 0
+            expired = corrected = conflicts = 0
             while conflicts < ATTEMPTS:
                 table = self._table_for_upkeep()
                 snapshots = expiry.expirable(table.metadata, datetime.now(UTC))
+                cleared = len(history.cleared_parents(table))
                 try:
-                    if snapshots and not dry_run:
+                    if (snapshots or cleared) and not dry_run:
                         expiry.expire(table, snapshots[: expiry.BATCH])
                 except CommitFailedException:
                     conflicts += 1
                     continue
+                corrected += cleared
                 if dry_run or len(snapshots) <= expiry.BATCH:
-                    return UpkeepCounts(expired_snapshots=expired + len(snapshots))
+                    return UpkeepCounts(expired_snapshots=expired + len(snapshots), corrected_snapshots=corrected)
                 expired, conflicts = expired + expiry.BATCH, 0
             raise DestinationUnreachable(
                 f"{self._where}: other writers kept committing ahead of the snapshot expiry. Run "
@@ -374,7 +376,8 @@ class SingleAttempt(Transaction):
             AssertDefaultSpecId.model_validate({"default-spec-id": metadata.default_spec_id}),
         )
         requirements = {type(each): each for each in (*layout, *self._requirements)}
-        self._table._do_commit(self._updates, tuple(requirements.values()))
+        # A table that was optimized only once gets its history corrected here.
+        self._table._do_commit((*history.updates(self._table), *self._updates), tuple(requirements.values()))
 
 
 @contextmanager

@@ -104,6 +104,7 @@ def describe(table: OptimizedTable, *, dry_run: bool = False) -> str:
         ("postpone", "postponed", counts.postponed_files, "file", " after a conflict with another writer"),
         ("delete", "deleted", counts.deleted_files, "unreferenced file", ""),
         ("expire", "expired", counts.expired_snapshots, "snapshot", ""),
+        ("correct the history of", "corrected the history of", counts.corrected_snapshots, "snapshot", ""),
     ]
     parts = [
         f"{f'would {verb}' if dry_run else past} {counted(count, noun)}{ending}"

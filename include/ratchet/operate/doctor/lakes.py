@@ -1,4 +1,4 @@
-"""Reports lake tables that need upkeep."""
+"""Reports lake tables that need upkeep or have unsafe properties."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PATIENCE = timedelta(hours=3)
 
 
 def upkeep_findings(spec: Pipeline, state: Reached, opens: Open, now: datetime) -> Iterator[Finding]:
-    """Warn if a started destination is a lake table whose upkeep has failed or is overdue."""
+    """Warn if a started destination is a lake table with unsafe properties, or failed or overdue upkeep."""
     address, command = state.destination, f"`ratchet optimize {spec.name}`"
     sink, lake = next(
         (sink, each) for sink in all_sinks_of(spec) for each in sink.destinations if each.address == address
@@ -33,6 +33,7 @@ def upkeep_findings(spec: Pipeline, state: Reached, opens: Open, now: datetime) 
     try:
         with opens(lake, Owner.of(spec, sink)) as client:
             assert isinstance(client, LakeClient), "the destination is a lake"
+            yield from (warning(CODE, *each) for each in client.property_warnings())
             backlog = client.upkeep_backlog(now - PATIENCE if lake.upkeep else now)
     except RatchetError as error:
         yield warning(CODE, str(error), "Correct the cause, and run `ratchet doctor` again.")

@@ -12,7 +12,7 @@ from tests.acceptance.transforms import HOLDS
 def _lower_limits() -> None:
     """A soak has too few commits to reach the real limits."""
     prune.KEPT, prune.BATCH, expiry.MAX_SNAPSHOTS = 1, 2, 2
-    auto_prune.MAX_BATCHES = 50
+    auto_prune.MAX_BATCHES, expiry.MIN_AGE_MS = 50, 0
 
 
 if "SOAK_MINUTES" in os.environ:
