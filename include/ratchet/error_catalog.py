@@ -330,7 +330,7 @@ EXPLAINED = (
         errors.ReplayLoss,
         "A replay would lose or rescale values that were loaded before.",
         "The current format rejects records that it loaded before, no longer finds a field that had a value, or reads "
-        "a decimal without a schema at another scale.",
+        "a decimal without a schema at another scale, or at one that the stored rows cannot confirm.",
         "the replay is given up; the previous result remains",
         (
             "If a field was renamed, list its earlier names, as in `cost int from cost or price`, and replay again.",
