@@ -24,7 +24,9 @@ def topic(make_topic):
 
 @pytest.fixture
 def received(kafka_properties, topic):
-    return lambda: [(row["id"], row["n"]) for row in (json.loads(r.value) for r in read(kafka_properties, topic.name))]
+    return lambda: [
+        (row["id"], row["n"]) for row in (json.loads(r.value) for r in read(kafka_properties, topic.name, partitions=1))
+    ]
 
 
 @pytest.fixture

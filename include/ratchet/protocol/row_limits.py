@@ -158,7 +158,9 @@ def _known(conn: Connection | None, spec: Pipeline) -> dict[str, DestinationRow]
 def _attached(spec: Pipeline, known: Mapping[str, DestinationRow]) -> Iterator[tuple[Destination, Owner]]:
     for sink in all_sinks_of(spec):
         for destination in sink.destinations:
-            if sink.is_direct or destination.address not in known or known[destination.address].is_attached:
+            row = known.get(destination.address)
+            # A destination that is being rebuilt receives these rows when it catches up.
+            if sink.is_direct or row is None or row.is_attached or (row.restart and row.restart.holds_retention):
                 yield cast(Destination, destination), Owner.of(spec, sink)
 
 

@@ -123,6 +123,8 @@ def test_killed_from_here_records_only_real_losses(warehouse, tmp_path, moment, 
     assert (ids_in(lake), box.gaps(), box.verify()) == (ids, [] if 2 in ids else [("lost_files", [2], True)], [])
     box.replay(2)
     assert (ids_in(lake), box.gaps()) == ([1, 2, 3], [])
+    (event,) = box.query("select detail -> 'lost' as lost from ratchet.events where move = 'attach'")
+    assert event["lost"] == (None if 2 in ids else [{"txid": 2, "revision": 0, "rows": 1}])
 
 
 @pytest.mark.all

@@ -66,6 +66,7 @@ class Attachment:
         self._address, self._kind = self.original.destination, kind_of(self.original)
         self._detached_at, self._has_begun = self.original.detached_at, False
         self._last_restart = self.original.restart
+        self._audit: dict[str, object] = {}
 
     def run(self) -> tuple[Plan, int]:
         """Attach the destination, and return the plan and the pipeline's last sequence number.
@@ -165,8 +166,8 @@ class Attachment:
                 self._check_undisturbed(destination)
                 if destination.is_attached:
                     transitions.suspend(conn, line, destination, self.who, IN_PROGRESS)
-                # This keeps later commits deliverable until the plan replaces it. No marker has the token 0.
-                hold = Restart(line.step if line else 0, 0, 0, self.who, self.reason)
+                # This keeps later commits deliverable until the plan replaces it.
+                hold = Restart(line.step if line else 0, steps.new_token(), 0, self.who, self.reason)
                 self._detached_at = transitions.set_restart(conn, destination, hold).detached_at
                 snapshot = stack.enter_context(self.ledger.snapshot())
                 line = read_line(snapshot, self.spec.name)
@@ -215,6 +216,7 @@ class Attachment:
         if line and restart and restart.skips_after is not None:
             span = restart.skips_after, restart.step
             self.losses += kind_of(row).describe_loss(conn, self.spec, line, *span, dry_run=self.dry_run)
+            self._audit |= kind_of(row).audit_loss(conn, *span)
 
     def _resume(self, store: Store, plan: Plan) -> int:
         with self._locked() as (conn, line, destination):
@@ -233,7 +235,9 @@ class Attachment:
             if self.original.is_attached and self._has_begun:
                 self._kind.after_attach(conn, self.spec, line)
             mode = f"{self.how}, with skipped rows" if self.with_skipped and self.how is How.ANEW else self.how
-            transitions.audit(conn, line, store.destination, self.who, "attach", f"{mode}: {self.reason}")
+            transitions.audit(
+                conn, line, store.destination, self.who, "attach", f"{mode}: {self.reason}", **self._audit
+            )
             return line.step if line else 0
 
     @contextmanager
@@ -245,7 +249,7 @@ class Attachment:
             if isinstance(error, (*_REFUSALS, IllegalMove)) and self._has_begun:
                 with suppress(RatchetError):
                     self._undo(store)
-            elif self._detached_at != self.original.detached_at:
+            if self._detached_at != self.original.detached_at:
                 self.say(f"{self._address} stays detached until you repeat the command")
             raise
 
@@ -258,6 +262,7 @@ class Attachment:
             if self.original.is_attached:
                 transitions.resume(conn, line, destination, store.sink, Mark(destination.step, destination.token))
                 self._kind.after_attach(conn, self.spec, line)
+        self._detached_at = self.original.detached_at
 
     def _has_moved(self, store: Store) -> bool:
         with exclude_deliveries(self.ledger, store.client, store.destination):

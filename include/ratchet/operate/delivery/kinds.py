@@ -44,6 +44,10 @@ class DestinationKind(ABC):
     def check_skip(self, declared: Destination) -> None:  # noqa: B027
         """Raise IllegalMove if a delivery cannot omit single rows."""
 
+    def audit_loss(self, conn: Connection, after: int, last: int) -> dict[str, object]:
+        """Return what the history keeps of the commits in `give_up`, also after a replay has filled their gap."""
+        return {}
+
     @abstractmethod
     def check_surplus(self, problem: str) -> str:
         """Return a warning about rows that the ledger has not committed, or raise IllegalMove if they must go."""
@@ -168,6 +172,12 @@ class Direct(DestinationKind):
             return [warning, "`ratchet replay` writes them again if Kafka still has their records"]
         reasons = " or ".join(dict.fromkeys(reason.value for reason in obstacles.values()))
         return [warning, f"{transactions_named(obstacles)} cannot be replayed, because {reasons}"]
+
+    def audit_loss(self, conn: Connection, after: int, last: int) -> dict[str, object]:
+        rows = schema.transactions.c.applied[self.row.sink]["rows"].label("rows")
+        commits = conn.execute(destination_gaps.commits(self.row, after, last).add_columns(rows).order_by("step"))
+        lost = [{"txid": each.txid, "revision": each.revision, "rows": each.rows} for each in commits]
+        return {"lost": lost} if lost else {}
 
     def restart_advice(self) -> str:
         return f"Attach it with `--from-here`{self._then_replay}."

@@ -112,11 +112,13 @@ def record_losses(conn: Connection, line: Line | None, destination: DestinationR
             gaps.save(conn, replace(gap, cause=GapCause.DETACHED, accepted=accepted))
 
 
-def audit(conn: Connection, line: Line | None, destination: DestinationRow, who: str, move: str, why: str) -> None:
+def audit(
+    conn: Connection, line: Line | None, destination: DestinationRow, who: str, move: str, why: str, **more: object
+) -> None:
     """Record the action in the latest transaction's history, and notify waiting tasks."""
     if line is None or not line.last_txid:
         return
     row = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
-    detail = {"why": why, "destination": destination.destination, "step": destination.step, "of": line.step}
+    detail = {"why": why, "destination": destination.destination, "step": destination.step, "of": line.step, **more}
     history.record(conn, row, who=who, move=move, detail=detail)
     notify(conn, line.pipeline)
