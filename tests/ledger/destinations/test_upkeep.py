@@ -156,5 +156,7 @@ def test_a_failed_task_shows_until_it_is_remedied(pipeline, home, monkeypatch, r
         pipeline.options = {}
         pipeline.run()
     task.execute({})
-    assert reports() == [False, False]
+    # Without upkeep, doctor still warns that the log is never cleaned up.
+    assert reports() == [False, remedy == "turn upkeep off"]
+    assert "failed" not in doctor_warnings(pipeline).replace(pipeline.address, "")
     assert len(home.where.delta().file_uris()) == (1 if pipeline.options else 6)
