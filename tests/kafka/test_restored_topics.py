@@ -16,8 +16,9 @@ from .sent import read, sending
 
 @pytest.mark.all
 @pytest.mark.parametrize(("routed", "lost_commits"), [(False, 1), (True, 3)], ids=["KafkaTopic", "KafkaTopics"])
-def test_attaching_before_the_next_run_repeats_lost_commits_and_skips_nothing(
-    routed, lost_commits, databases, ledger_url, kafka_properties, make_topic
+@pytest.mark.parametrize(("how", "early_runs"), [(How.FROM_HERE, 0), (How.ANEW, 0), (How.ANEW, 1)])
+def test_attaching_repeats_lost_commits_and_skips_nothing(
+    how, early_runs, routed, lost_commits, databases, ledger_url, kafka_properties, make_topic
 ):
     def row(partition, offset):
         return {"k": topics[offset % len(topics)], "a": 100 * partition + offset}
@@ -48,9 +49,15 @@ def test_attaching_before_the_next_run_repeats_lost_commits_and_skips_nothing(
         lost = committed(original) - kept
         with pytest.raises(MarkMoved):
             restored.look()
-        attach(backup, spec, to.address, How.FROM_HERE, "restored", "a test", restored.opens)
-        assert received() == kept + lost
-        for number in range(lost_commits):
+        if early_runs:
+            with pytest.raises(MarkMoved, match="--anew"):
+                restored.run("before the operator notices", row)
+        for dry_run in (True, False):
+            assert received() == kept + lost
+            result = attach(backup, spec, to.address, how, "restored", "a test", restored.opens, dry_run=dry_run)
+            assert "WARNING" in result.said
+        assert received() == committed(restored) + lost
+        for number in range(early_runs, lost_commits):
             restored.run(f"repeated {number}", row)
         restored.run("new records", row)
         assert (len(kept), len(lost), len(committed(restored))) == (20, 20 * lost_commits, 20 * (lost_commits + 2))

@@ -102,11 +102,31 @@ def plan_rebuild(
     return Plan(marker, notes, restart, content, deleted)
 
 
-def _complete(conn: Connection, line: Line | None, store: Store, restart: Restart, content: Content) -> Plan | None:
-    """Plan to complete a destination that cannot be emptied, if its rows are known to be right."""
-    destination, earlier = store.destination, store.destination.restart
-    if not ownership.is_known(conn, destination, store.marker) or store.is_replaced:
+def _resend_backlog(conn: Connection, line: Line | None, store: Store, restart: Restart) -> Plan | None:
+    """Plan to continue an Append's topic from the position that a restored ledger has for it.
+
+    The ledger can commit before it notices the marker, and no replay could send that commit after `--from-here`.
+    """
+    destination = store.destination
+    if not steps.are_there(conn, destination.pipeline, destination.step, line.step if line else 0):
         return None
+    check_backlog(conn, destination, store.sink, store.declared, Mark(destination.step, destination.token))
+    marker = Mark(destination.step, restart.token)
+    store.client.check_restart(store.marker, marker, None)
+    warning = (
+        f"WARNING: the topic keeps its records and receives only the commits after sequence number {marker.step}, so "
+        "records of commits that the ledger has lost appear twice"
+    )
+    return Plan(marker, [warning], replace(restart, step=marker.step, head=destination.since))
+
+
+def _complete(conn: Connection, line: Line | None, store: Store, restart: Restart, content: Content) -> Plan | None:
+    """Plan to complete a destination that cannot be emptied, unless that would leave wrong keys in it."""
+    destination, earlier = store.destination, store.destination.restart
+    if store.marker is None or store.is_replaced:
+        return None
+    if not ownership.is_known(conn, destination, store.marker):
+        return _resend_backlog(conn, line, store, restart) if store.declared.is_log and not content.key else None
     is_unfinished = earlier and earlier.skips_after is None and earlier.holds_retention
     if earlier and is_unfinished and store.marker == Mark(earlier.step, earlier.token):
         marker = plan_resume(conn, line, store, check_rows=True).marker
