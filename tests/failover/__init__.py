@@ -1,0 +1,1 @@
+"""Failover of the ledger to a streaming standby under load."""

@@ -1,0 +1,1 @@
+"""The pipeline that Airflow runs during a failover."""
