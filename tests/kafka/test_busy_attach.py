@@ -5,12 +5,12 @@ from contextlib import ExitStack
 
 import pytest
 
-from ratchet import KafkaTopic
+from ratchet import First, KafkaTopic
 from ratchet.destinations.kafka.client import KafkaTopicClient
 from ratchet.operate.delivery.destinations import How
 from ratchet.values.endpoint import Endpoint
 from tests.ledger.destinations.warehouse import Killed, Warehouse, around, kill, pipeline, rows
-from tests.ledger.retention.sandbox import undelivered
+from tests.ledger.retention.sandbox import spec_of, undelivered
 
 from .sent import read
 
@@ -56,6 +56,15 @@ def test_initial_load_of_a_first_destination(sandbox, topic, received, has_recor
     box.commit(rows(5))
     loaded = [(2, 20), (1, 10), (3, 10)] if has_records else [(1, 10), (2, 10), (3, 10)]
     assert (received(), box.gaps(), box.verify()) == ([*loaded, (1, 30), (4, 30), (5, 10)], [], [])
+
+
+def test_rows_are_checked_during_a_rebuild(sandbox, topic):
+    box = sandbox(
+        spec_of(First("sink", key="id bigint not null", columns="note string", to=topic), on_bad_row="dead_letter")
+    )
+    with around(KafkaTopicClient, before=lambda: box.commit([{"id": 1, "note": "x" * 1_100_000}, {"id": 2}])):
+        assert "delivered 1 row" in box.attach(topic, How.ANEW).said
+    assert box.query('select "offset" from ratchet.dead_letters') == [{"offset": 0}]
 
 
 def test_from_here_beside_a_commit_records_the_loss(sandbox, topic, received):

@@ -237,7 +237,7 @@ def test_rebuilt_rows_are_compared_across_column_changes(store, deploy):
     assert damaged(checks := compared(box)) == [[1, 2]] * len(checks)
     assert "the values of who, which the spec no longer declares" in unchecked(checks)
     reattach(box, How.FROM_HERE)
-    assert damaged(checks := compared(box)) == [] and "up to 2, which precede its attachment" in unchecked(checks)
+    assert damaged(checks := compared(box)) == [[1, 2]] * len(checks), "it has skipped no commit"
 
 
 @pytest.mark.all

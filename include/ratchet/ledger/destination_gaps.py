@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import Any
 
 from sqlalchemy import BigInteger, ColumnElement, Connection, Select, and_, func, literal, select, update
-from sqlalchemy.dialects.postgresql import INT8MULTIRANGE
 
 from ratchet.ledger import gaps, schema, steps
 from ratchet.ledger.gaps import Acceptance, Gap, GapCause
@@ -123,8 +122,10 @@ def committed_txids(conn: Connection, line: Line, destination: DestinationRow, a
 
 
 def _aggregate(conn: Connection, query: Select[*tuple[Any, ...]]) -> Txids:
-    ranges = conn.scalar(select(func.range_agg(_range_of(query.subquery().c.txid), type_=INT8MULTIRANGE)))
-    return Txids(tuple((each.lower or 0, (each.upper or 0) - 1) for each in ranges or ()))
+    ranges = func.unnest(func.range_agg(_range_of(query.subquery().c.txid)))
+    part = select(ranges.label("part")).subquery().c.part
+    bounds = conn.execute(select(func.lower(part), func.upper(part)))
+    return Txids.from_ranges((int(first), int(end) - 1) for first, end in bounds)
 
 
 def _range_of(txid: ColumnElement[int]) -> ColumnElement[Any]:

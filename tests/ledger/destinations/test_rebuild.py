@@ -5,6 +5,7 @@ import os
 import pty
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
 
 import pytest
@@ -64,6 +65,21 @@ def test_attach_after_a_killed_rebuild(warehouse, moment, then, ids, gaps):
     assert box.gaps() == [("added", [1], False), ("detached", [2], False)]
     box.attach(COPY, then)
     assert ([row[0] for row in box.copied()], box.gaps()) == (ids, gaps)
+
+
+@pytest.mark.all
+def test_rebuilds_finish_under_continuous_commits(warehouse):
+    box, count = warehouse(pipeline("first", ())), 20_000
+    box.commit(rows(*range(count)))
+    box.deploy(pipeline("first"))
+    with ThreadPoolExecutor(1) as pool:
+        rebuilds = pool.submit(lambda: [box.attach(COPY, How.ANEW) for _ in range(5)])
+        while not rebuilds.done():
+            box.commit(rows(count))
+            count += 1
+            assert count < 20_500, "the rebuilds do not finish"
+    assert any(each.last > each.step for each in rebuilds.result())
+    assert (box.copied(), box.gaps(), box.verify()) == ([(each, 10) for each in range(count)], [], [])
 
 
 def test_detach_ends_a_killed_rebuild(warehouse):
