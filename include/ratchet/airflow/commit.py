@@ -41,6 +41,7 @@ class CommitOperator(PipelineOperator):
         self._commit(context, held=event["held"])
 
     def _commit(self, context: Any, *, held: bool) -> None:
+        from ratchet.airflow.asset_lock import hold_until_reported
         from ratchet.airflow.requests import announce, request_of
         from ratchet.airflow.trigger import TurnTrigger
         from ratchet.ledger.connection import Ledger
@@ -53,6 +54,8 @@ class CommitOperator(PipelineOperator):
                 request = request_of(context, ledger, spec)
                 if request and request.serial:
                     announce(context, ledger, spec, request)
+                    ledger.close()
+                    hold_until_reported(self, ledger.url, spec.name)
                     return
                 claim = claims.claim_of(ledger, run_of(context))
                 with about(claim), log_progress(f"committing and delivering {claim}"):
@@ -86,6 +89,7 @@ class CommitOperator(PipelineOperator):
                     lease_seconds=spec.lease_seconds,
                 )
                 self.defer(trigger=trigger, method_name="resume")
+            hold_until_reported(self, ledger.url, spec.name)
 
 
 def _row_counts(effect: Effect) -> str:
