@@ -24,6 +24,7 @@ from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.quoting import shell_word
 from ratchet.transforms.lookups import PREFIX
 from ratchet.values.endpoint import Endpoint
+from ratchet.values.ignored_settings import WARNINGS
 
 if TYPE_CHECKING:
     from ratchet.destinations.port import Destination, Owner, Reach
@@ -144,6 +145,11 @@ def _lookup(connection: str) -> Endpoint:
         return Endpoint(_libpq_url(stored), extra=fields.extra)
     if stored.conn_type == "http":
         return endpoint(connection)
+    if stored.conn_type == "generic" and "://" not in fields.host and (fields.port or fields.schema):
+        WARNINGS.add(
+            f"connection {connection!r} has the type generic, so a lookup's url has only its host",
+            "Recreate it with --conn-uri, such as postgresql://USER@HOST/DATABASE, which keeps the type.",
+        )
     return _as_endpoint(aws.exchange(connection, fields) if stored.conn_type == "aws" else fields)
 
 

@@ -17,7 +17,8 @@ def archive(
     ] = None,
 ) -> None:
     """Package ratchet, your specs and transforms, and their dependencies for Spark's --archives, without Airflow."""
-    from ratchet.spark.archive import PYTHON, contents_for, write
+    from ratchet.spark.archive import PYTHON, contents_for, package_files, write
+    from ratchet.spark.credentials import credential_warnings
     from ratchet.spec.loading import load_pipelines, none_found
 
     if not file.name.endswith((".tar.gz", ".tgz")):
@@ -29,6 +30,8 @@ def archive(
     typer.echo(f"packing {', '.join(['ratchet', *contents.packages])} and {len(contents.distributions)} dependencies")
     for name in contents.data_files:
         typer.echo(f"  with data file {name}")
+    for message in credential_warnings(package_files(contents.packages)):
+        typer.echo(f"warning: {message}", err=True)
     try:
         write(contents, file)
     except OSError as error:

@@ -14,7 +14,7 @@ from ratchet.extras import check_spec
 from ratchet.operate.project.spec_warnings import changelog_warnings, warnings_of
 from ratchet.operate.user_code import user_code_checks
 from ratchet.spec.diagnosis import diagnose
-from ratchet.spec.loading import none_found, read_specs
+from ratchet.spec.loading import none_found, read_specs, shadowed
 from ratchet.spec.pipeline import Pipeline
 from ratchet.spec.project import folders_of, spec_package
 from ratchet.spec.reference import load
@@ -39,6 +39,12 @@ def validate_specs() -> None:
             typer.echo(f"{spec.name}: {branch.source.title} → {transform} → {sinks}")
             for warning in (*warnings_of(branch), *changelog_warnings(branch, specs.values())):
                 typer.echo(f"warning: {warning}", err=True)
+    for module, names in shadowed(specs):
+        typer.echo(
+            f"warning: {module}: PIPELINE takes precedence over PIPELINES, so there is no DAG for {', '.join(names)}. "
+            "Move that pipeline into the list, and remove the name PIPELINE.",
+            err=True,
+        )
     if errors:
         print_lines((Text.assemble((f"error {each.code}:", "red"), f" {each}") for each in errors[:-1]), err=True)
         raise errors[-1]

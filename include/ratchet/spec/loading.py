@@ -5,7 +5,8 @@ from __future__ import annotations
 import importlib
 import pkgutil
 import re
-from collections.abc import Iterable, Iterator, ValuesView
+import sys
+from collections.abc import Container, Iterable, Iterator, ValuesView
 from contextlib import suppress
 from pathlib import Path
 from typing import cast
@@ -125,6 +126,18 @@ def _read(where: str) -> list[Pipeline]:
     if isinstance(listed, Iterator) or 0 < len(pipelines) < len(items):
         raise SpecError("PIPELINES is not a list of pipelines. Write PIPELINES = [Pipeline(…), …], or rename it")
     return pipelines
+
+
+def shadowed(loaded: Container[str]) -> Iterator[tuple[str, list[str]]]:
+    """Yield each imported module whose PIPELINE hides pipelines of its PIPELINES, with their names."""
+    for where in modules():
+        module = sys.modules.get(where)
+        spec = getattr(module, "PIPELINE", None)
+        names = {item.name for item in _items(getattr(module, "PIPELINES", ())) if isinstance(item, Pipeline)}
+        hidden = sorted(name for name in names if name not in loaded)
+        # A PIPELINE that was chosen from the list hides the other variants on purpose.
+        if hidden and isinstance(spec, Pipeline) and spec.name not in names:
+            yield where, hidden
 
 
 def _items(value: object) -> list[object]:

@@ -11,7 +11,12 @@ from ratchet.formats.debezium import Debezium
 from ratchet.sinks.accumulate import Accumulate
 from ratchet.sinks.keyed import Keyed
 from ratchet.sinks.upsert import Upsert
+from ratchet.spec.columns import RecordPart
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.sql import Sql
+from ratchet.spec.statement import Statement, statement_of
+from ratchet.spec.tokens import Token, tokens_of
+from ratchet.spec.types import DATE, TIMESTAMP
 
 FEW_RECORDS = 1_000
 SHORT_INTERVAL = timedelta(seconds=30)
@@ -68,13 +73,81 @@ def _period_warnings(spec: Pipeline) -> Iterator[str]:
         )
 
 
-def warnings_of(spec: Pipeline) -> Iterator[str]:
-    """Warn of counted duplicates, misaligned periods, Upserts ordered by change metadata, and tiny files."""
-    yield from _duplicate_warnings(spec)
-    yield from _period_warnings(spec)
+def _grouping_warnings(spec: Pipeline) -> Iterator[str]:
+    """Warn of totals whose key has a time, but not the one by which periods close."""
+    if not spec.close:
+        return
+    columns = {column.name.lower(): column for column in spec.source.columns}
+    origins = {"_timestamp": "_timestamp"} | {name: str(column.source) for name, column in columns.items()}
+    times = {"_timestamp", *(name for name, column in columns.items() if column.type in (TIMESTAMP, DATE))}
+    for sink in (sink for sink in spec.sinks if isinstance(sink, Accumulate)):
+        statement = _statement(spec, sink.of or sink.name)
+        inputs = {
+            name
+            for key in sink.key_columns
+            for name in _inputs(statement, key.name.lower())
+            if name in (origins if key.type in (TIMESTAMP, DATE) else times)
+        }
+        if inputs and origins[spec.close.column.lower()] not in {origins[name] for name in inputs}:
+            yield (
+                f"{spec.name}: sink {sink.name!r} is grouped by {', '.join(sorted(inputs))}, but periods close by "
+                f"{spec.close.column}, so its totals can change after their period has closed. Group by "
+                f"{spec.close.column} as well, or close periods by the sink's time."
+            )
+
+
+def _filter_warnings(spec: Pipeline) -> Iterator[str]:
+    """Warn of SQL filters on columns for which a deletion may have no value."""
+    if not spec.source.deletes:
+        return
+    fields = {column.name for column in spec.source.columns if not isinstance(column.source, RecordPart)}
+    fields -= {*(column.name for column in spec.source.key_columns), *_change_metadata(spec)}
+    for sink in spec.sinks:
+        statement = _statement(spec, sink.name)
+        if not (isinstance(sink, Upsert) and statement and statement.condition):
+            continue
+        keys = {name for key in sink.key_names for name in _inputs(statement, key.lower())}
+        names = _names(tokens_of(statement.condition))
+        filtered = sorted(field for field in fields if field.lower() in names - keys)
+        if filtered and "_deleted" not in names:
+            yield (
+                f"{spec.name}: statement {sink.name!r} filters on {', '.join(filtered)}, for which a deletion may have "
+                "no value, so deleted rows can stay in the sink. Write `where _deleted or (…)` to apply deletions, "
+                "or `where not _deleted and (…)` to ignore them."
+            )
+
+
+def _statement(spec: Pipeline, sink: str) -> Statement | None:
+    text = spec.transform.statements.get(sink) if isinstance(spec.transform, Sql) else None
+    return statement_of(text) if text else None
+
+
+def _inputs(statement: Statement | None, column: str) -> set[str]:
+    """Return the names in the expression of an output column. Without one, the column passes through by name."""
+    for *expression, alias in map(tokens_of, statement.items if statement else ()):
+        if _names([alias]) == {column} and expression and expression[-1].text != ".":
+            return _names(expression)
+    return {column}
+
+
+def _names(tokens: Iterable[Token]) -> set[str]:
+    return {token.name.lower() for token in tokens if token.name}
+
+
+def _change_metadata(spec: Pipeline) -> dict[str, str]:
+    """Return the source of each column that comes from Debezium's envelope instead of the row."""
     value = spec.source.value
     envelope = value.enveloping if isinstance(value, Debezium) else ()
-    metadata = {c.name: c.source for c in envelope if not str(c.source).startswith(("before.", "after."))}
+    return {c.name: str(c.source) for c in envelope if not str(c.source).startswith(("before.", "after."))}
+
+
+def warnings_of(spec: Pipeline) -> Iterator[str]:
+    """Yield the warnings that depend only on one spec."""
+    yield from _duplicate_warnings(spec)
+    yield from _period_warnings(spec)
+    yield from _grouping_warnings(spec)
+    yield from _filter_warnings(spec)
+    metadata = _change_metadata(spec)
     for sink in spec.sinks:
         writes_files = sink.is_direct and sink.destinations[0].user_class is None and not sink.destinations[0].is_log
         if (

@@ -15,14 +15,14 @@ from typing import Any
 
 from pyspark import cloudpickle
 
-from ratchet.spark import archive
+from ratchet.spark import archive, credentials
 from ratchet.spec import code, project
 from ratchet.spec.pipeline import Pipeline
 
 MAX_BYTES = 4_000_000
 """The limit per package, because every task carries the files. Imported modules are always included."""
 MAX_FILES = 5_000
-_NEVER_SENT = (".so", ".key", ".keytab", ".p12", ".pfx", ".jks", ".keystore")
+_NEVER_SENT = (".so", *credentials.SUFFIXES)
 """Compiled modules, which may be for another platform, and credentials."""
 
 
@@ -90,7 +90,7 @@ def _read(top: str, modules: set[str]) -> Package:
     for name in sorted(sizes, key=lambda name: (not name.endswith(".py"), sizes[name], name)):
         total += sizes[name]
         if total <= MAX_BYTES and not name.endswith(_NEVER_SENT) and (content := read_file(paths, name)) is not None:
-            if name.endswith(".py") or b"PRIVATE KEY-----" not in content:
+            if not credentials.is_credential(name, content):
                 files[name] = content
         elif total > MAX_BYTES and not name.endswith((".py", *_NEVER_SENT)):
             unsent[name] = None

@@ -22,7 +22,9 @@ from importlib import metadata
 from pathlib import Path
 
 from ratchet.errors import OtherCode
+from ratchet.logs import get_logger
 from ratchet.spark import archive
+from ratchet.spark.credentials import credential_warnings
 from ratchet.spark.upload.launcher import UNUSED_SECONDS, folder_of
 from ratchet.spec import code, project
 from ratchet.spec.pipeline import Pipeline
@@ -80,6 +82,8 @@ class Environment:
         Raises:
             OtherCode: Files have changed since the layers were named, so caches would keep the wrong contents.
         """
+        for message in credential_warnings(self._project_files() if layer is self.project else ()):
+            get_logger().warning(message)
         unfinished = target.with_suffix(".partial")
         layer.write(unfinished)
         project_name = self._project_name() if layer is self.project else self.project.name

@@ -1,0 +1,110 @@
+"""Warnings about valid specs, connections and project files that probably do not do what their author expects."""
+
+import json
+from datetime import timedelta
+
+import pytest
+
+from ratchet import Accumulate, Debezium, First, Json, Periods, Pipeline, Sql, Topic, Upsert
+from ratchet.airflow import connections
+from ratchet.operate.project.spec_warnings import warnings_of
+from ratchet.spark.credentials import credential_warnings
+from ratchet.values.ignored_settings import WARNINGS
+from tests.ledger.running import here
+
+SOURCES = {
+    "tombstones": Topic("t", key=Json("id bigint"), value=Json("amount int"), tombstones="delete"),
+    "debezium": Topic("t", key=Json("id bigint"), value=Debezium("amount int")),
+    "no deletions": Topic("t", key=Json("id bigint"), value=Json("amount int")),
+}
+TIMES = "id bigint, ms bigint, sold timestamp not null, paid timestamp, sent timestamp not null from _timestamp"
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(
+    ("clause", "drops_deletions"),
+    [
+        ("where amount > 0", True),
+        ("r where id > 0 and abs(r.`AMOUNT`) > 0 -- _deleted", True),
+        ("where string(amount) <> '_deleted'", True),
+        ("where _deleted or (amount > 0)", False),
+        ("where not _deleted and (amount > 0)", False),
+        ("where id > 0 and _partition = 1", False),
+        ("", False),
+    ],
+)
+def test_filters_that_drop_deletions(source, clause, drops_deletions):
+    transform = Sql(latest=f"select id, amount from records {clause}")  # noqa: S608
+    sink = Upsert("latest", key="id bigint", columns="amount int")
+    warnings = warnings_of(Pipeline(name="p", source=SOURCES[source], transform=transform, sinks=[sink]))
+    assert ["filters on amount" in each for each in warnings] == [True] * (drops_deletions and source != "no deletions")
+
+
+@pytest.mark.parametrize("is_derived", [False, True])
+@pytest.mark.parametrize(
+    ("close", "key", "items", "other"),
+    [
+        ("sold", "paid timestamp", None, "paid"),
+        ("sold", "sold timestamp, paid timestamp", None, None),
+        ("sold", "ms bigint", None, None),
+        ("sold", "paid timestamp", "records.paid", "paid"),
+        ("sold", "h timestamp", "date_trunc('hour', PAID) h", "paid"),
+        ("sold", "h timestamp", "date_trunc('hour', sold) as h, paid", None),
+        ("sold", "sold timestamp", "paid as sold", "paid"),
+        ("sold", "paid timestamp", "sold as paid", None),
+        ("sold", "d string", "date_format(paid, 'yyyy') as d", "paid"),
+        ("sold", "h timestamp", "timestamp_millis(ms) as h", "ms"),
+        ("sold", "d date", "date(_timestamp) as d", "_timestamp"),
+        ("sent", "d date", "date(_timestamp) as d", None),
+    ],
+)
+def test_totals_grouped_by_another_time(is_derived, close, key, items, other):
+    sinks = [First("once", key="id bigint", columns=key)] if is_derived else []
+    sinks.append(Accumulate("totals", key=key, count="n", of="once" if is_derived else None))
+    spec = Pipeline(
+        name="p",
+        source=Topic("t", value=Json(TIMES)),
+        transform=items and Sql({sinks[0].name: f"select id, {items} from records"}),  # noqa: S608
+        sinks=sinks,
+        close=Periods(close, every=timedelta(hours=1), lateness=timedelta(0)),
+    )
+    assert [f"grouped by {other}, but" in each for each in warnings_of(spec)] == [True] * bool(other)
+
+
+@pytest.mark.parametrize(("chosen", "is_hidden"), [("make('a')", True), ("PIPELINES[0]", False), ("None", False)])
+def test_a_hidden_list_of_pipelines(tmp_path, monkeypatch, chosen, is_hidden):
+    package = tmp_path / tmp_path.name
+    package.mkdir()
+    (package / "__init__.py").touch()
+    (package / "shop.py").write_text(
+        "from ratchet import Append, Json, Pipeline, Topic\n"
+        "make = lambda n: Pipeline(name=n, source=Topic(n, value=Json('v int')), sinks=[Append(n, columns='v int')])\n"
+        f"PIPELINES = [make('b'), make('c')]\nPIPELINE = {chosen}\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    status, _, errors = here(["validate"], {"RATCHET_PIPELINES": package.name})
+    assert status == 0 and ("no DAG for b, c" in errors if is_hidden else errors == "")
+
+
+@pytest.mark.parametrize(
+    ("connection", "warnings"),
+    [
+        (json.dumps({"conn_type": "generic", "host": "db", "schema": "rates"}), 1),
+        (json.dumps({"conn_type": "generic", "host": "redis://db:6379", "port": 6379}), 0),
+        ("postgresql://ann@db/rates", 0),
+    ],
+)
+def test_a_generic_lookup_connection(monkeypatch, connection, warnings):
+    monkeypatch.setenv("AIRFLOW_CONN_RATES", connection)
+    monkeypatch.setattr(WARNINGS, "remedies", {})
+    monkeypatch.setattr(WARNINGS, "report", (messages := []).append)
+    assert ("://" not in connections._lookup("rates").url) == warnings == len(messages)
+
+
+def test_credentials_among_project_files(tmp_path):
+    marker = "-----BEGIN PRIVATE KEY-----"
+    files = {"account.json": marker, "kafka.keytab": "", "parser.py": marker, "ca.pem": "-----BEGIN CERTIFICATE-----"}
+    for name, content in files.items():
+        (tmp_path / name).write_text(content)
+    messages = credential_warnings((name, tmp_path / name) for name in (*files, "missing"))
+    assert [each.split()[0] for each in messages] == ["account.json", "kafka.keytab"]
