@@ -74,6 +74,7 @@ nav:
       - operations/ui.md
       - operations/runbook.md
       - operations/replay.md
+      - operations/gaps.md
       - operations/retention.md
       - operations/repair-delta.md
       - operations/upgrade.md

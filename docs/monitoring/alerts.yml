@@ -79,6 +79,13 @@ groups:
         annotations:
           summary: "{{ $labels.pipeline }}: {{ $value }} replays were given up, and their old rows remain"
           action: "`ratchet status {{ $labels.pipeline }}` shows the cause, and how to retry or dismiss them"
+      - alert: RatchetGaps
+        expr: ratchet_gaps > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.pipeline }}: sinks or destinations have {{ $value }} gaps"
+          action: "`ratchet status {{ $labels.pipeline }}` shows how to fill or accept them"
       - alert: RatchetUnattended
         expr: ratchet_since_maintenance_seconds > 600
         labels: {severity: warning}

@@ -238,13 +238,21 @@ def accept_loss(
     reason: Annotated[str, REASON],
     dry_run: Annotated[bool, DRY_RUN] = False,
     as_json: Annotated[bool, JSON] = False,
+    gap: Annotated[
+        str | None,
+        typer.Option(help="Instead, accept the gaps of this sink or destination.", metavar="SINK_OR_ADDRESS"),
+    ] = None,
 ) -> None:
     """Go on without records that Kafka has deleted before they were processed, or with what a topic has become."""
-    from ratchet.operate import actions
+    from ratchet.operate import actions, gaps
     from ratchet.source.kafka import Kafka
     from ratchet.spec.loading import load_pipeline
 
     spec = load_pipeline(name)
+    if gap is not None:
+        with ledger_of_environment() as ledger:
+            say(gaps.accept(ledger, spec, gap, parse_reason(reason), who(), dry_run=dry_run), as_json)
+        return
     with ledger_of_environment() as ledger, Kafka(kafka_properties()) as brokers:
         said = actions.accept_loss(
             ledger,

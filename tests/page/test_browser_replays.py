@@ -92,7 +92,7 @@ def test_stale_periods_are_shown_and_replayed(open_, sales: Sales, size: str, da
     sales.delete_days(1)
     page = settled(open_("/ratchet/#/sales", size=size, dark=dark))
     stale = page.get_by_role("region", name="Stale results")
-    expect(stale).to_contain_text("Sink audit is incomplete: it lacks the rows of 3 transactions.")
+    expect(page.get_by_text("sink audit lacks the rows of transactions 1 to 2, 4")).to_be_visible()
     expect(rows(page, "Stale periods")).to_contain_text(["Kafka no longer has", "2025-03-29 00:30", "2025-03-31 00:30"])
     expect(rows(page, "Transactions").filter(has_text=f"{old} Stale").locator("th")).to_have_text(["4", "2", "1"])
     expect(rows(page, "Transactions").first).to_contain_text(f"2025-04-01 23:30:00{sales.spec.code_hash}")

@@ -74,6 +74,7 @@ def _with_versions(
     conn: Connection, spec: Pipeline, state: Status, listed: int, *, alone: bool, everything: bool
 ) -> Status:
     from ratchet.ledger.transactions import read_line
+    from ratchet.operate.snapshot import gaps
     from ratchet.operate.snapshot.given_up import with_current_advice
     from ratchet.operate.snapshot.staleness import LIMIT, staleness
     from ratchet.operate.snapshot.versions import summaries
@@ -81,6 +82,7 @@ def _with_versions(
 
     if not state.head:
         return state
+    state = replace(state, gaps=gaps.of_spec(conn, spec))
     try:
         _ = spec.code_hash
     except RatchetError as error:

@@ -43,6 +43,7 @@ def verify(
     """
     from ratchet.operate.replays.advice import after_faults
     from ratchet.operate.verification.destinations import tally
+    from ratchet.operate.verification.gaps import GAPS
     from ratchet.operate.verification.omissions import by_options
     from ratchet.operate.verify import verify as run
     from ratchet.spec.loading import load_pipeline
@@ -55,7 +56,7 @@ def verify(
         if recompute:
             checks.append(_recompute(ledger, spec, since, reporter.say))
         advice = None
-        if not as_json and any(check.faults for check in checks):
+        if not as_json and any(check.faults for check in checks if check.what != GAPS):
             with ledger.snapshot() as conn:
                 advice = after_faults(conn, spec, since, partial(retained_offsets, spec))
     omitted = by_options(spec, destinations=destinations or contents, recompute=recompute)

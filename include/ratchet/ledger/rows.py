@@ -79,6 +79,7 @@ class Line(_Row):
     paused_at: datetime | None
     cutoff: Cutoff | None = field(default=None, kw_only=True)
     key_exemption: Mapping[str, Any] | None = field(default=None, kw_only=True)
+    sinks: Mapping[str, Any] = field(default_factory=dict[str, Any], kw_only=True)
     head: int
     """Of the pipeline's row in `heads`; the other fields are those of its row in `pipelines`."""
 

@@ -67,6 +67,13 @@ pipelines = Table(
         JSONB(none_as_null=True),
         comment="{until, fields, declared}: the undeclared key fields it may load",
     ),
+    Column(
+        "sinks",
+        JSONB,
+        nullable=False,
+        server_default="{}",
+        comment="{sink: null while commits write it, otherwise the txid ranges that it has or that its gaps cover}",
+    ),
     CheckConstraint("num_nulls(paused_behind, paused_by, paused_why, paused_at) in (0, 4)", name="a_pause_is_whole"),
     CheckConstraint(
         "0 <= pruned and pruned <= merged and merged <= compacted and compacted <= last_txid", name="base_within_line"

@@ -9,6 +9,7 @@ from sqlalchemy import Connection, select, update
 from ratchet.errors import IllegalMove, TopicChanged
 from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.gaps import Acceptance
 from ratchet.ledger.rows import Line, SliceRow, Transaction
 from ratchet.ledger.schema import slices, transactions
 from ratchet.ledger.states import State
@@ -33,7 +34,7 @@ from ratchet.operate.decisions import (
     remove_ranges,
 )
 from ratchet.operate.outcome import Change, Left, Move, Opened, Outcome, Start, left_lines, losses_of, opened_lines
-from ratchet.protocol import claims, due, halts, plan, tombstones
+from ratchet.protocol import claims, due, halts, plan, sink_gaps, tombstones
 from ratchet.protocol.begin import KafkaOffsets
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.offsets import generations, topics
@@ -93,6 +94,7 @@ def void(ledger: Ledger, spec: Pipeline, txid: int, reason: str, who: str, *, dr
             advice = Eligibility(conn, spec, line).advice(txid)
             raise IllegalMove(f"{_named(before)} is COMMITTED; it cannot become VOIDED{advice}")
         row = move(conn, before, State.VOIDED, who=who, why=reason, reason=reason, halted_at=None, claim_ended=True)
+        sink_gaps.record_void(conn, row, Acceptance(who, reason))
         change = changed(row, before.state, reason, plan.ranges_of(conn, spec.name, txid))
         return advance_head(conn, spec, Move.VOID, [change], line, dry_run=dry_run)
 
@@ -201,6 +203,7 @@ def _lose_unplanned(
     history.record(conn, row, who=who, move=str(State.OPEN), detail=said)
     row = move(conn, row, State.VOIDED, who=who, why=reason, reason=reason, claim_ended=True)
     record_losses(conn, row, line.source, missing, who, reason)
+    sink_gaps.record_loss(conn, row, Acceptance(who, reason), is_voided=True)
     return [changed(row, None, reason, missing)]
 
 
@@ -234,6 +237,7 @@ def _open_source(conn: Connection, line: Line, offsets: TopicOffsets, reason: st
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         said = {"why": reason, "source": number, "opened": opened_lines(line.pipeline, opened)}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=said)
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
     return opened
 
 
@@ -262,10 +266,12 @@ def _lose_tombstones(
         term = {"tombstones_since": new.at, "tombstones_kept": new.kept}
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED, **term))
         history.record(conn, row, who=who, move=str(Move.ACCEPT_LOSS), detail={"why": reason, "accepted": said})
+        sink_gaps.record_loss(conn, row, Acceptance(who, reason))
     if line.last_txid and not late:
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         detail = {"why": reason, "accepted": said}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=detail)
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
     return said
 
 
@@ -293,6 +299,7 @@ def _leave_topics(
         newest = read_transaction(conn, line.pipeline, line.last_txid, lock=True)
         said = {"why": reason, "left": left_lines(line.pipeline, left)}
         history.record(conn, newest, who=who, move=str(Move.ACCEPT_LOSS), detail=said)
+        sink_gaps.record_loss(conn, newest, Acceptance(who, reason))
     return left
 
 
@@ -343,4 +350,5 @@ def _lose_of(
         conn.execute(update(transactions).where(is_row(row)).values(**halts.LIFTED))
         lost = [line for change in changes for line in losses_of(spec.name, change)]
         history.record(conn, row, who=who, move=str(Move.ACCEPT_LOSS), detail={"why": reason, "lost": lost})
+        sink_gaps.record_loss(conn, row, Acceptance(who, reason))
     return changes

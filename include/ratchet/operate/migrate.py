@@ -34,7 +34,7 @@ from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.replays import advice as replay_advice
 from ratchet.operate.replays import missing_history
 from ratchet.operate.roles import Granted, check_owner, grant
-from ratchet.protocol import code_versions, key_exemptions
+from ratchet.protocol import code_versions, key_exemptions, sink_gaps
 from ratchet.protocol.delivery.deliver import Open
 from ratchet.sinks import catalog, tables
 from ratchet.sinks.lookup import all_sinks_of
@@ -200,6 +200,7 @@ def _migrate(
             with conn.begin_nested():
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)
+                sink_gaps.track(conn, spec, created=[each.sink for each in changes if each.tables])
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
                 # Earlier releases did not record this. A migration does not otherwise need the transform's files.

@@ -25,6 +25,7 @@ from ratchet.operate.format1.sinks import check_converted
 from ratchet.operate.user_code import verify_committers
 from ratchet.operate.verification import omissions as verify_omissions
 from ratchet.operate.verification.direct import verify_direct
+from ratchet.operate.verification.gaps import verify_gaps
 from ratchet.operate.verification.limits import changed_checks
 from ratchet.operate.verification.masking import masked_sum
 from ratchet.protocol.applied import are_applied, voted
@@ -96,6 +97,7 @@ def verify(
         for totals in totals_of(spec):
             say(f"{spec.name}: {totals.name}")
             checks += [_txids(conn, totals, line, since), totals.verify_state(conn, since, line.head)]
+        checks += verify_gaps(conn, spec)
         # Last, so that a delivery that was in progress has had time to finish.
         checks[place:place] = _destinations(ledger, conn, spec, line, since)
     direct = (sink for sink in sinks_of(spec) if sink.is_direct)

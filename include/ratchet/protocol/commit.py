@@ -38,7 +38,7 @@ from ratchet.ledger.transactions import (
 )
 from ratchet.ledger.work import Claim, clause, turn_of
 from ratchet.logs import get_logger
-from ratchet.protocol import cutoffs, decoders, direct, orphans, repair
+from ratchet.protocol import cutoffs, decoders, direct, orphans, repair, sink_gaps
 from ratchet.protocol.applied import newest_applied
 from ratchet.protocol.committers import Committers
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, no_connections
@@ -378,6 +378,7 @@ def _commit_one(conn: Connection, spec: Pipeline, line: Line, row: Transaction, 
         "next in commit order" if by is not None and row.txid == by.txid else together,
         calls,
     )
+    sink_gaps.track(conn, spec, line)
     cutoffs.record_commit(conn, spec, line, row, row)
 
 
@@ -496,6 +497,8 @@ def _exchange(conn: Connection, spec: Pipeline, claim: Claim, epoch: int, checke
         move(conn, original, State.COMMITTED, who=row.run_id, why=why, committed_at=func.clock_timestamp())
     if not repaired:
         cutoffs.record_commit(conn, spec, line, now, original)
+    if not repaired and now.releases is None:
+        sink_gaps.record_replay(conn, spec, line, now)
     notify(conn, spec.name)
     how = "replacing the previous result" if row.releases is None else f"with {row.records:,} released dead letters"
     how = f"as a repair of {', '.join(repaired)} only" if repaired else how

@@ -16,7 +16,7 @@ from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.schema import events, losses, ranges, slices, topics, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, read_transaction
-from ratchet.protocol import repair, tombstones
+from ratchet.protocol import fills, repair, tombstones
 from ratchet.protocol.applied import are_applied, newest_whole
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.protocol.plan import cut_of, read_ranges
@@ -26,6 +26,8 @@ from ratchet.sinks import erasures, retention
 from ratchet.sinks.lookup import sinks_of
 from ratchet.source.offsets import TopicOffsets
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
+from ratchet.values.txids import Txids
 
 SURPLUS = "surplus rows"
 """The event of a commit of which a direct sink has additional rows, written after a restored backup was taken."""
@@ -47,6 +49,7 @@ class Reason(Enum):
     ALL_LOST = "all records were accepted as lost"
     TOMBSTONES = "Kafka may have removed tombstones"
     DELETED = "Kafka no longer has all the records"
+    OVERRIDDEN = "a new sink would get rows that transactions in its unaccepted gap may override"
     LOSES_VALUES = "a replay with this code would lose values, which needs --accept-loss"
 
 
@@ -69,36 +72,49 @@ def lasting_cause(failure: str) -> Reason | None:
 class Eligibility:
     """The rules for one state of the ledger. Methods take sorted txids, and handle thousands with a few queries.
 
-    Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay.
+    Kafka is contacted at most once, through `offsets`, and only if the ledger allows some replay. `selected` has
+    the transactions that are replayed together; by default, all others are assumed to be replayed too.
     """
 
-    def __init__(self, conn: Connection, spec: Pipeline, line: Line, offsets: Offsets | None = None):
+    def __init__(
+        self,
+        conn: Connection,
+        spec: Pipeline,
+        line: Line,
+        offsets: Offsets | None = None,
+        selected: Sequence[int] | None = None,
+    ):
+        self.selected = selected
         self.conn, self.spec, self.line, self._offsets = conn, spec, line, offsets
         self.kafka_checked = False
 
     def refusals(self, txids: Sequence[int], *, allow_repairs: bool = True) -> dict[int, Refusal]:
         """Return the transactions whose replay cannot be requested."""
-        return self._first(txids, *self._rules(allow_repairs), self._unreadable, self._deleted)
+        return self._first(txids, *self._rules(allow_repairs), self._unreadable, self._deleted, self._overridden)
 
     def obstacles(self, txids: Sequence[int], *, accept_loss: bool = False) -> dict[int, Reason]:
         """Return the transactions for which a replay is not to be recommended.
 
         Besides the refusals, these are mere repairs, and replays whose last attempt showed that they cannot succeed.
         """
-        c, reasons = transactions.c, dict[int, Reason]()
         if not txids:
-            return reasons
+            return {}
+        refusals = self.refusals(txids, allow_repairs=False)
+        return self._failed(txids, accept_loss=accept_loss) | {txid: each.reason for txid, each in refusals.items()}
+
+    def _failed(self, txids: Sequence[int], *, accept_loss: bool) -> dict[int, Reason]:
+        c, reasons = transactions.c, dict[int, Reason]()
         given_up = is_unfinished(), is_newest(), c.revision > 0, c.halted_at.is_not(None), c.releases.is_(None)
         query = select(c.txid, c.reason, c.code_hash).where(c.pipeline == self.spec.name, is_selected(c.txid, txids))
         for row in self.conn.execute(query.where(*given_up)):
             cause = lasting_cause(row.reason or "")
             if cause is Reason.DELETED or (cause and not accept_loss and row.code_hash == self.spec.code_hash):
                 reasons[row.txid] = cause
-        return reasons | {txid: each.reason for txid, each in self.refusals(txids, allow_repairs=False).items()}
+        return reasons
 
     def check_start(self, txid: int) -> None:
         """Raise NotRevisable unless a replay can start. Its job checks that Kafka has the records."""
-        self._raise(self._first([txid], *self._rules(), self._unreadable))
+        self._raise(self._first([txid], *self._rules(), self._unreadable, self._overridden))
 
     def check_commit(self, txid: int) -> None:
         """Raise NotRevisable unless a replay that has read its records can commit."""
@@ -255,7 +271,8 @@ class Eligibility:
             if each.direct and any(sink.name == each.sink for sink in self.spec.sinks):
                 return f"{each.destination} is not revisable, so its rows cannot be replaced; {_REMAINS}"
         for each in irrevocable:
-            if each.is_attached:
+            # A running `attach` detaches its destination temporarily.
+            if each.is_attached or (each.restart and each.restart.holds_retention):
                 return (
                     f"{each.destination} cannot replace rows that were already delivered; {_REMAINS}. Detach it to "
                     "replay the transaction without it"
@@ -296,6 +313,51 @@ class Eligibility:
         query = query.where(r.pipeline == self.spec.name, is_selected(r.txid, txids))
         for txid in self.conn.scalars(query.where(r.from_offset < deleted_until, accepted < deleted_until)):
             yield txid, Reason.DELETED, f"transaction {txid}: {Reason.DELETED.value}; {_REMAINS}"
+
+    def _overridden(self, txids: Sequence[int]) -> _Findings:
+        for fill, unfillable, omitted in self._fills:
+            name = fill.sink.name
+            remedy = f"To fill it regardless, run `{command_for('accept-loss', self.spec.name, '--gap', name)}` first"
+            for txid in (each for each in txids if each in fill.txids) if unfillable or omitted else ():
+                if other := fill.overriding(txid, unfillable):
+                    problem = f"cannot be replayed; {_REMAINS}. {remedy}"
+                elif other := fill.overriding(txid, omitted):
+                    command = f"ratchet replay {self.spec.name} --stale --reason …"
+                    problem = f"may be compacted; {_REMAINS}. Run `{command}`, which fills the sink newest first"
+                else:
+                    continue
+                if not self.repairs(txid):
+                    lacks = f"{name} also lacks transaction {other}, which may override these rows and"
+                    yield txid, Reason.OVERRIDDEN, f"transaction {txid}: {lacks} {problem}"
+
+    @cached_property
+    def _fills(self) -> list[tuple[fills.Fill, Txids, Txids]]:
+        """The pending fills, each with transactions that it cannot get, and those that it would have to get first."""
+        return [
+            (each, self._unfillable(each.txids), self._omitted(each.txids))
+            for each in fills.pending(self.conn, self.spec, self.line)
+        ]
+
+    def _unfillable(self, gap: Txids) -> Txids:
+        # Every replay asks this, so it avoids reading the whole gap. History is always lost oldest first.
+        span = range(gap.first, gap.last + 1)
+        oldest = self._first([gap.first], self._outside_history)
+        erased = erasures.affected_txids(self.conn, self.spec.name, gap.first, gap.last)
+        deleted = self._first(span if any(self._beginning.values()) else [gap.first], self._deleted)
+        return gap & Txids.of((*oldest, *erased, *deleted, *self._failed(span, accept_loss=True)))
+
+    def _omitted(self, gap: Txids) -> Txids:
+        if self.selected is None or not self.spec.source.compacted:
+            return Txids()
+        c = transactions.c
+        running = (
+            c.pipeline == self.spec.name,
+            is_unfinished(),
+            is_newest(),
+            c.halted_at.is_(None),
+            c.releases.is_(None),
+        )
+        return gap - Txids.of((*self.selected, *self.conn.scalars(select(c.txid).where(*running))))
 
     @cached_property
     def _beginning(self) -> dict[int, int]:

@@ -16,6 +16,7 @@ from ratchet.ledger.schema import replays, transactions
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import is_newest, is_unfinished, newest_revision, read_transaction
 from ratchet.ledger.work import Claim, Run
+from ratchet.protocol import fills
 from ratchet.protocol.revise import release, revise
 from ratchet.spec.pipeline import Pipeline
 
@@ -52,7 +53,7 @@ def enqueue(
     differs = or_(replays.c.code_hash != code, replays.c.releases.is_distinct_from(releases))
     if accept_loss:
         differs |= ~replays.c.accept_loss
-    for txid in sorted(txids):
+    for txid in sorted(txids, reverse=fills.is_newest_first(conn, spec)):
         values = {
             "who": who,
             "reason": why,
@@ -71,7 +72,7 @@ def enqueue(
             continue
         added.append(txid)
         _record(conn, spec.name, txid, who, why, ASKED if releases is None else RELEASE, code=code)
-    return added
+    return sorted(added)
 
 
 def with_other_release(conn: Connection, pipeline: str, txids: Sequence[int], errors: str) -> set[int]:

@@ -37,7 +37,7 @@ def revise(
     The older rows stay as they are and visible until the revision commits; an unfinished older revision is
     superseded. Raises NotRevisable if the transaction is not eligible.
     """
-    eligibility = Eligibility(conn, spec, line)
+    eligibility = Eligibility(conn, spec, line, selected=[txid])
     eligibility.check_start(txid)
     is_repair = bool(eligibility.repairs(txid))
     original = read_transaction(conn, spec.name, txid)

@@ -59,6 +59,7 @@ GIVEN_UP = Metric(
     "{revision}",
     "Replays and releases that were given up, and not dismissed or requested again",
 )
+GAPS = Metric("ratchet.gaps", "{gap}", "Unaccepted gaps in sinks and attached destinations")
 UNDELIVERED = Metric(
     "ratchet.destination.lacks",
     "{step}",
@@ -133,6 +134,8 @@ def _status_points(status: Status) -> Iterator[Point]:
         yield point(MAINTAINED, age(status.maintained_at))
     yield point(REPLAYS, status.replays)
     yield point(GIVEN_UP, len(status.given_up_replays))
+    detached = {entry.destination for entry in status.destinations if entry.detached_at}
+    yield point(GAPS, sum(not gap.accepted and gap.destination not in detached for gap in status.gaps))
     for entry in status.destinations:
         destination_label = {DESTINATION: entry.destination}
         yield point(UNDELIVERED, entry.last - entry.step, **destination_label)

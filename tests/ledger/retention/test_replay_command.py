@@ -104,9 +104,9 @@ def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     shop.edit(sinks=[PLAIN, TOTALS])
     assert "ratchet replay shop --stale" in shop.run("migrate shop")
     shop.load(4)
-    assert "INCOMPLETE: sink totals lacks the rows of 3 transactions" in shop.run("status")
+    assert "INCOMPLETE: sink totals lacks the rows of transactions 1 to 3" in shop.run("status")
     assert f"2024-03-01 23:30:00 to 2024-03-03 23:30:00 (UTC), from code version {old}" in shop.run("status shop")
-    assert "totals: the rows of transactions 1 to 3" in shop.run("verify shop").partition("Not checked:")[2]
+    assert "totals lacks the rows of transactions 1 to 3" in shop.run("verify shop").partition("Not checked:")[2]
     assert f"code version {old} (stale); missing from totals" in shop.run("show shop 2")
     assert shop.run("show shop 2 --json")["time_range"]["latest"].startswith("2024-03-02T23:30")
     shop.box.replay(2)

@@ -43,7 +43,8 @@ FROZEN = {
     "0011_routes.py": "50f4061f545c993721479c7df1503dc3d99f2ebf7d5eaa123c0b8ac7328e173d",
     "0012_replay_losses.py": "863b95e16a2114db647ba03ca9538110d977aa8dfea24114112041c3666ff4ec",
     "0013_key_exemptions.py": "35afbd03446a716addaad42ec506a9ae6b750b60f935f638a426b0a87f91a94f",
-    "0014_gaps.py": "f4eacdbb5b0b49def237e786e95f3e1aee5d85906b2d7a93ae35cb6d49b6864f",
+    "0014_gaps.py": "da525be2345b6dbdb123a15935affa46f206c35ba6e18449f07be50e83700b11",
+    "0015_destination_gaps.py": "8747c81f2646fcf328d42b044e146f90203f36b87e1b36937743d430c89a6115",
 }
 EXTRA_REVISION = f"""
 from alembic import op

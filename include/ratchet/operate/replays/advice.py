@@ -8,12 +8,16 @@ from sqlalchemy import Connection
 
 from ratchet.errors import NotRevisable, SpecError
 from ratchet.ledger import letters
+from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import read_line
 from ratchet.operate.snapshot.staleness import stale_commands, staleness
 from ratchet.operate.snapshot.versions import batches
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for
 from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
 
 _EXAMINED = 1_000
 """A migration holds table locks, so it examines only this many transactions."""
@@ -35,6 +39,16 @@ def after_additions(conn: Connection, spec: Pipeline, sinks: Sequence[str]) -> I
     remedy = ". ".join(remedies) or f"Deploy the spec and see `ratchet status {spec.name}`"
     for sink in sinks:
         yield f"{spec.name}: {sink}: the new sink or columns have no data for earlier transactions. {remedy}"
+    if line := read_line(conn, spec.name):
+        yield from (f"{spec.name}: {problem}" for problem in pruned_gaps(conn, spec, line))
+
+
+def pruned_gaps(conn: Connection, spec: Pipeline, line: Line) -> Iterator[str]:
+    """Describe the unaccepted gaps that no replay can fill because their transactions are pruned."""
+    for gap in filter(sink_gaps.is_added, sink_gaps.current(conn, spec, line)):
+        if gap.sink and not gap.accepted and (pruned := gap.txids & Txids.between(1, line.pruned)):
+            remedy = f"accept that with `{command_for('accept-loss', spec.name, '--gap', gap.sink)}`"
+            yield f"sink {gap.sink} cannot get {spans(pruned)}, because {Reason.PRUNED.value}; {remedy}"
 
 
 def after_widening(conn: Connection, spec: Pipeline) -> Iterator[str]:

@@ -8,6 +8,8 @@ from sqlalchemy import Connection, select
 
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.states import State
+from ratchet.ledger.transactions import read_line
+from ratchet.protocol import sink_gaps
 from ratchet.protocol.applied import voted_of
 from ratchet.protocol.offsets.topics import first_txids
 from ratchet.sinks.lookup import sink_of
@@ -23,10 +25,11 @@ def additions(conn: Connection, spec: Pipeline, changes: list[Made]) -> tuple[li
     c = transactions.c
     committed = select(c.txid).where(c.pipeline == spec.name, c.state == State.COMMITTED)
     txid = conn.execute(committed.order_by(c.txid.desc()).limit(1)).scalar()
-    if txid is None:
+    line = read_line(conn, spec.name)
+    if txid is None or line is None:
         return changes, []
     completed, incomplete = list[Made](), list[str]()
-    first = first_txids(conn, spec)
+    first, missing = first_txids(conn, spec), sink_gaps.missing_txids(conn, spec, line)
     for change in changes:
         sink = sink_of(spec, change.sink)
         if sink.derived_from:
@@ -35,7 +38,7 @@ def additions(conn: Connection, spec: Pipeline, changes: list[Made]) -> tuple[li
         result = voted_of(conn, spec.name, sink, txid)
         known = {column.name for column in result.columns} if result and result.columns else None
         added = [column.name for column in sink.declared if known and column.name not in known]
-        if txid >= first.get(sink.name, 1) and (added or change.columns or not (result and result.applied)):
+        if txid >= first.get(sink.name, 1) and (added or change.columns or txid in missing.get(sink.name, ())):
             incomplete.append(sink.name)
         if added and sink.is_direct:
             change = replace(change, pending_columns=tuple(added))

@@ -17,13 +17,14 @@ from ratchet.ledger.states import State
 from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted
 from ratchet.operate.replays import replay
+from ratchet.operate.replays.advice import pruned_gaps
 from ratchet.operate.replays.diff import Difference
 from ratchet.operate.replays.replay import Asked
 from ratchet.operate.snapshot.staleness import stale_transactions
 from ratchet.operate.snapshot.versions import Summary, batches, describe_summary, summaries, time_ranges_of
 from ratchet.protocol import replays
 from ratchet.protocol.applied import voted
-from ratchet.protocol.eligibility import Eligibility, Offsets
+from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.sinks.lookup import sinks_of
 from ratchet.spec.pipeline import Pipeline
@@ -72,8 +73,9 @@ class ReplayPlan:
 def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offsets | None = None) -> ReplayPlan:
     """Preview a replay from the ledger. Raises NotRevisable if the period or txid range has no transactions."""
     line, timezone = _line(conn, spec), selection.timezone or spec.timezone
-    eligibility = Eligibility(conn, spec, line, offsets)
+    eligibility = Eligibility(conn, spec, line, offsets, selection.txids)
     candidates, notes, problems = _candidates(eligibility, selection)
+    eligibility.selected = candidates
     by_reason: dict[str | None, list[int]] = {}
     for txid, reason in _examine(eligibility, candidates, selection):
         by_reason.setdefault(reason, []).append(txid)
@@ -81,6 +83,8 @@ def plan(conn: Connection, spec: Pipeline, selection: Selection, offsets: Offset
     problems += [
         f"{spans(some)} cannot be replayed, because {why}; the old rows remain" for why, some in by_reason.items()
     ]
+    if overridden := by_reason.get(Reason.OVERRIDDEN.value):
+        notes.append(eligibility.refusals(overridden[:1], allow_repairs=False)[overridden[0]].message)
     if txids and not eligibility.kafka_checked:
         notes.append(KAFKA_UNCHECKED)
     return ReplayPlan(
@@ -186,7 +190,7 @@ def _candidates(eligibility: Eligibility, selection: Selection) -> tuple[Sequenc
             return txids, [], []
         return wanted, [f"transaction {txid} is left out: {why}" for txid, why in left_out], []
     notes = [f"not examined: transactions up to {line.pruned}, which are pruned"] if line.pruned else []
-    return range(line.pruned + 1, line.head + 1), notes, []
+    return range(line.pruned + 1, line.head + 1), notes, list(pruned_gaps(eligibility.conn, eligibility.spec, line))
 
 
 def _of_period(

@@ -21,7 +21,7 @@ from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import DISMISS, is_dismissed, is_given_up
 from ratchet.operate.snapshot.staleness import running_now
 from ratchet.operate.snapshot.versions import batches, summaries
-from ratchet.protocol import replays
+from ratchet.protocol import fills, replays
 from ratchet.protocol.eligibility import Eligibility, Offsets
 from ratchet.spec.pipeline import Pipeline
 from ratchet.values.spans import spans
@@ -165,11 +165,12 @@ def queue_each(
         since = None if stale else conn.execute(select(func.clock_timestamp())).scalar_one()
         waiting = replays.waiting(conn, spec.name)
         line = read_line(conn, spec.name) if offsets else None
+        parts = fills.queue_batches(conn, spec, selected, STEP)
     # Kafka must not be contacted while the commit lock is held.
     retained = offsets(line) if offsets and line else None
-    for part in batches(selected, STEP):
+    for part in parts:
         with ledger.begin(dry_run=dry_run) as conn:
-            eligibility = Eligibility(conn, spec, _lock(conn, spec), lambda _: retained)
+            eligibility = Eligibility(conn, spec, _lock(conn, spec), lambda _: retained, selected)
             eligibility.check_range(selected[0], selected[-1])
             wanted, refused = _revisable(eligibility, part, voided=voided)
             needed = _still_stale(conn, spec, wanted) if stale else wanted
@@ -181,9 +182,9 @@ def queue_each(
         left_out += refused
     return Asked(
         spec.name,
-        tuple(txids),
-        tuple(before),
-        tuple(left_out),
+        tuple(sorted(txids)),
+        tuple(sorted(before)),
+        tuple(sorted(left_out)),
         waiting,
         code=spec.code_hash,
         dry_run=dry_run,

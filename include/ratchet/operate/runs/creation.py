@@ -19,7 +19,7 @@ from ratchet.ledger.transactions import lock_pipeline, read_line, read_transacti
 from ratchet.ledger.work import Claim, Run
 from ratchet.operate.replays.replay import STEP
 from ratchet.operate.runs.progress import up_to_date
-from ratchet.protocol import claims, replays
+from ratchet.protocol import claims, fills, replays
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.time_ranges import Overlap, in_flight, overlapping
 from ratchet.spec.pipeline import Pipeline
@@ -110,11 +110,13 @@ def for_cleared_batch(conn: Connection, spec: Pipeline, run: Run) -> Request | N
 
 def submit(ledger: Ledger, spec: Pipeline, run: Run, request: Request, reason: str) -> None:
     """Queue the replays that a request needs, and then store it. After a failure it is safe to start over."""
-    for start in range(0, len(request.txids), STEP):
+    with ledger.begin() as conn:
+        parts = fills.queue_batches(conn, spec, request.txids, STEP)
+    for part in parts:
         with ledger.begin() as conn:
             line = lock_pipeline(conn, spec.name)
             assert line is not None, "the pipeline has transactions"
-            needed = _needed(conn, spec, line, request.txids[start : start + STEP], request.since)
+            needed = _needed(conn, spec, line, part, request)
             replays.enqueue(conn, spec, needed, str(run), reason)
     with ledger.begin() as conn:
         requests.store(conn, request)
@@ -134,17 +136,18 @@ def extend(ledger: Ledger, spec: Pipeline, run: Run, request: Request) -> bool:
         )
         if added := [txid for txid in later if txid not in settled and txid <= request.until_txid]:
             reason = "it was processed before its period was requested"
-            replays.enqueue(conn, spec, _needed(conn, spec, line, added, request.since), str(run), reason)
+            replays.enqueue(conn, spec, _needed(conn, spec, line, added, request), str(run), reason)
             requests.change(conn, request, txids=sorted([*request.txids, *added]))
     return bool(added)
 
 
-def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], since: datetime | None) -> list[int]:
+def _needed(conn: Connection, spec: Pipeline, line: Line, txids: Sequence[int], request: Request) -> list[int]:
+    since = request.since
     done = up_to_date(conn, spec, txids, since)
     for row in replays.running(conn, spec.name, txids):
         if row.releases is None and row.code_hash == spec.code_hash and (since is None or row.opened_at >= since):
             done.add(row.txid)
-    done.update(Eligibility(conn, spec, line).refusals(txids))
+    done.update(Eligibility(conn, spec, line, selected=[*request.txids, *txids]).refusals(txids))
     return [txid for txid in txids if txid not in done]
 
 

@@ -137,7 +137,7 @@ def _why_stopped(conn: Connection, line: Line) -> str | None:
 
 
 def _why_failed(conn: Connection, spec: Pipeline, line: Line, request: Request, txid: int) -> str:
-    if refusal := Eligibility(conn, spec, line).refusals([txid]).get(txid):
+    if refusal := Eligibility(conn, spec, line, selected=request.txids).refusals([txid]).get(txid):
         return f"A replay is not possible: {clause(refusal.message)}."
     newest = newest_revision(conn, spec.name, txid)
     if newest.revision and newest.halted_at:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import groupby
@@ -11,10 +10,9 @@ from sqlalchemy import Connection, select
 
 from ratchet.ledger.schema import transactions
 from ratchet.ledger.transactions import read_line
-from ratchet.ledger.work import counted
 from ratchet.operate.snapshot.given_up import is_dismissed, is_given_up
 from ratchet.operate.snapshot.versions import TimeRange, batches, describe_times, summaries
-from ratchet.protocol import replays
+from ratchet.protocol import replays, sink_gaps
 from ratchet.protocol.eligibility import Eligibility, Offsets, Reason
 from ratchet.spec.pipeline import Pipeline
 
@@ -42,7 +40,7 @@ class StaleSpan:
 class Staleness:
     """A comparison of the committed transactions with the current code version, `code`.
 
-    `incomplete_sinks` counts the transactions that each sink lacks. The comparison omits the txid range `unexamined`
+    `incomplete_sinks` counts the transactions that each sink lacks. `spans` omits the txid range `unexamined`
     and the txids up to `pruned`. Unless `kafka_checked`, Kafka may have deleted records that a replay needs.
     """
 
@@ -68,15 +66,14 @@ def staleness(conn: Connection, spec: Pipeline, offsets: Offsets | None = None, 
         unexamined = parts[0].stop, parts[1].start - 1
     eligibility = Eligibility(conn, spec, line, offsets)
     spans: list[StaleSpan] = []
-    missing = Counter[str]()
+    missing = {sink: len(gap) for sink, gap in sink_gaps.missing_txids(conn, spec, line).items()}
     for span in (each for part in parts for each in stale_transactions(eligibility, part)):
-        missing.update(span.missing_sinks)
         if spans and spans[-1].last + 1 == span.first and _kind(spans[-1]) == _kind(span):
             spans[-1] = replace(spans[-1], last=span.last, time_range=_union(spans[-1].time_range, span.time_range))
         else:
             spans.append(span)
     return Staleness(
-        spec.code_hash, spec.timezone, tuple(spans), dict(missing), unexamined, line.pruned, eligibility.kafka_checked
+        spec.code_hash, spec.timezone, tuple(spans), missing, unexamined, line.pruned, eligibility.kafka_checked
     )
 
 
@@ -109,15 +106,8 @@ def running_now(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> set[i
 
 def describe(pipeline: str, result: Staleness) -> list[str]:
     """Describe what is stale and how to repair it."""
-    lines = [
-        f"INCOMPLETE: sink {sink} lacks the rows of {'at least ' if result.unexamined or result.pruned else ''}"
-        f"{counted(count, 'transaction')}"
-        for sink, count in result.incomplete_sinks.items()
-    ]
     replayable = [span for span in result.spans if span.why_not is None]
-    lines += [
-        f"STALE: {_describe(span, result)}{'; replay in progress' if span.pending else ''}" for span in replayable
-    ]
+    lines = [f"STALE: {_describe(span, result)}{'; replay in progress' if span.pending else ''}" for span in replayable]
     if commands := stale_commands(pipeline, result):
         condition = "" if result.kafka_checked else ", if Kafka still has the records"
         lines.append(f"run {commands} to apply code version {result.code}{condition}")
@@ -158,7 +148,9 @@ def _union(a: TimeRange | None, b: TimeRange | None) -> TimeRange | None:
 
 
 def _describe(span: StaleSpan, result: Staleness) -> str:
-    origin = "an outdated decoder" if span.code == result.code else f"code version {span.code}"
+    origin = (
+        "an outdated decoder" if span.code == result.code and not span.missing_sinks else f"code version {span.code}"
+    )
     missing = f", missing from {', '.join(span.missing_sinks)}" if span.missing_sinks else ""
     return f"{_name(span.first, span.last)}, {describe_times(span.time_range, result.timezone)}, from {origin}{missing}"
 

@@ -21,12 +21,13 @@ from ratchet.operate.attention import PipelinePosition as Position
 from ratchet.operate.attention import read_positions
 from ratchet.operate.periods.progress import PeriodProgress
 from ratchet.operate.snapshot.drift import recent_drift
+from ratchet.operate.snapshot.gaps import GapReport, reports
 from ratchet.operate.snapshot.given_up import GivenUp, is_dismissed, is_requested_again
 from ratchet.operate.snapshot.letters import Unreleased, unreleased
 from ratchet.operate.snapshot.run_rate import ExcessiveRuns, Rate
 from ratchet.operate.snapshot.staleness import Staleness
 from ratchet.operate.snapshot.versions import Summary
-from ratchet.protocol import replays
+from ratchet.protocol import replays, sink_gaps
 from ratchet.protocol.committers import DETAIL, Call
 from ratchet.protocol.halt_report import WayOut, refusal_ways_out
 from ratchet.protocol.offsets.generations import ends_of
@@ -198,6 +199,8 @@ class Status:
     """Set if the pipeline has unreleased dead letters."""
     key_warning: str | None = None
     """Set by `ratchet status` if the pipeline loads undeclared fields of the Kafka key."""
+    gaps: tuple[GapReport, ...] = ()
+    """The rows that sinks and destinations lack."""
 
     @property
     def in_progress(self) -> tuple[Standing, ...]:
@@ -242,6 +245,7 @@ def statuses(
     given_up, otherwise = replays.given_up(conn, names), replays.committed_with_other_code(conn, names)
     reached, lacking = steps.destinations_of_all(conn, names), steps.lacking(conn, names)
     made, drift, dead_letters = _migrated(conn, names), recent_drift(conn, names), unreleased(conn, names)
+    gaps = sink_gaps.recorded(conn, {name: each.line for name, each in lines.items()})
     found: dict[str, Status] = {}
     for name in names:
         line = lines[name].line if name in lines else None
@@ -282,6 +286,7 @@ def statuses(
             _given_up(rows, [row for row in given_up if row.pipeline == name]),
             drift=drift.get(name, ()),
             dead_letters=dead_letters.get(name),
+            gaps=reports(gaps.get(name, ()), reached.get(name, ())),
         )
     return found
 

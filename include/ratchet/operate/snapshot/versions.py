@@ -7,15 +7,14 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import Connection, Text, case, cast, select
-from sqlalchemy.dialects.postgresql import ARRAY, array
+from sqlalchemy import Connection, select
 
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.schema import time_ranges, transactions
 from ratchet.ledger.states import State
-from ratchet.ledger.transactions import is_repair_row
+from ratchet.ledger.transactions import is_repair_row, read_line
 from ratchet.ledger.work import counted
-from ratchet.protocol.offsets.topics import first_txids
+from ratchet.protocol import sink_gaps
 from ratchet.spec.pipeline import Pipeline
 
 
@@ -31,7 +30,7 @@ class TimeRange:
 class Summary:
     """A transaction's visible result. `time_range` is None if it was not recorded.
 
-    A result is `stale` if it comes from another code version or an outdated decoder.
+    A result is `stale` if it comes from another code version or an outdated decoder, or if a sink lacks it.
     """
 
     txid: int
@@ -47,13 +46,11 @@ def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[in
 
     A release leaves the earlier rows in place, so it can make a result stale but not current. Repairs do not count.
     """
-    if not txids:
+    line = read_line(conn, spec.name) if txids else None
+    if line is None:
         return {}
-    c, names = transactions.c, [sink.name for sink in spec.sinks if not sink.derived_from]
-    absent = [case((~c.applied.has_key(name), name)) for name in names]
-    query = select(
-        c.txid, c.code_hash, c.decoder_version, c.records, c.releases, cast(array(absent), ARRAY(Text)).label("absent")
-    ).where(
+    c = transactions.c
+    query = select(c.txid, c.code_hash, c.decoder_version, c.records, c.releases).where(
         c.pipeline == spec.name,
         is_selected(c.txid, txids),
         c.state == State.COMMITTED,
@@ -61,16 +58,15 @@ def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[in
     )
     times, code, decoder = time_ranges_of(conn, spec.name, txids), spec.code_hash, spec.source.corrected_in
     result: dict[int, Summary] = {}
-    first = first_txids(conn, spec)
+    incomplete = sink_gaps.missing_txids(conn, spec, line)
     for row in conn.execute(query.order_by(c.txid, c.revision)):
         stale = row.code_hash != code or row.decoder_version < decoder
         if row.releases is not None:
             if stale and not result[row.txid].stale:
                 result[row.txid] = replace(result[row.txid], code=row.code_hash, stale=True)
             continue
-        # A revision from a spec without a sink leaves that sink's earlier rows.
-        earlier = result[row.txid].missing_sinks if row.txid in result else names
-        missing = tuple(name for name in earlier if name in row.absent and row.txid >= first.get(name, 1))
+        missing = tuple(name for name, gap in incomplete.items() if row.txid in gap) if incomplete else ()
+        stale = stale or bool(missing)
         result[row.txid] = Summary(row.txid, times.get(row.txid), row.code_hash, stale, missing, row.records or 0)
     return result
 

@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 from ratchet.ledger.states import State
 from ratchet.ledger.work import clause, counted, name_of, utc
-from ratchet.operate.delivery import undelivered_totals
-from ratchet.operate.snapshot import staleness
+from ratchet.operate.snapshot import gaps, staleness
 from ratchet.operate.snapshot.status import Reached, Standing, Status, Waits
 from ratchet.operate.snapshot.timeline import Bar
 from ratchet.operate.snapshot.transaction import Revision
@@ -50,7 +49,7 @@ def format_status(status: Status) -> list[str]:
     lines += [f"  {queued}"] if queued else []
     lines += [f"  {line}" for line in (*_describe_code_mismatches(status), describe_next_generation(status)) if line]
     lines += [f"  {describe_destination(status.pipeline, each)}" for each in status.destinations]
-    lines += [f"  {undelivered_totals.describe(status.pipeline, each)}" for each in status.undelivered_totals]
+    lines += [f"  {line}" for line in gaps.status_lines(status.pipeline, status.gaps)]
     lines += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in status.committers]
     for t in status.in_progress:
         name = name_of(t.txid, t.revision)

@@ -13,7 +13,6 @@ from ratchet.protocol.applied import are_applied
 from ratchet.sinks import retention
 from ratchet.sinks.lookup import all_sinks_of
 from ratchet.spec.pipeline import Pipeline
-from ratchet.values.spans import spans
 
 
 def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Iterator[str]:
@@ -32,15 +31,7 @@ def by_ledger(conn: Connection, spec: Pipeline, line: Line, since: int) -> Itera
             yield f"{sink.name}: the rows of transactions up to {expired}, which have expired from PostgreSQL"
         for address in (each.address for each in sink.destinations if each.address not in known):
             yield f"{address}: all rows, because `ratchet migrate` has not registered it"
-    applied, txid = transactions.c.applied, transactions.c.txid
-    whole = select(txid).where(*are_applied(spec.name, since, line.head), transactions.c.releases.is_(None))
-    for sink in (each for each in spec.sinks if not each.derived_from):
-        lacking = whole.group_by(txid).having(~func.bool_or(applied.has_key(sink.name)))
-        if missing := conn.execute(lacking).scalars().all():
-            yield (
-                f"{sink.name}: the rows of {spans(missing)}, which it lacks because it was not in the spec then; "
-                f"`ratchet status {spec.name}` shows which can be replayed"
-            )
+    applied = transactions.c.applied
     written = select(func.jsonb_object_keys(applied)).where(*are_applied(spec.name, since, line.head))
     names = set(conn.execute(written.where(func.jsonb_typeof(applied) == "object").distinct()).scalars())
     for name in sorted(names - {sink.name for sink in all_sinks_of(spec)}):

@@ -4,6 +4,7 @@ import type { Destination, Pause, Pipeline, Refusal, Unfinished } from "./api";
 import { Command, Message, Run, Table } from "./components";
 import { DriftNotice } from "./drift";
 import { capitalize, counted, number, timestamp } from "./format";
+import { Gaps } from "./gaps";
 import { to, toRecord } from "./hooks";
 import { givenUpCounts, revisionCounts } from "./status";
 
@@ -97,6 +98,7 @@ export function Alerts({ pipeline }: { pipeline: Pipeline }) {
       {pipeline.replays > 0 && <Notice>{revisionCounts(pipeline.replays, pipeline.releases)} queued.</Notice>}
       {[...otherCode].map(([versions, txids]) => <Notice key={versions}>Reprocessing used code version {versions}. If that version is older, repeat the request. Transactions: {txids.join(", ")}.</Notice>)}
       {pipeline.next_source && <Notice>Repartitioning takes effect once all earlier offsets are planned. Remaining: {pipeline.next_source.left.map((range) => `${range.topic}-${range.partition} from ${number(range.from_offset)} to ${number(range.until_offset)}`).join(", ") || "none"}.</Notice>}
+      <Gaps gaps={pipeline.gaps} />
       {pipeline.drift.map((each) => <DriftNotice key={each.topic} drift={each} />)}
     </>
   );

@@ -42,6 +42,7 @@ export interface Pipeline {
   pause: Pause | null; destinations: Destination[]; committers: CommitterCall[];
   timezone: string; given_up_replays: GivenUp[]; drift: Drift[];
   dead_letters: { count: number; is_all: boolean; last_txid: number } | null;
+  gaps: Gap[];
   otherwise: { txid: number; asked_code: string | null; code: string }[];
   next_source: { left: Omit<Range, "source">[] } | null;
 }
@@ -151,4 +152,8 @@ export async function postAction(pipeline: string, name: string, body: Record<st
       body: JSON.stringify(body),
     }),
   );
+}
+export interface Gap {
+  sink: string | null; destination: string | null; wrong: boolean; problem: string; remedy: string | null;
+  accepted: { who: string; reason: string; at: string } | null;
 }

@@ -33,7 +33,6 @@ export function StaleResults({ pipeline, query }: { pipeline: Pipeline; query: Q
   return (
     <section className="note long" aria-label="Stale results">
       <strong>Stale: {atLeast}{counted(total, "transaction")} came from older code</strong>
-      {Object.entries(result.incomplete_sinks).map(([sink, count]) => <p key={sink}>Sink <b>{sink}</b> is incomplete: it lacks the rows of {atLeast}{counted(count, "transaction")}.</p>)}
       <Table label="Stale periods" head={["Transactions", `Time range (${result.timezone})`, "Code version", "Missing from", "Replay"]}>
         {result.spans.map((each) => (
           <tr key={each.first}>

@@ -18,6 +18,8 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   const refusing = attached.find((each) => each.refusal);
   if (refusing) return ["error", "Blocked", `Delivery to ${refusing.destination} failed`];
   if (pipeline.given_up_replays.length) return ["error", "Given up", givenUpCounts(pipeline)];
+  const wrong = pipeline.gaps.find((each) => each.wrong);
+  if (wrong && !pipeline.replays && !inProgress(pipeline).some((each) => each.revision)) return ["error", "Wrong rows", `${wrong.sink} is partly filled`];
   if (pipeline.pause) return ["warning", "Paused", pipeline.pause.txid ? `After transaction ${pipeline.pause.txid}` : undefined];
   const lagging = attached.find((each) => (between(each.waits_since, pipeline.at) ?? 0) > DELIVERY_SECONDS);
   if (lagging) return ["warning", "Delayed", `${lagging.destination} is lagging`];
@@ -32,6 +34,8 @@ function statusOf(pipeline: Pipeline): [kind: (typeof SEVERITIES)[number], label
   if (revisions.some((each) => !each.claim_ended)) return ["running", "Running"];
   if (revisions.length) return ["warning", "Waiting", "For the next DAG run"];
   if (pipeline.replays) return ["running", "Queued", revisionCounts(pipeline.replays, pipeline.releases)];
+  const gap = pipeline.gaps.find((each) => !each.accepted);
+  if (gap) return ["warning", "Incomplete", `${gap.destination ?? gap.sink} has a gap`];
   if (pipeline.dead_letters) return ["warning", "Idle", "Has dead letters"];
   return pipeline.last_txid ? ["success", "Idle"] : ["neutral", "Not started"];
 }

@@ -1,0 +1,43 @@
+"""`ratchet accept-loss --gap`: stop alerting on what a sink or destination lacks."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from ratchet.errors import IllegalMove
+from ratchet.ledger import gaps, history
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.gaps import Acceptance
+from ratchet.ledger.transactions import read_transaction
+from ratchet.operate.decisions import lock
+from ratchet.operate.outcome import Move, Outcome
+from ratchet.operate.snapshot.gaps import problem_of
+from ratchet.protocol import sink_gaps
+from ratchet.spec.pipeline import Pipeline
+
+ACCEPT_GAP = "accept-gap"
+
+
+def accept(ledger: Ledger, spec: Pipeline, name: str, reason: str, who: str, *, dry_run: bool = False) -> Outcome:
+    """Accept the gaps of the sink or destination with this name or address. They stay listed, and can still be filled.
+
+    Raises IllegalMove if it has no unaccepted gap.
+    """
+    with ledger.begin(dry_run=dry_run) as conn:
+        line = lock(conn, spec)
+        alerting = [gap for gap in sink_gaps.current(conn, spec, line) if not gap.accepted]
+        selected = [gap for gap in alerting if name == (gap.destination or gap.sink)]
+        if not selected:
+            others = ", ".join(dict.fromkeys(str(gap.destination or gap.sink) for gap in alerting))
+            raise IllegalMove(
+                f"{spec.name}: {name!r} has no gap to accept, so nothing was changed. "
+                + (f"These have one: {others}." if others else "No sink or destination has one.")
+            )
+        for gap in selected:
+            gaps.save(conn, replace(gap, accepted=Acceptance(who, reason)))
+        problems = "; ".join(map(problem_of, selected))
+        if line.last_txid:
+            newest = read_transaction(conn, spec.name, line.last_txid, lock=True)
+            history.record(conn, newest, who=who, move=ACCEPT_GAP, detail={"why": reason, "accepted": problems})
+    message = f"{'would accept' if dry_run else 'accepted'} that {problems}"
+    return Outcome(Move.ACCEPT_LOSS, spec.name, (), line.head, pause=line.pause, accepted=message, dry_run=dry_run)

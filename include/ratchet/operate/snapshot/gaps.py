@@ -1,0 +1,115 @@
+"""Describes gaps and their remedies for `status`, `verify`, the page and metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import Connection
+
+from ratchet.ledger import steps
+from ratchet.ledger.gaps import Acceptance, Gap, GapCause
+from ratchet.ledger.rows import DestinationRow
+from ratchet.ledger.transactions import read_line
+from ratchet.ledger.work import counted
+from ratchet.protocol import sink_gaps
+from ratchet.spec.pipeline import Pipeline
+from ratchet.spec.quoting import command_for, printable
+from ratchet.values.spans import spans
+from ratchet.values.txids import Txids
+
+_LISTED = 10
+_PROBLEMS = {
+    GapCause.ADDED: "lacks the rows of {}, committed while the spec did not declare it",
+    GapCause.VOIDED: "lacks the rows of voided {}",
+    GapCause.ACCEPTED_LOSS: "lacks records that were accepted as lost at {}",
+    GapCause.DETACHED: "has missed commits of {}",
+    GapCause.SKIPPED: "lacks skipped rows of {}",
+    GapCause.LOST_FILES: "lacks the unpublished rows of {}",
+    GapCause.RECOMPUTED: "lacks the totals that a migration has recomputed",
+    GapCause.UNKNOWN: "may lack rows of {}, for which the ledger has no record",
+}
+
+
+@dataclass(frozen=True)
+class GapReport:
+    """Rows that a sink or destination lacks. Without a `sink`, every sink lacks them.
+
+    `txids` has inclusive ranges. `first_step` and `last_step` are the commit sequence numbers that a destination
+    missed. `wrong` marks a partly filled keyed sink. A gap has a `remedy`, and alerts, until it is `accepted`.
+    """
+
+    sink: str | None
+    destination: str | None
+    cause: GapCause
+    txids: tuple[tuple[int, int], ...]
+    first_step: int | None
+    last_step: int | None
+    wrong: bool
+    accepted: Acceptance | None
+    problem: str
+    remedy: str | None
+
+    def describe(self) -> str:
+        if self.accepted:
+            return f"{self.problem}; accepted by {printable(self.accepted.who)}: {printable(self.accepted.reason)}"
+        return f"{self.problem}; {self.remedy}"
+
+
+def of_spec(conn: Connection, spec: Pipeline) -> tuple[GapReport, ...]:
+    """Report the gaps as this spec sees them, even if it has not committed yet."""
+    line = read_line(conn, spec.name)
+    current = sink_gaps.current(conn, spec, line) if line else []
+    return reports(current, steps.destinations_of(conn, spec.name) if current else ())
+
+
+def reports(gaps: Iterable[Gap], destinations: Sequence[DestinationRow]) -> tuple[GapReport, ...]:
+    """Report the gaps that affect any rows, with the accepted ones last."""
+    by_address = {each.destination: each for each in destinations}
+    return tuple(
+        GapReport(
+            gap.sink,
+            gap.destination,
+            gap.cause,
+            gap.txids.ranges,
+            gap.first_step,
+            gap.last_step,
+            sink_gaps.is_wrong(gap),
+            gap.accepted,
+            problem_of(gap),
+            None if gap.accepted else _remedy(gap, by_address.get(gap.destination or "")),
+        )
+        for gap in sorted(gaps, key=lambda each: each.accepted is not None)
+        if gap.txids or not gap.is_open
+    )
+
+
+def status_lines(pipeline: str, gaps: Sequence[GapReport]) -> Iterator[str]:
+    """Describe each gap that alerts, and the newest accepted ones."""
+    accepted = [each for each in gaps if each.accepted]
+    yield from (f"{'WRONG' if each.wrong else 'INCOMPLETE'}: {each.describe()}" for each in gaps if not each.accepted)
+    yield from (f"gap: {each.describe()}" for each in accepted[-_LISTED:])
+    if len(accepted) > _LISTED:
+        yield f"`ratchet status {pipeline} --json` lists {counted(len(accepted) - _LISTED, 'older accepted gap')}"
+
+
+def problem_of(gap: Gap) -> str:
+    subject = gap.destination or (f"sink {gap.sink}" if gap.sink else "every sink")
+    listed = Txids(gap.txids.ranges[:_LISTED])
+    more = f" and {len(gap.txids) - len(listed):,} more" if listed != gap.txids else ""
+    problem = _PROBLEMS[gap.cause].format(spans(listed) + more if listed else "earlier transactions")
+    effect = "; its rows may be wrong, because they come from part of its history" if sink_gaps.is_wrong(gap) else ""
+    return f"{subject} {problem}{effect}"
+
+
+def _remedy(gap: Gap, destination: DestinationRow | None) -> str:
+    name = gap.pipeline
+    accept = f"accept the gap with `{command_for('accept-loss', name, '--gap', gap.destination or gap.sink or '')}`"
+    if destination and not destination.is_attached:
+        return f"attach it, or {accept}"
+    if destination and not destination.direct:
+        rebuild = f"rebuild it with `{command_for('attach', name, destination.destination, '--anew')}`"
+        other = "wait for the next commit or replay" if gap.cause is GapCause.RECOMPUTED else accept
+        return f"{rebuild}, or {other}"
+    # Whether they can be replayed depends on the spec and on Kafka, which the report of stale transactions examines.
+    return f"fill it by replay where that is possible, or {accept}"

@@ -1,0 +1,20 @@
+"""The part of `ratchet verify` that reports recorded gaps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlalchemy import Connection
+
+from ratchet.operate.snapshot import gaps
+from ratchet.sinks.port import Check
+from ratchet.spec.pipeline import Pipeline
+
+GAPS = "gaps"
+
+
+def verify_gaps(conn: Connection, spec: Pipeline) -> Iterator[Check]:
+    """List the gaps, if there are any. A partly filled keyed sink is a fault."""
+    if reports := gaps.of_spec(conn, spec):
+        faults = tuple(each.describe() for each in reports if each.wrong)
+        yield Check(GAPS, len(faults), faults, tuple(each.describe() for each in reports if not each.wrong))

@@ -1,0 +1,54 @@
+"""The order in which replays can fill a keyed sink's gap without showing rows that should have been overridden."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from sqlalchemy import Connection
+
+from ratchet.ledger.rows import Line
+from ratchet.ledger.transactions import read_line
+from ratchet.protocol import sink_gaps
+from ratchet.sinks.first import First
+from ratchet.sinks.upsert import Upsert
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
+
+
+@dataclass(frozen=True)
+class Fill:
+    """The unaccepted gap of a sink in which one transaction's row replaces another's."""
+
+    sink: First | Upsert
+    txids: Txids
+
+    def overriding(self, txid: int, missing: Txids) -> int | None:
+        """Return one of the missing transactions whose rows could win over those of `txid`."""
+        earlier_wins = isinstance(self.sink, First) or self.sink.order is not None
+        if missing and earlier_wins and missing.first < txid:
+            return missing.first
+        return missing.last if missing and isinstance(self.sink, Upsert) and missing.last > txid else None
+
+
+def pending(conn: Connection, spec: Pipeline, line: Line) -> list[Fill]:
+    sinks = {sink.name: sink for sink in spec.sinks if isinstance(sink, First | Upsert)}
+    added = filter(sink_gaps.is_added, sink_gaps.current(conn, spec, line) if sinks else ())
+    return [Fill(sinks[gap.sink], gap.txids) for gap in added if gap.sink in sinks and not gap.accepted]
+
+
+def is_newest_first(conn: Connection, spec: Pipeline) -> bool:
+    """Return whether replays have to start with the newest transaction.
+
+    Only reading a compacted topic shows whether a transaction can be replayed, so a fill works backwards and stops at
+    the first one that fails.
+    """
+    line = read_line(conn, spec.name) if spec.source.compacted else None
+    return bool(line and pending(conn, spec, line))
+
+
+def queue_batches(conn: Connection, spec: Pipeline, txids: Sequence[int], size: int) -> Iterator[Sequence[int]]:
+    """Split sorted txids into sorted batches, in the order in which to queue them."""
+    # A range from the command line can be too long for len().
+    starts = range(0, txids.index(txids[-1]) + 1 if txids else 0, size)
+    return (txids[start : start + size] for start in (starts[::-1] if is_newest_first(conn, spec) else starts))

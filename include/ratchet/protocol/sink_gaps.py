@@ -1,0 +1,147 @@
+"""Records and fills the gaps of sinks.
+
+`pipelines.sinks` has an entry for each sink that a spec has declared. The entry is null while commits write the sink.
+Otherwise it lists the txid ranges that the sink has or that its gaps cover, from which a later declaration continues.
+Functions that change the ledger need the pipeline's lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import replace
+
+from sqlalchemy import Connection, update
+
+from ratchet.ledger import gaps
+from ratchet.ledger.gaps import Acceptance, Gap, GapCause
+from ratchet.ledger.rows import Line, Transaction
+from ratchet.ledger.schema import pipelines
+from ratchet.ledger.transactions import lock_pipeline, read_line
+from ratchet.protocol.offsets.topics import first_txids
+from ratchet.sinks.keyed import Keyed
+from ratchet.sinks.lookup import sink_of
+from ratchet.spec.pipeline import Pipeline
+from ratchet.values.txids import Txids
+
+_PARTIAL = "partial"
+"""Marks the gap of a keyed sink that has some of its history, instead of simply starting after the gap."""
+_VOIDED = "voided"
+"""Marks an accepted loss whose transaction has no other records."""
+
+
+def current(conn: Connection, spec: Pipeline, line: Line) -> list[Gap]:
+    """Return the gaps of the spec's sinks and destinations, including those that its next commit records."""
+    stored = gaps.of_pipelines(conn, [spec.name])
+    pending = _unrecorded(conn, spec, line, stored)
+    extended = {gap.id for gap in pending}
+    addresses = {None, *(each.address for sink in spec.sinks for each in sink.destinations)}
+    kept = (gap for gap in stored if gap.id not in extended and (gap.accepted or gap.destination in addresses))
+    return _of_declared([*kept, *pending], _names(spec))
+
+
+def recorded(conn: Connection, lines: Mapping[str, Line]) -> dict[str, list[Gap]]:
+    """Return each pipeline's gaps as of the spec that last committed or migrated."""
+    stored: dict[str, list[Gap]] = {}
+    for gap in gaps.of_pipelines(conn, list(lines)):
+        stored.setdefault(gap.pipeline, []).append(gap)
+    return {name: _of_declared(each, _written(lines[name])) for name, each in stored.items()}
+
+
+def missing_txids(conn: Connection, spec: Pipeline, line: Line) -> dict[str, Txids]:
+    """Return the committed transactions that each incomplete sink lacks, in the spec's order."""
+    added = [gap for gap in current(conn, spec, line) if is_added(gap)]
+    return {name: txids for name in _names(spec) if (txids := _union(gap for gap in added if gap.sink == name))}
+
+
+def is_added(gap: Gap) -> bool:
+    """Return whether a sink has the gap because the spec did not declare it at the time."""
+    return gap.cause is GapCause.ADDED and gap.destination is None
+
+
+def is_wrong(gap: Gap) -> bool:
+    """Return whether the gap leaves wrong rows in a keyed sink, which no operator has accepted."""
+    return is_added(gap) and gap.accepted is None and _PARTIAL in gap.detail
+
+
+def track(conn: Connection, spec: Pipeline, line: Line | None = None, created: Collection[str] = ()) -> None:
+    """Record the gaps of sinks that the spec adds, and the progress of those that it removes.
+
+    `created` names sinks with new tables. The pipeline is locked only if its sinks have changed.
+    """
+    line, names = line or read_line(conn, spec.name), _names(spec)
+    if line is None or _written(line) == set(names):
+        return
+    line = lock_pipeline(conn, spec.name)
+    assert line is not None, "it was just read"
+    sinks = {name: ranges for name, ranges in line.sinks.items() if ranges is None or name not in created}
+    stored = gaps.of_sinks(conn, spec.name)
+    for gap in _unrecorded(conn, spec, replace(line, sinks=sinks), stored):
+        gaps.save(conn, gap)
+    removed = dict.fromkeys(_written(line), _committed(line, stored).ranges)
+    updated = {**sinks, **removed, **dict.fromkeys(names)}
+    conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(sinks=updated))
+
+
+def record_replay(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
+    """Take a transaction out of the gaps that its full replay has filled."""
+    track(conn, spec, line)
+    for gap in _of_declared(gaps.of_sinks(conn, spec.name), _names(spec)):
+        if gap.cause in (GapCause.ADDED, GapCause.VOIDED) and row.txid in gap.txids:
+            gaps.fill(conn, _as_partial(spec, gap), Txids.of([row.txid]))
+
+
+def record_void(conn: Connection, row: Transaction, accepted: Acceptance) -> None:
+    gaps.save(conn, Gap(row.pipeline, GapCause.VOIDED, Txids.of([row.txid]), accepted=accepted))
+
+
+def record_loss(conn: Connection, row: Transaction, accepted: Acceptance, *, is_voided: bool = False) -> None:
+    """Record that records of a transaction, or those that followed it, were accepted as lost."""
+    txids, cause = Txids.of([row.txid]), GapCause.ACCEPTED_LOSS
+    if not any(gap.cause is cause and gap.txids == txids for gap in gaps.of_sinks(conn, row.pipeline)):
+        gaps.save(conn, Gap(row.pipeline, cause, txids, detail={_VOIDED: True} if is_voided else {}, accepted=accepted))
+
+
+def _unrecorded(conn: Connection, spec: Pipeline, line: Line, stored: list[Gap]) -> list[Gap]:
+    """Return the new or extended gaps of the declared sinks that commits do not write yet."""
+    written = _written(line)
+    added = [name for name in _names(spec) if name not in written]
+    if not (added and line.head):
+        return []
+    first, committed, result = first_txids(conn, spec), _committed(line, stored), list[Gap]()
+    unknown = _union(gap for gap in stored if gap.cause is GapCause.UNKNOWN and gap.destination is None)
+    for name in added:
+        relevant = committed & Txids.between(int(min(first.get(name, 1), line.turn)), line.head)
+        covered = relevant & Txids.from_ranges((a, b) for a, b in line.sinks.get(name) or ())
+        own = [gap for gap in stored if is_added(gap) and gap.sink == name]
+        if missing := relevant - covered - _union(own):
+            gap = next((each for each in own if not each.accepted), Gap(spec.name, GapCause.ADDED, missing, name))
+            gap, present = replace(gap, txids=gap.txids | missing), covered - _union(own) - unknown
+            result.append(_as_partial(spec, gap) if present and present.first < missing.last else gap)
+    return result
+
+
+def _as_partial(spec: Pipeline, gap: Gap) -> Gap:
+    is_keyed = gap.sink is not None and isinstance(sink_of(spec, gap.sink), Keyed)
+    return replace(gap, detail={**gap.detail, _PARTIAL: True}) if is_keyed else gap
+
+
+def _committed(line: Line, stored: Iterable[Gap]) -> Txids:
+    voided = _union(gap for gap in stored if gap.cause is GapCause.VOIDED or _VOIDED in gap.detail)
+    return Txids.between(1, line.head) - voided
+
+
+def _union(selected: Iterable[Gap]) -> Txids:
+    return Txids.from_ranges(each for gap in selected for each in gap.txids.ranges)
+
+
+def _of_declared(stored: Iterable[Gap], names: Collection[str]) -> list[Gap]:
+    return [gap for gap in stored if not is_added(gap) or gap.sink in names]
+
+
+def _names(spec: Pipeline) -> list[str]:
+    # Totals are computed from their parent's rows, so they have no gaps of their own.
+    return [sink.name for sink in spec.sinks if not sink.derived_from]
+
+
+def _written(line: Line) -> set[str]:
+    return {name for name, ranges in line.sinks.items() if ranges is None}
