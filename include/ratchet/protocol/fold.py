@@ -10,7 +10,7 @@ from sqlalchemy import Connection, func
 from sqlalchemy.exc import DBAPIError, OperationalError
 
 from ratchet.errors import Refused, StageMismatch
-from ratchet.ledger import destination_gaps, periods, steps, writers
+from ratchet.ledger import destination_gaps, steps, writers
 from ratchet.ledger.rows import Line, Transaction
 from ratchet.ledger.states import State
 from ratchet.ledger.transactions import move, read_line
@@ -22,7 +22,6 @@ from ratchet.sinks import exchanged, released, stage
 from ratchet.sinks.lookup import sinks_of, totals_of
 from ratchet.sinks.port import Applied, Delta, Release, Sink, Taken, Touched
 from ratchet.sinks.schema import merge_rules, renames
-from ratchet.sinks.totals import key_log
 from ratchet.sinks.totals.update import TotalsUpdate, rows_if_damaged
 from ratchet.spec.pipeline import Pipeline
 
@@ -111,9 +110,6 @@ def updating_totals(
     for totals, update in zip(dependents, updates, strict=True):
         # Read from the ledger, which can have destinations that this process's spec lacks.
         log = totals.name in exchanged.sinks_with_destinations(conn, spec.name)
-        if log and spec.close and key_log.awaits_commit(conn, totals):
-            # Destinations receive the groups that a migration has recomputed only with this commit.
-            periods.restate(conn, spec.name, "migrate", txid=row.txid)
         with failing(spec, totals.name):
             applied[totals.name] = update.apply(row.revision, log=log)
         if log and (renamed := renames.load(conn, spec.name, totals)):

@@ -76,7 +76,7 @@ def test_void_is_reported_even_after_a_prune(shop, monkeypatch):
     for number in (4, 5):
         shop.commit([sale(number, 10.5)])
     prune.prune(shop._ledger, shop.spec, *AUDIT)
-    assert shop.query("select pruned from ratchet.pipelines") == [{"pruned": 1}]
+    assert shop.query("select pruned from ratchet.pipelines") == [{"pruned": 3}]
     assert shop.close_periods(at(11.25))["incomplete"] == [2]
     # The simulated clock is in the past, so only periods after today begin later than the void.
     shop.close_periods(at(10**6))
@@ -148,6 +148,8 @@ def test_dag_repeats_an_event_until_it_is_confirmed_and_reports_failures(shop, m
         with pytest.raises(AirflowFailException, match=r"nothing was restated.*\['sales'\]"):
             close.execute({"dag_run": Mock(conf={"restate": names})})
     assert announcements.pending(shop._ledger, "sales") is None
+    close.execute({"outlet_events": (events := defaultdict(Mock)), "dag_run": Mock(conf={"restate": ["sales"]})})
+    assert events[dag.ALIAS].add.call_args.args[1]["restated"] == span(None, 10)
 
 
 def test_runs_without_close_never_touch_periods(postgres):

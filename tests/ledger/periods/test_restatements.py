@@ -109,7 +109,8 @@ def test_deduplicated_totals_of_a_private_pipeline(postgres):
 
 
 @pytest.mark.slow
-def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres, tmp_path):
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres, tmp_path, is_rebuilt):
     unique = First("sales", key="id int", columns="at timestamp not null")
     totals = partial(
         Accumulate, "totals", of="sales", key="at timestamp not null", count="n", to=DeltaLake(str(tmp_path))
@@ -119,13 +120,14 @@ def test_recomputed_totals_are_restated_once_their_destination_has_them(postgres
         shop.close_periods(at(10.25))
         shop.deploy(pipeline(sinks=[unique, totals(sum="id int")]))
         assert restated(shop) == span(None, 10)
-        attach(shop._ledger, shop.spec, DeltaLake(str(tmp_path)).address, How.ANEW, *AUDIT, shop._open)
-        assert restated(shop) == span(None, 10)
+        if is_rebuilt:
+            attach(shop._ledger, shop.spec, DeltaLake(str(tmp_path)).address, How.ANEW, *AUDIT, shop._open)
+            assert restated(shop) == span(None, 10)
         with patch("ratchet.protocol.commit.deliver_pending", return_value=[]):
             shop.commit([sale(2, 11)])
         assert restated(shop) is None
         shop.maintain()
-        assert restated(shop) == span(None, 10)
+        assert restated(shop) == (None if is_rebuilt else span(None, 10))
         shop.commit([sale(3, 11)])
         assert restated(shop) is None
 

@@ -29,7 +29,7 @@ from sqlalchemy import (
 )
 
 from ratchet.errors import IllegalMove, NotRevisable
-from ratchet.ledger import history, periods
+from ratchet.ledger import history
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line, Prune
 from ratchet.ledger.schema import (
@@ -52,7 +52,6 @@ from ratchet.ledger.steps import delivered_until, published_until
 from ratchet.ledger.transactions import is_unfinished, lock_pipeline, lock_rows
 from ratchet.ledger.work import Run, counted
 from ratchet.operate.attention import is_compacted
-from ratchet.operate.periods.gaps import incomplete_txids
 from ratchet.operate.roles import check_owner
 from ratchet.protocol import claims, time_ranges
 from ratchet.protocol.compact import old_until
@@ -231,9 +230,6 @@ def last_prunable(conn: Connection, spec: Pipeline, line: Line, batches: int | N
         select(func.min(replays.c.txid)).where(replays.c.pipeline == spec.name, replays.c.given_up.is_(None)),
     )
     blocked_txids = [conn.execute(query).scalar_one() for query in blockers]
-    if spec.close and (state := periods.read(conn, spec.name)):
-        # The next closing has to report these.
-        blocked_txids += incomplete_txids(conn, state, until)
     # Expiry needs the commit times, which pruning deletes.
     expiring = [sink.table for sink in sinks_of(spec) if sink.expires_after is not None]
     expired = [retention.last_expired_txid(conn, spec.name, [table]) for table in expiring]

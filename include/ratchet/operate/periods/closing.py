@@ -15,7 +15,7 @@ from ratchet.ledger.rows import Line, PeriodState
 from ratchet.ledger.schema import destinations
 from ratchet.ledger.schema import steps as commits
 from ratchet.ledger.transactions import lock_pipeline, read_line
-from ratchet.operate.periods.gaps import incomplete_txids
+from ratchet.operate.periods.incomplete import incomplete_txids
 from ratchet.operate.periods.restores import record_reclosing
 from ratchet.protocol import due
 from ratchet.protocol.offsets import generations, topics
@@ -57,7 +57,7 @@ def advance(
         line = _lock_unchanged(conn, state)
         if line is None or line.head < state.after_txid or not is_delivered(conn, spec.name, state.after_txid):
             return state
-        incomplete = incomplete_txids(conn, state, state.after_txid)
+        incomplete = incomplete_txids(conn, spec, line, state.closed_until, state.after_txid)
         record_reclosing(conn, state, until)
         periods.record(conn, spec.name, periods.CLOSE, state.closed_until, until, state.after_txid, incomplete)
         return periods.change(conn, spec.name, closed_until=until, **periods.NOT_CLOSING)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from sqlalchemy import BigInteger, Connection, FromClause, Insert, exists, insert, literal, select, update
+from sqlalchemy import BigInteger, Connection, FromClause, Insert, insert, literal, select, update
 
 from ratchet.sinks.totals.sink import Totals
 
@@ -30,8 +30,3 @@ def take_over(conn: Connection, totals: Totals, commit: Commit) -> int:
     """Assign the entries of migrations to a commit, and return their number."""
     pending = update(totals.delta).where(totals.delta.c._txid == MIGRATION[0])
     return conn.execute(pending.values(_txid=commit[0], _writer=writer_of(commit))).rowcount
-
-
-def awaits_commit(conn: Connection, totals: Totals) -> bool:
-    """Whether a migration has changed groups since the last commit."""
-    return conn.execute(select(exists().where(totals.delta.c._txid == MIGRATION[0]))).scalar_one()
