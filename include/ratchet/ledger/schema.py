@@ -691,6 +691,14 @@ prunes = Table(
     comment="what a person has taken out of the ledger, and what those transactions that stay are held against",
 )
 
+roles = Table(
+    "roles",
+    metadata,
+    Column("role", Text, primary_key=True),
+    Column("is_reader", Boolean, nullable=False),
+    comment="the roles to which a migration grants privileges on new sinks",
+)
+
 legal_moves = Table(
     "legal_moves",
     metadata,

@@ -21,6 +21,7 @@ from ratchet.ledger import migrations
 from ratchet.ledger.connection import Ledger, be_patient
 from ratchet.ledger.history import record_migration
 from ratchet.ledger.migrations import BASELINE, FORMAT_1, HEAD, REVISIONS
+from ratchet.ledger.replication import set_missing_identities
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
 from ratchet.ledger.work import Relation, clause
 from ratchet.operate.delivery import undelivered_totals
@@ -29,6 +30,7 @@ from ratchet.operate.format1 import sinks as format1_sinks
 from ratchet.operate.locks import retry_on_lock
 from ratchet.operate.migration import direct_schemas, source_scales, table_widths
 from ratchet.operate.migration.new_tables import inheriting_privileges
+from ratchet.operate.migration.remembered_roles import RememberedRoles
 from ratchet.operate.migration.totals import migrate_totals
 from ratchet.operate.periods.registration import register_periods
 from ratchet.operate.replays import advice as replay_advice
@@ -189,6 +191,8 @@ def _migrate(
         conn.execute(CreateSchema(schema, if_not_exists=True))
     if before != HEAD:
         _upgrade(conn, before, who, say)
+    set_missing_identities(conn)
+    remembered = RememberedRoles(conn)
     made: list[Made] = []
     refused: list[Refused] = []
     incomplete: list[tuple[str, str]] = []
@@ -224,6 +228,7 @@ def _migrate(
     for pipeline, table in format1_sinks.pending(conn):
         say(f"{pipeline}: {table} stays readable in format 1 until you migrate a spec that declares it")
     granted = grant(conn, specs, pipeline_role, reader_role)
+    granted += remembered.update(granted, say)
     undelivered = tuple((spec.name, address) for spec in specs for address in undelivered_totals.addresses(conn, spec))
     done = Migrated(before, _revision(conn), tuple(made), tuple(granted), tuple(refused))
     done = replace(done, key_warnings=_key_warnings(conn, specs))
@@ -251,6 +256,7 @@ def _upgrade(conn: Connection, before: str | None, who: str, say: Callable[[str]
     with inheriting_privileges(conn):
         for number, revision in enumerate(pending, 1):
             say(f"ledger: applying revision {revision} ({number} of {len(pending)})")
+            set_missing_identities(conn)
             command.upgrade(config, revision)
     if before == FORMAT_1:
         format1_ledger.abort_unfinished(conn, who, say)
@@ -304,8 +310,8 @@ def _bring(conn: Connection, spec: Pipeline, who: str, say: Callable[[str], None
         else tables.create(conn, spec.name, sink)
         for sink in sinks
     ]
-    for each in made:
-        source_scales.check(spec.source_of(each.sink), each)
+    for sink, each in zip(sinks, made, strict=True):
+        source_scales.check(conn, spec.source_of(each.sink), sink, each)
     made = migrate_totals(conn, spec, rules, made, who)
     after = _columns(conn, sinks)
     changed = {of: {"before": held, "after": after[of]} for of, held in before.items() if after.get(of) != held}

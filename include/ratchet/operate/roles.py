@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from psycopg import sql
 from psycopg.errors import InsufficientPrivilege
-from sqlalchemy import Connection, text
+from sqlalchemy import Connection, func, select, text
 
 from ratchet.errors import SettingsError
 from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
@@ -39,6 +39,7 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "replays": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "gaps": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "expired": ("SELECT", "INSERT", "UPDATE"),
+    "roles": ("SELECT",),
     "drops": ("SELECT",),
     "prunes": ("SELECT",),
     "legal_moves": ("SELECT",),
@@ -105,6 +106,26 @@ def grant(
         lacks = _give(conn, reader_role, {SCHEMA: "USAGE"}, wanted, may_lack)
         granted.append(Granted(reader_role, is_reader=True, tables=len(wanted), lacks=lacks))
     return granted
+
+
+def sink_privileges(conn: Connection, *, is_reader: bool) -> TablePrivileges:
+    """Return the privileges that a role needs on the sinks and delta tables of all pipelines."""
+    on_sinks, to_read = ownership.required_privileges(conn)
+    deltas = {table: rights for table, rights in _wanted(conn).items() if table[0] == DELTA_SCHEMA}
+    return to_read if is_reader else on_sinks | deltas
+
+
+def extend(conn: Connection, role: str, wanted: TablePrivileges, *, is_reader: bool) -> Granted:
+    """Add privileges to a role without revoking any. The result names those that could not be granted."""
+    lacks: list[str] = []
+    for schema in dict.fromkeys(schema for schema, _ in wanted):
+        _execute(conn, "GRANT USAGE ON SCHEMA {} TO {}", schema, role)
+        if not conn.scalar(select(func.has_schema_privilege(role, schema, "USAGE"))):
+            lacks.append(f"USAGE on schema {schema}")
+    for (schema, table), rights in wanted.items():
+        if missing := _give_table(conn, role, sql.Identifier(schema, table), rights):
+            lacks.append(f"{missing} on {schema}.{table}")
+    return Granted(role, is_reader, len(wanted), tuple(lacks))
 
 
 def lacking(conn: Connection) -> list[str]:

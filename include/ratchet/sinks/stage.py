@@ -11,6 +11,7 @@ import sqlalchemy as sa
 from sqlalchemy import Connection, delete, insert, select
 from sqlalchemy.schema import DropTable
 
+from ratchet.ledger.replication import set_full_identity
 from ratchet.ledger.rows import Transaction
 from ratchet.ledger.schema import STAGE_SCHEMA, stages
 from ratchet.ledger.work import Relation
@@ -35,6 +36,7 @@ def create(conn: Connection, sinks: Sequence[Sink], row: Transaction) -> None:
             continue
         relation = f"{row.pipeline}_{row.txid}_{row.epoch}_{number}"
         delta.table((STAGE_SCHEMA, relation), sink).create(conn)
+        set_full_identity(conn, (STAGE_SCHEMA, relation))
         values = {"pipeline": row.pipeline, "txid": row.txid, "epoch": row.epoch}
         conn.execute(insert(stages).values(**values, sink=sink.name, relation=relation))
 

@@ -12,14 +12,14 @@ from sqlalchemy import Connection, Table
 from sqlalchemy.schema import CreateSchema
 
 from ratchet.errors import IllegalMove, NotMigrated
-from ratchet.ledger import destination_gaps, steps
+from ratchet.ledger import destination_gaps, replication, steps
 from ratchet.ledger.schema import destinations, targets
 from ratchet.ledger.transactions import lock_pipeline, read_line
 from ratchet.ledger.work import Relation
 from ratchet.sinks import catalog, views
 from ratchet.sinks.catalog import CatalogColumn
 from ratchet.sinks.port import Sink
-from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, renames, widening
+from ratchet.sinks.schema import compatibility, indexes, merge_rules, ownership, recreation, renames, widening
 from ratchet.sinks.schema.renames import Rename
 from ratchet.sinks.schema.validation import unknown_destinations
 from ratchet.sinks.schema.widening import Widened
@@ -103,10 +103,13 @@ def create(conn: Connection, pipeline: str, sink: Sink) -> Made:
     try:
         due = _look(conn, pipeline, sink)
     except NotMigrated:
-        if not (_forgot_unused if _is_unused(conn, pipeline, sink) else _dropped_empty)(conn, pipeline, sink):
-            raise
-        due = _look(conn, pipeline, sink)
-    _carry_out(conn, pipeline, sink, due)
+        with recreation.keeping_settings(conn, sink):
+            if not (_forgot_unused if _is_unused(conn, pipeline, sink) else _dropped_empty)(conn, pipeline, sink):
+                raise
+            due = _look(conn, pipeline, sink)
+            _carry_out(conn, pipeline, sink, due)
+    else:
+        _carry_out(conn, pipeline, sink, due)
     return due.made
 
 
@@ -124,6 +127,7 @@ def differences(conn: Connection, pipeline: str, sink: Sink) -> Made:
             raise
         if not (_are_empty(conn, there) or (not there and merge_rules.is_moved(known.fold, sink))):
             raise
+    recreation.check(conn, sink)
     return anew(pipeline, sink)
 
 
@@ -210,9 +214,11 @@ def _carry_out(conn: Connection, pipeline: str, sink: Sink, due: _Due) -> None:
         name = ".".join(catalog.relation_of(table))
         if table not in due.existing:
             table.create(conn)
+            replication.set_identity(conn, catalog.relation_of(table))
         for column in [column for of, column in made.columns if of == name]:
             _add(conn, table, column)
         for column in [column for of, column in made.nullable if of == name]:
+            replication.prepare_nullable(conn, catalog.relation_of(table), column)
             where = sql.Identifier(*catalog.relation_of(table)), sql.Identifier(column)
             catalog.driver(conn).execute(sql.SQL("alter table {} alter column {} drop not null").format(*where))
     widening.apply(conn, pipeline, sink, made.widened)
@@ -274,6 +280,7 @@ def _dropped_empty(conn: Connection, pipeline: str, sink: Sink) -> bool:
         catalog.driver(conn).execute(sql.SQL("lock table {}").format(sql.Identifier(*relation)))
     if not _are_empty(conn, there):
         return False
+    recreation.check(conn, sink)
     try:
         ownership.drop_target(conn, known)
     except IllegalMove as error:

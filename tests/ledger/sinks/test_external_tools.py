@@ -75,6 +75,7 @@ def test_unsupported_operations_on_views(said, statement, refused):
 
 def test_publication_needs_a_replica_identity(whole, log, said):
     said("create publication states for table totals, latest")
+    said("alter table latest replica identity nothing")
     log.stable = {0: 300, 1: 300}
     begun = start(whole, SPEC, log, "d")
     prepare(whole, SPEC, begun)
@@ -82,8 +83,7 @@ def test_publication_needs_a_replica_identity(whole, log, said):
     with pytest.raises(CommitFailed, match="replica identity"):
         commit(whole, SPEC, begun.claim)
     assert contents(whole, SPEC) == before
-    for state in ("totals", "latest"):
-        said(f"alter table {state} replica identity full")
+    said("alter table latest replica identity full")
     commit(whole, SPEC, begun.claim)
     assert [fault for check in verify(whole, SPEC) for fault in check.faults] == []
 

@@ -13,6 +13,7 @@ from psycopg.types.json import Jsonb
 from sqlalchemy import Connection, exists, or_, select, update
 
 from ratchet.errors import NotMigrated
+from ratchet.ledger.replication import set_missing_identities
 from ratchet.ledger.schema import pipelines, targets
 from ratchet.operate.format1 import checksums
 from ratchet.operate.format1.ledger import pipeline_roles
@@ -83,6 +84,7 @@ def convert(conn: Connection, pipeline: str, sink: Sink, say: Callable[[str], No
     execute(conn, "create schema {}", (OLD_SCHEMA,))
     table.set_aside()
     result = tables.create(conn, pipeline, sink)
+    set_missing_identities(conn)
     say(f"{pipeline}: {sink.name}: copied {_copy(conn, sink, table, columns):,} rows")
     table.transfer(sink.home, [f"{table.old[1]}_{suffix}" for suffix in ("txid", "once")], pipeline_roles(conn))
     if deltas:

@@ -6,19 +6,25 @@ Without a schema, a precise decimal is an unscaled integer. Its scale defaults t
 
 from __future__ import annotations
 
+from sqlalchemy import Connection
+
 from ratchet.errors import NotMigrated
 from ratchet.formats.connect import KafkaConnect
 from ratchet.formats.debezium import Debezium
+from ratchet.sinks import catalog
+from ratchet.sinks.port import Sink
 from ratchet.sinks.schema.widening import changes_scale, number_type
 from ratchet.sinks.tables import Made
 from ratchet.spec.source import Topic
 from ratchet.spec.types import Decimal
 
 
-def check(source: Topic, made: Made) -> None:
+def check(conn: Connection, source: Topic, sink: Sink, made: Made) -> None:
     """Raise NotMigrated if the source declares a sink's new scale without stating the producer's."""
     types = (number_type(change.after) for change in made.widened if changes_scale(change))
     scales = {kind.scale for kind in types if isinstance(kind, Decimal)}
+    if not scales or not any(catalog.has_rows(conn, catalog.relation_of(table)) for table in sink.tables):
+        return
     for declared in (source.value, source.key):
         if not isinstance(declared, Debezium | KafkaConnect) or declared.registry or declared.decimals != "precise":
             continue

@@ -70,7 +70,7 @@ def find(
     existing: Mapping[Table, Mapping[str, CatalogColumn]],
     renamed: Sequence[renames.Rename],
 ) -> tuple[Widened, ...]:
-    """Return the columns to widen, under their new names. Empty tables are recreated instead."""
+    """Return the columns to widen, under their new names."""
     changes: list[Widened] = []
     for table, columns in () if sink.brings_table else existing.items():
         for old_name, column in columns.items():
@@ -78,8 +78,7 @@ def find(
             new = number_type(catalog.type_of(conn, table.c[name].type)) if name in table.c else None
             if is_wider(new, old):
                 changes.append(Widened(".".join(catalog.relation_of(table)), name, str(old), str(new)))
-    is_needed = changes and any(catalog.has_rows(conn, catalog.relation_of(table)) for table in existing)
-    return tuple(changes) if is_needed else ()
+    return tuple(changes)
 
 
 def check(conn: Connection, pipeline: str, sink: Sink, changes: Sequence[Widened]) -> None:
