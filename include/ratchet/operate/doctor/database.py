@@ -1,4 +1,4 @@
-"""Checks of the ledger database: server, settings, schema, privileges, clock and pooler."""
+"""Checks of the ledger database: server, settings, schema, privileges, clock, pooler, publications and TLS."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from sqlalchemy import text
 from ratchet.ledger import migrations
 from ratchet.ledger.connection import BACKEND, Ledger, driver_of, is_direct
 from ratchet.operate.doctor.finding import Check, Finding, fault, ok, warning
+from ratchet.operate.doctor.publications import check_publications
 from ratchet.operate.doctor.versions import check_version
 from ratchet.operate.roles import lacking
 from ratchet.spec.quoting import shell_word
@@ -28,7 +29,7 @@ def checks(ledger: Ledger) -> Iterator[Check]:
     """Yield the database checks, which do not depend on any pipeline."""
     yield Check("ledger", partial(_server, ledger))
     for code, check in _CHECKS.items():
-        needs = frozenset({"ledger", "ledger-schema"} if code == "rights" else {"ledger"})
+        needs = frozenset({"ledger", "ledger-schema"} if code in ("rights", "publication") else {"ledger"})
         yield Check(code, partial(check, ledger), needs=needs)
 
 
@@ -152,6 +153,19 @@ def _pooler(ledger: Ledger) -> Iterator[Finding]:
     )
 
 
+def _tls(ledger: Ledger) -> Iterator[Finding]:
+    with ledger.begin() as conn:
+        info = driver_of(conn).info
+        host, mode = info.host, info.get_parameters().get("sslmode", "prefer")
+    if mode == "verify-full":
+        yield ok("tls", "the ledger connection verifies the server's certificate and name")
+    elif host in ("localhost", "::1") or host.startswith(("/", "@", "127.")):
+        yield ok("tls", "the ledger connection is local")
+    else:
+        message = f"the ledger connection has sslmode={mode}, which does not verify that the server is {host}"
+        yield warning("tls", message, "Set sslmode=verify-full and sslrootcert.")
+
+
 _CHECKS = {
     "ledger-version": _version,
     "setting": _settings,
@@ -160,4 +174,6 @@ _CHECKS = {
     "pooler": _pooler,
     "ledger-schema": _schema,
     "rights": _privileges,
+    "publication": check_publications,
+    "tls": _tls,
 }

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 
 from ratchet.ledger.connection import Ledger
+from ratchet.ledger.transactions import read_line
 from ratchet.ledger.work import counted, utc
 from ratchet.operate.doctor.finding import Check, Finding, Severity, ok, warning
 from ratchet.operate.snapshot.run_rate import find_excessive_runs
@@ -22,6 +23,7 @@ def checks(ledger: Ledger, specs: Iterable[Pipeline]) -> Iterator[Check]:
     for spec in specs:
         yield Check("tables", partial(_tables, ledger, spec), spec.name, needs)
         yield Check("halt", partial(_halt, ledger, spec), spec.name, needs)
+        yield Check("in-flight", partial(_in_flight, ledger, spec), spec.name, needs)
         yield Check("pause", partial(_pause, ledger, spec), spec.name, needs)
         yield Check("maintenance", partial(_maintenance, ledger, spec), spec.name, needs)
         yield Check("run-rate", partial(_run_rate, ledger, spec), spec.name, needs)
@@ -48,6 +50,18 @@ def _halt(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
         yield Finding("halt", Severity.FAULT, why_halted(halt), remedy, error="RAT-405")
     else:
         yield ok("halt", "the pipeline is not halted")
+
+
+def _in_flight(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+    count = line.in_flight if line else 0
+    message = f"{counted(count, 'transaction')} in flight, and max_in_flight is {spec.max_in_flight}"
+    if count > spec.max_in_flight:
+        message += ": waiting runs can occupy every slot of the DAG, so that a failed one cannot be resumed"
+        yield warning("in-flight", message, f"Set max_in_flight={count} until these transactions have finished.")
+    else:
+        yield ok("in-flight", message)
 
 
 def _pause(ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
 from functools import partial
 
-from ratchet.errors import RecordsLost, TombstonesLost, TopicChanged
+from ratchet.errors import RatchetError, RecordsLost, TombstonesLost, TopicChanged
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.rows import Line
 from ratchet.ledger.topics import titled
@@ -17,6 +17,7 @@ from ratchet.operate.snapshot.lag import lags, topics_to_query
 from ratchet.protocol import tombstones
 from ratchet.protocol.offsets import topics
 from ratchet.protocol.offsets.generations import lineages
+from ratchet.protocol.offsets.start import read_start
 from ratchet.protocol.plan import check_readable, course_of
 from ratchet.source.kafka import Kafka
 from ratchet.source.offsets import KnownLogs
@@ -39,6 +40,7 @@ def checks(kafka: Mapping[str, str], ledger: Ledger | None, specs: Iterable[Pipe
         if ledger:
             needs_ledger = needs | {"ledger", "ledger-schema"}
             yield Check("topic-id", partial(_topic_id, kafka, ledger, spec), spec.name, needs_ledger)
+            yield Check("begin", partial(_begin, kafka, ledger, spec), spec.name, needs_ledger)
             yield Check("records", partial(_records, kafka, ledger, spec), spec.name, needs_ledger)
             yield Check("retention", partial(_retention, kafka, ledger, spec), spec.name, needs_ledger)
 
@@ -104,6 +106,40 @@ def _topic_id(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Itera
     joins = f"; the next run adds {titled([current.names[n] for n in new])}" if new else ""
     are = "has the id" if len(line.topics) == 1 else "have the ids"
     yield ok("topic-id", f"{line.topics.title} {are} recorded in the ledger{joins}")
+
+
+def _begin(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:
+    with ledger.snapshot() as conn:
+        line = read_line(conn, spec.name)
+        rule = read_start(conn, line).rule if line else spec.source.rule
+    findings = list(_skipped_after_restore(kafka, spec, line))
+    if rule != spec.source.rule:
+        message = f"begin={spec.source.rule} has no effect, because the pipeline started with begin={rule}"
+        findings.append(warning("begin", message, "Restore that value. To start elsewhere, create a new pipeline."))
+    yield from findings or [ok("begin", f"the pipeline {'started' if line else 'will start'} where its spec says")]
+
+
+def _skipped_after_restore(kafka: Mapping[str, str], spec: Pipeline, line: Line | None) -> Iterator[Finding]:
+    """Warn if a topic will start at its end although the pipeline's consumer group shows that it was read before."""
+    option, group = "join" if line else "begin", f"ratchet-{spec.name}"
+    if getattr(spec.source, option) != "latest":
+        return
+    try:
+        with Kafka(dict(kafka)) as client:
+            known = line.topics if line else None
+            new = set(client.topics(spec.source, known).names).difference(known.names if known else ())
+            read = sorted({topic for topic, _ in client.mirrored(group, new)}) if new else []
+    except RatchetError as error:
+        # Runs do not need access to the group.
+        yield warning("begin", f"not checked: {error}", f"Run `ratchet explain {error.code}` for the remedy.")
+        return
+    if read:
+        message = (
+            f"consumer group {group} has offsets for {titled(read)} but the ledger has none, so "
+            f'{option}="latest" will skip the records that were loaded before'
+        )
+        value = '"earliest"' if line else "the offsets in the log of the pipeline's first run"
+        yield warning("begin", message, f"If the ledger was restored, set {option} to {value} before the next run.")
 
 
 def _records(kafka: Mapping[str, str], ledger: Ledger, spec: Pipeline) -> Iterator[Finding]:

@@ -1,0 +1,47 @@
+"""Checks the PostgreSQL publications that include ledger or sink tables."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sqlalchemy import text
+
+from ratchet.ledger.connection import Ledger
+from ratchet.ledger.replication import written_tables
+from ratchet.ledger.schema import DELTA_SCHEMA, SCHEMA, STAGE_SCHEMA
+from ratchet.ledger.work import counted
+from ratchet.operate.doctor.finding import Finding, fault, ok, warning
+from ratchet.operate.roles import HIDDEN_FROM_READERS
+from ratchet.spec.quoting import sql_name
+
+_PUBLISHED = """
+select coalesce(relid::oid, c.oid) as oid, array_agg(distinct pubname::text) as publications,
+    bool_or(pubupdate) as updates, bool_or(pubdelete) as deletes
+from pg_publication_tables t join pg_publication using (pubname) join pg_namespace n on nspname = t.schemaname
+join pg_class c on relnamespace = n.oid and relname = t.tablename left join pg_partition_tree(c.oid) on true group by 1
+"""
+
+
+def check_publications(ledger: Ledger) -> Iterator[Finding]:
+    with ledger.begin() as conn:
+        published = {row.oid: row for row in conn.execute(text(_PUBLISHED))}
+        tables = [table for table in written_tables(conn) if table.oid in published]
+    findings: list[Finding] = []
+    uncommitted: dict[str, list[str]] = {}
+    for table in tables:
+        (schema, name), quoted, entry = table.relation, sql_name(*table.relation), published[table.oid]
+        if not table.has_identity and (entry.deletes or (entry.updates and not table.is_users)):
+            report, work = (warning, "replays and erasures") if table.is_users else (fault, "updates and deletions")
+            message = f"{quoted} is published but has no replica identity, so {work} fail"
+            findings.append(report("publication", message, f"Run `ALTER TABLE {quoted} REPLICA IDENTITY FULL`."))
+        if schema in (DELTA_SCHEMA, STAGE_SCHEMA) or (schema == SCHEMA and name in HIDDEN_FROM_READERS):
+            for publication in entry.publications:
+                uncommitted.setdefault(publication, []).append(quoted)
+    for publication, names in sorted(uncommitted.items()):
+        message = (
+            f"publication {publication} includes {counted(len(names), 'table')} with rows that may never be "
+            f"committed, such as {names[-1]}"
+        )
+        remedy = f"Publish only sink tables, or make subscribers ignore {SCHEMA}, {DELTA_SCHEMA} and {STAGE_SCHEMA}."
+        findings.append(warning("publication", message, remedy))
+    yield from findings or [ok("publication", "no publication blocks writes or includes uncommitted rows")]
