@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 Action = Callable[[], object]
 _CLEAR = r"empty (it|this one)|move its contents away|recreate the topic|delete the (destination|store)'s data"
-_COMMAND = r"`ratchet ((?:attach|detach|replay|resume|retry) [^`]*)`"
+_COMMAND = r"`ratchet ((?:accept-loss|attach|detach|replay|resume|retry|void) [^`]*)`"
 
 
 def follow_advice(operator: Operator, action: Action, seen: list[str] | None = None) -> None:
@@ -59,6 +59,7 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
             sink = operator.oracle.sink_of(store)
             is_lost = sink.was_retired and not operator.is_retained(txid)
             is_lost |= len(sink.layouts[txid]) > 1 and not operator.oracle.is_revisable()
+            is_lost |= not operator.oracle.is_readable(txid)
             commands = commands[-1:] if is_lost else commands[:-1]
         return [step for command in commands for step in _command(operator, command)]
 
@@ -85,6 +86,8 @@ def _remedies(operator: Operator, error: RatchetError) -> list[partial]:
         # The next run processes an aborted transaction again, and passes over a revision that was given up.
         r" is aborted: |the previous result remains|no dead letters were released": lambda _: [],
     }
+    if "To fill it regardless" in message:
+        return _command(operator, re.search(_COMMAND, message)[1])
     matches = [match for phrase in phrases if (match := re.search(phrase, message, re.IGNORECASE))]
     assert matches, f"the error has no remedy that advice.py knows: {error.code}: {message}"
     first = min(matches, key=re.Match.start)
@@ -110,6 +113,12 @@ def _command(operator: Operator, text: str) -> list[partial]:
             return [partial(operator.replay_with_loss, int(txid))]
         case ["retry", _, *txid]:
             return [partial(operator.retry, int(txid[0]) if txid else None)]
+        case ["accept-loss", _]:
+            return [partial(operator.accept_loss)]
+        case ["accept-loss", _, "--gap", name]:
+            return [partial(operator.accept_gap, stores.get(name, name))]
+        case ["void", _, txid]:
+            return [partial(operator.void, int(txid))]
         case ["resume", _]:
             return [partial(operator.resume)]
     raise AssertionError(f"advice.py does not know the command `ratchet {text}`")

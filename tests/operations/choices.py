@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import product
 
+from .interruptions import AFTER_WRITE, BEFORE_WRITE, COMMIT, EVENTS, KILL, UNDECIDED, UNDELIVERED
 from .oracle import KEYED, TOTALS
 from .records import BOTH_NAMES, RENAMED
 from .specs import DESTINATIONS, DIRECT, EXPIRING, SINKS, is_wide
@@ -19,6 +20,21 @@ COUNTS = ((1, 1, 1), (2, 0, 1), (0, 3, 1), (2, 2, 2), (1, 0, 0))
 AFTER_REQUEST = ("run",) * 5 + ("die", "prepare", "wait")
 BACKFILL_DAYS = ((0,), (0, 1), (2, 1), (3,))
 MAX_SINKS, MAX_STORES = 3, 3
+_TASKS, _WRITES = (COMMIT, COMMIT, UNDECIDED, UNDELIVERED), (BEFORE_WRITE, AFTER_WRITE, AFTER_WRITE) * 4
+INTERRUPTIBLE = {
+    "attach": ((*range(1, 16), *_WRITES[:6]), (*_TASKS, KILL)),
+    "attach_anew": ((*range(1, 19), *_WRITES), (COMMIT, *EVENTS)),
+    "attach_from_here": ((*range(1, 19), *_WRITES), (COMMIT, *EVENTS)),
+    "prune": (range(1, 7), (*_TASKS, KILL)),
+    "optimize": (range(1, 7), _TASKS),
+    "repair": (range(1, 3), _TASKS),
+    "accept_loss": (range(1, 5), _TASKS),
+    "void": (range(1, 4), _TASKS),
+    "abort": (range(1, 4), _TASKS),
+    "replay": (range(1, 3), _TASKS),
+    "replay_stale": (range(1, 4), _TASKS),
+}
+"""The points and events for steps whose commands take several ledger transactions."""
 
 Options = Iterable[tuple[float, tuple]]
 """The weight and the arguments of each possible call. The greatest weight is that of the step."""
@@ -40,7 +56,7 @@ def _when(weight: float, *arguments: Iterable[object]) -> Options:
 
 
 def _runs(op: Operator, weight: float, *arguments: Iterable[object]) -> Options:
-    is_blocked = op.suspects or op.progress.paused_behind is not None
+    is_blocked = op.suspects or op.progress.paused_behind is not None or op.oracle.endangered()
     return _when(weight * (0.3 if is_blocked else 4 if op.progress.head < 2 else 1), COUNTS, *arguments)
 
 
@@ -110,7 +126,7 @@ def _direct_erasures(op: Operator) -> Options:
 
 def _new_sinks(op: Operator) -> Options:
     for kind in SINKS if len(_sinks(op)) < MAX_SINKS else ():
-        yield from _when(1.5, [kind], destinations_for(op, kind))
+        yield from _when(4 if op.progress.head > 1 else 1, [kind], destinations_for(op, kind))
 
 
 def _foreign_tables(op: Operator, sink_kind: str) -> list[str]:
@@ -159,6 +175,29 @@ def _optimizations(op: Operator) -> Options:
     return _when(25 if has_staged_files else 6 * bool(lakes and op.db.plans))
 
 
+def _deletions(op: Operator) -> Options:
+    # Partition 2 also drives the second route.
+    for partition in (0, 1) if op.db.plans and not op.oracle.endangered() else ():
+        start, end = op.db.log_start[partition], op.db.produced[partition]
+        offsets = [offset for offset in (start + 1, end, end + 2) if offset > start]
+        yield from _when(10 if op.oracle.unfinished() else 2, [partition], offsets)
+
+
+def _interruptions(op: Operator) -> Options:
+    """The machine draws the point and the event, which precede these arguments."""
+    is_idle = not (op.db.requests or op.oracle.unfinished() or op.oracle.endangered())
+    for step in () if op.suspects or not op.db.plans else INTERRUPTIBLE:
+        # The oracle learns of a request when its command returns, so the task has to prefer new records.
+        if step.startswith("replay") and not (is_idle and op.progress.paused_behind is None):
+            continue
+        calls = [(weight, arguments) for weight, arguments in STEPS[step](op) if weight]
+        for weight, arguments in calls:
+            if step.startswith("attach") and not (step == "attach_anew" and op.is_direct(*arguments)):
+                yield 25 if op.is_behind(*arguments) else 4, (step, *arguments)
+            else:
+                yield min(weight, 4 if step == "replay" else 12) / len(calls), (step, *arguments)
+
+
 STEPS: dict[str, Callable[[Operator], Options]] = {
     "commit_records": lambda op: _runs(op, 5),
     "group_commit": lambda op: _runs(op, 2),
@@ -177,8 +216,15 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
         (12 if txid in dict(op.stopped) else weight / 3, (txid, then)) for weight, (txid, then) in _replays(op)
     ],
     "replay_day": lambda op: _when(op.dry_runs * bool(op.progress.head), range(3)),
-    "cancel_replays": lambda op: _when(3 * op.dry_runs * bool(op.db.requests)),
-    "accept_loss": lambda op: _when(op.dry_runs * (4 if op.oracle.unfinished() else 0.5), (-1, 0, 2)),
+    "cancel_replays": lambda op: _when(12 * op.dry_runs * bool(op.db.requests)),
+    "delete_records": _deletions,
+    "accept_loss": lambda op: _when(
+        30 if op.db.deleted(op.oracle.unplanned()) else 10 if op.oracle.endangered() else 0.2
+    ),
+    "accept_gap": lambda op: [
+        (4 if name in op.alerting() else 0.2, (name,)) for name in (*_sinks(op), *op.declared_stores())
+    ],
+    "interrupt": _interruptions,
     "repartitioned": lambda op: _when(2 * op.dry_runs * bool(op.db.plans and _sinks(op, ["Upsert"]))),
     "replay_stale": lambda op: _when(5 if op.stale_txids() else 0.3 * bool(op.progress.head)),
     "backfill": lambda op: _when(4 if op.db.plans else 0.5, BACKFILL_DAYS, ((0, 0, 0), (1, 0, 2))),
@@ -204,7 +250,7 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "attach_anew": lambda op: _stores(op, lambda store: 0.3 if op.is_direct(store) else _attach(op, store)),
     "attach_from_here": lambda op: _stores(op, lambda store: _attach(op, store)),
     "repair": lambda op: _when(2 * any(op.kinds[store] == "DeltaLake" for store in op.declared_stores())),
-    "skip_row": lambda op: _stores(op, lambda store: 3 * bool(op.skippable(store))),
+    "skip_row": lambda op: _stores(op, lambda store: 15 * bool(op.skippable(store))),
     "add_sink": _new_sinks,
     "add_sink_on_foreign_table": lambda op: [
         (len(_sinks(op)) < MAX_SINKS, (kind, table))

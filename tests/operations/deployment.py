@@ -24,13 +24,14 @@ from psycopg.rows import dict_row
 from sqlalchemy import make_url
 
 from ratchet.dev.stack.ports import HOST
-from ratchet.errors import ReplayLoss
+from ratchet.errors import RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
 from ratchet.ledger.topics import Topics
 from ratchet.ledger.work import Claim, Run, SliceWork
 from ratchet.operate.runs.outcome import Outcome, finish
 from ratchet.operate.runs.runner import Runner
+from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.drift import recent_drift
 from ratchet.operate.verification.destinations import tally
 from ratchet.operate.verify import verify
@@ -49,10 +50,12 @@ from tests.proof.timestamps import midnight
 
 from . import specs, user_code
 from .drift import Report, expected_drift
+from .gaps import BACKLOG, EVERY_SINK, Entry, check_complete, check_gaps
 from .job import job_outputs, run_job
 from .oracle import KEYED, Oracle
 from .records import Row
 from .servers import Servers
+from .shortcuts import shortcuts
 from .specs import DESTINATIONS, DIRECT, NAME
 from .stores import Site, Store
 
@@ -68,7 +71,7 @@ SHORT_RETENTION = {
 
 
 class Death(BaseException):
-    """Ends a commit task between the decision and a delivery."""
+    """Ends a task or a command."""
 
 
 class Progress(NamedTuple):
@@ -94,7 +97,10 @@ class Deployment(ExitStack):
         """The number of comparisons that involved rows, by kind of sink or destination."""
         self.stopped: list[tuple[int, int]] = []
         """The txid and revision of each replay that would have lost values."""
+        self.attaching: str | None = None
+        """The store of a running `attach`, which may detach and attach it at any point."""
         self._runs = count(1)
+        self.enter_context(shortcuts())
         for name, value in SHORT_RETENTION.items():
             self.enter_context(patch(f"ratchet.{name}", value))
         self._admin = self.enter_context(psycopg.connect(servers.postgres, autocommit=True))
@@ -167,7 +173,7 @@ class Deployment(ExitStack):
 
     def kafka_offsets(self, *_: object) -> TopicOffsets:
         ends = dict(enumerate(self.oracle.db.produced))
-        return TopicOffsets(Topics.one(NAME, "id"), dict.fromkeys(ends, 0), ends)
+        return TopicOffsets(Topics.one(NAME, "id"), dict(enumerate(self.oracle.db.log_start)), ends)
 
     def _new_run(self) -> Runner:
         return Runner(self.ledger, self.spec, Run(NAME, f"run_{next(self._runs)}"), self.kafka_offsets, lambda *_: True)
@@ -184,8 +190,9 @@ class Deployment(ExitStack):
             return None
 
         @runs.push
-        def end(error: object, *_: object) -> None:
-            settle(self.ledger, self.spec, runner.run, succeeded=error is None, reason="the run ended")
+        def end(_type: object, error: BaseException | None, _traceback: object) -> None:
+            reason = f"{error.code}: the run failed" if isinstance(error, RatchetError) else "the run ended"
+            settle(self.ledger, self.spec, runner.run, succeeded=error is None, reason=reason)
 
         self._process(begun)
         return begun.claim
@@ -255,19 +262,28 @@ class Deployment(ExitStack):
                     return
 
     def _commits(self) -> dict[tuple[int, int], bool]:
-        rows = self.query("select * from ratchet.transactions where state = 'COMMITTED' order by committed_at, txid")
+        rows = self.query(
+            "select txid, revision, releases from ratchet.transactions where state = 'COMMITTED' "
+            "order by committed_at, txid"
+        )
         return {(row["txid"], row["revision"]): row["releases"] is not None for row in rows}
 
     def observe(self) -> None:
-        """Tell the oracle about new commits and deliveries."""
+        """Tell the oracle about new commits, deliveries and accepted losses."""
         db = self.oracle.db
-        steps = {row["destination"]: row["step"] for row in self.query("select * from ratchet.destinations")}
+        known = {row["destination"]: row for row in self.query("select * from ratchet.destinations")}
 
         def deliver() -> None:
             for store, link in db.links.items():
-                if link.attached:
-                    self.oracle.deliver(store, min(steps[self.address(store)], len(db.log)))
+                if link.attached or store == self.attaching:
+                    self.oracle.deliver(store, min(known[self.address(store)]["step"], len(db.log)))
 
+        if self.attaching:
+            self.oracle.set_attached(self.attaching, known[self.address(self.attaching)]["detached_at"] is None)
+        for row in self.query("select * from ratchet.losses order by txid") if any(db.log_start) else ():
+            for offset in range(row["from_offset"], row["until_offset"]):
+                if db.lost.get((row["partition"], offset)) != row["txid"]:
+                    self.oracle.lose(row["txid"], (row["partition"], offset))
         deliver()
         for (txid, revision), is_release in self._commits().items():
             # The replay of a voided transaction also marks the original as committed.
@@ -279,10 +295,12 @@ class Deployment(ExitStack):
             "(select coalesce(max(until_txid), 0) from ratchet.expired) as expired from ratchet.pipelines"
         )
         self.progress = Progress(**rows[0]) if rows else Progress()
+        db.head, db.compacted = self.progress.head, self.progress.compacted
 
     def ledger_state(self) -> dict[str, Any]:
         """Return the parts of the ledger that a refused command or a dry run must not change."""
         tables = ("pipelines", "transactions", "destinations", "replays", "erasures", "expired", "prunes", "targets")
+        tables += ("gaps", "losses")
         # A failed `optimize` stores its error for `status`.
         row = "(to_jsonb(t) - 'cleanup_error')::text"
         columns = (f"(select array_agg({row} order by {row}) from ratchet.{name} t) as {name}" for name in tables)
@@ -301,6 +319,30 @@ class Deployment(ExitStack):
         self._compare(db.committer or "removed committer", "balances", stored, balances)
         for name, store in self.oracle.stores.items():
             self._compare(self._label(name), name, self.stores[name].rows(), map(self.stores[name].shown, store.rows))
+
+    def reported_gaps(self) -> set[Entry]:
+        with self.ledger.snapshot() as conn:
+            reports = gaps.of_spec(conn, self.spec)
+        stores = {self.address(store): store for store in self.stores}
+        return {
+            Entry(
+                stores[each.destination] if each.destination else each.sink or EVERY_SINK,
+                BACKLOG if each.destination and each.last_step is None else each.cause.value,
+                txid,
+                each.accepted is not None,
+                each.wrong,
+            )
+            for each in reports
+            for first, last in each.txids
+            for txid in range(first, last + 1)
+        }
+
+    def compare_gaps(self) -> None:
+        reported = self.reported_gaps()
+        check_gaps(self.oracle, reported)
+        for store in self.oracle.db.links:
+            check_complete(self.oracle, store)
+        self.compared.update({f"gap: {'wrong sink' if each.wrong else each.cause}" for each in reported})
 
     def compare_drift(self) -> None:
         with self.ledger.snapshot() as conn:

@@ -7,7 +7,7 @@ from dataclasses import replace
 import pyarrow as pa
 
 from ratchet import Pipeline
-from ratchet.errors import ReplayLoss
+from ratchet.errors import RecordsLost, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.work import SliceWork, Tag, Vote
 from ratchet.protocol import direct
@@ -47,6 +47,9 @@ def job_outputs(
 ) -> dict[str, pa.Table]:
     """Return each sink's rows for the values that the records have in a revision."""
     positions, txid, is_release = sorted(records_of(ledger, work)), work.token.txid, work.releases is not None
+    if not is_release and (deleted := oracle.db.deleted(positions)):
+        remedy = "the previous result remains" if revision else f"run `ratchet accept-loss {spec.name} --reason …`"
+        raise RecordsLost(f"{work.token}: retention has deleted {deleted}; {remedy}")
     may_lose = not is_release and work.baseline is None
     assert not (may_lose and txid in oracle.db.loaded_with) or txid in oracle.db.accepted_losses, (
         f"transaction {txid} is replayed without a check for losses"

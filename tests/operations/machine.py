@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from ratchet.errors import RatchetError
 
-from .choices import STEPS, destinations_for
+from .choices import INTERRUPTIBLE, STEPS, destinations_for
 from .periods import ClosingOperator
 from .recommendations import check_recommendations, status_text
 from .routed import RoutedOperator
@@ -54,8 +54,9 @@ def perform(operator: Operator, step: str, *arguments: object) -> str:
         check_recommendations(operator, str(error))
     operator.observe()
     operator.compare()
+    operator.compare_gaps()
     operator.compare_drift()
-    if operator.dry_runs:
+    if operator.dry_runs and outcome != NO_EFFECT:
         check_recommendations(operator, status_text(operator))
     return outcome
 
@@ -89,12 +90,16 @@ class Operations(RuleBasedStateMachine):
     def step(self, data: st.DataObject) -> None:
         calls = {step: list(options(self.operator)) for step, options in STEPS.items()}
         weights = {step: max((weight for weight, _ in calls[step]), default=0) for step in STEPS}
+        weights["interrupt"] *= 2.5
         # A repeated step rarely reaches a new state.
         weights[self.previous] *= 0.3
         step = self.previous = _weighted(
             data, [(weight * self.emphasis[step], step) for step, weight in weights.items()]
         )
-        self.outcomes[step, perform(self.operator, step, *_weighted(data, calls[step]))] += 1
+        arguments = _weighted(data, calls[step])
+        if step == "interrupt":
+            arguments = *(data.draw(st.sampled_from(each)) for each in INTERRUPTIBLE[arguments[0]]), *arguments
+        self.outcomes[step, perform(self.operator, step, *arguments)] += 1
 
     @invariant()
     def verify_is_clean(self) -> None:

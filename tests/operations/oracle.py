@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from copy import deepcopy
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from decimal import Decimal
 
 from .records import CUSTOMERS, ORIGINAL, RENAMED, Position, Row, canonical, coded_value, is_deletion, record
@@ -55,6 +55,11 @@ class Sink:
     parent: str | None = None
     recomputed: set[object] = field(default_factory=set)
     """The keys of totals that a migration has changed, which the next commit delivers."""
+    loaded: set[int] = field(default_factory=set)
+    """The transactions that it has received whole, which a release does not achieve."""
+    accepted: set[int] = field(default_factory=set)
+    """The transactions whose absence the operator has accepted."""
+    is_partly_filled: bool = False
 
     def key(self, row: Row) -> object:
         return KEYED[self.kind][0](row)
@@ -82,6 +87,18 @@ class Change:
     keys: set[object] | None
     changed: set[object] | None = None
     """The keys whose rows differ, for a revision that need not send the others."""
+    kind: str = "load"
+    """Or "replay" or "release"."""
+
+
+@dataclass
+class Gap:
+    """Transactions that a destination lacks, and that only a rebuild or a commit after `step` can supply."""
+
+    cause: str
+    txids: set[int]
+    step: int
+    accepted: bool = False
 
 
 @dataclass
@@ -93,8 +110,19 @@ class Link:
     revisable: bool
     attached: bool = True
     skipped: set[Row] = field(default_factory=set)
-    gap: tuple[int, int] = (0, 0)
-    """The last commit sequence number and txid that it may have missed."""
+    gaps: list[Gap] = field(default_factory=list)
+    is_catching_up: bool = False
+    """It has not reached the last commit since it was detached, so its backlog counts as a gap."""
+    backlog_accepted: bool = False
+    abandoned: int = 0
+    """The last commit sequence number that the pipeline has stopped waiting for."""
+
+    def add_gap(self, cause: str, txids: set[int], step: int, accepted: bool = False) -> None:
+        self.gaps += [Gap(cause, txids, step, accepted)] if txids else []
+
+    def missed(self, txid: int) -> list[Gap]:
+        """Return the gaps in which it has missed whole commits of a transaction."""
+        return [gap for gap in self.gaps if txid in gap.txids and gap.cause not in ("skipped", "recomputed")]
 
 
 @dataclass
@@ -167,6 +195,17 @@ class Database:
     loaded_with: dict[int, tuple[str, ...]] = field(default_factory=dict)
     """The `note_fields` of each transaction's last load or replay."""
     accepted_losses: set[int] = field(default_factory=set)
+    log_start: list[int] = field(default_factory=lambda: [0] * len(CUSTOMERS))
+    """The offsets below which Kafka has deleted the records."""
+    lost: dict[Position, int] = field(default_factory=dict)
+    """The records that `accept-loss` has given up, with their txids."""
+    placeholders: set[int] = field(default_factory=set)
+    """The voided transactions that stand for records which were lost before any run planned them."""
+    head: int = 0
+    compacted: int = 0
+
+    def deleted(self, positions: list[Position]) -> list[Position]:
+        return [(partition, offset) for partition, offset in positions if offset < self.log_start[partition]]
 
     def note_field(self, row: Row) -> str:
         return (RENAMED if self.renamed_at and row.offset >= self.renamed_at[row.partition] else ORIGINAL)[0]
@@ -215,8 +254,9 @@ class Oracle:
         for name in self.declared_sinks().keys() - self.written_sinks():
             sink = self.db.sinks[name]
             keys = self._update_totals(sink, max((row.txid for row in self.db.sinks[sink.parent].rows()), default=0))
-            if any(link.sink == name for link in self.db.links.values()):
+            for link in (link for link in self.db.links.values() if keys and link.sink == name):
                 sink.recomputed |= keys
+                link.add_gap("recomputed", {self.db.head}, len(self.db.log))
             for change in (changes[name] for changes in self.db.log if keys and name in changes):
                 # A destination that is behind receives the current rows.
                 change.rows = [row for row in sink.inputs if row.city in change.keys]
@@ -229,7 +269,56 @@ class Oracle:
 
     def unplanned(self) -> list[Position]:
         produced = {(partition, offset) for partition, end in enumerate(self.db.produced) for offset in range(end)}
-        return sorted(produced.difference(*self.db.plans.values()))
+        return sorted(produced.difference(self.db.lost, *self.db.plans.values()))
+
+    def loaded(self) -> set[int]:
+        return {txid for txid, _ in self.db.commits}
+
+    def endangered(self) -> list[Position]:
+        """Return the records that Kafka has deleted, and that are neither committed nor given up."""
+        return self.db.deleted([*self.unplanned(), *(at for txid in self.unfinished() for at in self.db.plans[txid])])
+
+    def lose(self, txid: int, position: Position) -> None:
+        db = self.db
+        assert position in self.endangered(), f"record {position} was given up, although it is not lost"
+        if txid not in db.plans:
+            db.plans[txid] = []
+            db.voided.add(txid)
+            db.placeholders.add(txid)
+        assert position in (self.unplanned() if txid in db.placeholders else db.plans[txid]), (
+            "the loss has a wrong txid"
+        )
+        db.plans[txid] = [each for each in db.plans[txid] if each != position]
+        db.lost[position] = txid
+
+    def is_readable(self, txid: int) -> bool:
+        return txid not in self.db.placeholders and not self.db.deleted(self.db.plans.get(txid, []))
+
+    def unaccepted(self, sink: Sink) -> set[int]:
+        """Return the transactions that a sink lacks without the operator's consent."""
+        return self.loaded() - sink.loaded - sink.accepted
+
+    def is_wrong(self, sink: Sink) -> bool:
+        """Whether a keyed sink has holes in its history, instead of just starting late."""
+        last = max(self.unaccepted(sink), default=0)
+        return sink.kind in KEYED and last > 0 and (sink.is_partly_filled or any(txid < last for txid in sink.loaded))
+
+    def overriding(self, txid: int) -> set[int]:
+        """Return the missing transactions whose rows could win over those that a replay would fill in."""
+        return {
+            other
+            for sink in self.written_sinks().values()
+            if txid in (gap := self.unaccepted(sink))
+            for other in gap
+            if {"First": other < txid, "Upsert": other > txid, "Upsert by order": other != txid}.get(sink.kind)
+        }
+
+    def accept_gaps(self, name: str) -> None:
+        if sink := self.db.sinks.get(name):
+            sink.accepted, sink.is_partly_filled = sink.accepted | self.unaccepted(sink), False
+        else:
+            link = self.db.links[name]
+            link.gaps, link.backlog_accepted = [replace(gap, accepted=True) for gap in link.gaps], link.is_catching_up
 
     def backlog(self, store: str) -> list[Change]:
         link = self.db.links[store]
@@ -237,16 +326,30 @@ class Oracle:
 
     def link(self, store: str, sink: str, revisable: bool) -> None:
         self.db.links[store] = Link(sink, len(self.db.log), revisable or self.db.sinks[sink].kind in KEYED)
-        self.db.links[store].gap = self._position()
         self.stores.setdefault(store, Store(len(self.db.log)))
 
-    def _position(self) -> tuple[int, int]:
-        return len(self.db.log), min(self.unfinished(), default=len(self.db.plans) + 1) - 1
+    def miss_history(self, store: str, pruned: int) -> None:
+        """Note that a destination has joined an existing sink. Any pruned transaction may have written that sink."""
+        sink = self.sink_of(store)
+        txids = {*(self.loaded() if sink.parent else sink.txids), *range(1, pruned + 1)}
+        self.db.links[store].add_gap("added", txids, len(self.db.log))
 
-    def _lacks(self, link: Link, txid: int, step: int) -> bool:
-        """Whether a destination missed a transaction, and no replay up to `step` has sent it."""
-        sent = [changes[link.sink] for changes in self.db.log[link.gap[0] : step] if link.sink in changes]
-        return txid <= link.gap[1] and not any(change.replaces and change.txid == txid for change in sent)
+    def set_attached(self, store: str, attached: bool) -> None:
+        link = self.db.links[store]
+        link.attached = attached
+        link.is_catching_up = not attached or (link.is_catching_up and link.step < len(self.db.log))
+        link.backlog_accepted &= link.is_catching_up
+
+    def abandon(self) -> None:
+        """Give up the unpublished commits of the direct sinks without which the pipeline continues."""
+        for name, link in self.db.links.items():
+            sink = self.sink_of(name)
+            if sink.kind == DIRECT and not (sink.declared or link.attached) and self.backlog(name):
+                link.backlog_accepted, link.abandoned = True, len(self.db.log)
+
+    def skip(self, store: str, row: Row) -> None:
+        self.db.links[store].skipped.add(row)
+        self.db.links[store].add_gap("skipped", {row.txid}, len(self.db.log), accepted=True)
 
     def plan(self) -> None:
         self.db.plans[len(self.db.plans) + 1] = self.unplanned()
@@ -310,10 +413,13 @@ class Oracle:
         else:
             assert txid == self.unfinished()[0], f"transaction {txid} was committed out of order"
             assert db.pause is None or txid <= db.pause, f"transaction {txid} was committed during a pause"
+        was_loaded = txid in self.loaded()
         db.commits.add((txid, revision))
         if not is_release and (repaired := self.repairs(txid)):
             same = {name: [row for row in db.sinks[name].inputs if row.txid == txid] for name in repaired}
-            db.log.append({name: self._apply(name, txid, True, rows) for name, rows in same.items()})
+            db.log.append(
+                {name: replace(self._apply(name, txid, True, rows), kind="replay") for name, rows in same.items()}
+            )
             return
         letters = {letter for letter in db.letters if letter.txid == txid}
         positions = sorted(letter[1:3] for letter in letters) if is_release else db.plans[txid]
@@ -329,8 +435,13 @@ class Oracle:
         replaces = revision > 0 and not is_release
         changes = {name: self._apply(name, txid, replaces, rows, is_release) for name in self.declared_sinks()}
         self._audit(+1)
+        for sink in () if is_release else self.written_sinks().values():
+            is_fill = was_loaded and txid in self.unaccepted(sink)
+            sink.loaded.add(txid)
+            sink.is_partly_filled = (sink.is_partly_filled or is_fill) and bool(self.unaccepted(sink))
         if db.links:
-            db.log.append(changes)
+            kind = "release" if is_release else "replay" if revision else "load"
+            db.log.append({name: replace(change, kind=kind) for name, change in changes.items()})
 
     def _audit(self, sign: int) -> None:
         for row in self.db.sinks[AUDITED].rows() if self.db.committer else ():
@@ -367,7 +478,10 @@ class Oracle:
             return
         assert not store.diverged, f"{name} received a delivery although it has commits of another ledger"
         due = [changes[link.sink] for changes in self.db.log[store.step : step] if link.sink in changes]
-        whole = {c.txid for c in due if c.changed is None or self._lacks(link, c.txid, store.step)}
+        whole = {c.txid for c in due if c.changed is None or link.missed(c.txid)}
+        due += [
+            self._resent(link, c.txid) for c in due if c.keys is not None and c.kind != "load" and link.missed(c.txid)
+        ]
         for change in due:
             if change.txid not in whole:
                 store.rows = [row for row in store.rows if sink.key(row) not in change.changed]
@@ -383,17 +497,64 @@ class Oracle:
             sent = [row for row in change.rows if row not in (*link.skipped, *omitted)]
             assert sink.removed.isdisjoint(sent), f"{name} passed a commit whose rows were erased or have expired"
             store.rows += sent
+        self._fill(link, step)
         link.step, store.step = step, max(step, store.step)
+        self.set_attached(name, link.attached)
 
-    def restart(self, name: str, *, rebuild: bool) -> None:
-        """Apply `attach --anew` or `attach --from-here`."""
+    def _resent(self, link: Link, txid: int) -> Change:
+        """Return the further keys that a destination needs with a revision of a transaction that it has missed."""
+        sink = self.db.sinks[link.sink]
+        txids = {each for gap in link.missed(txid) if gap.cause != "added" for each in gap.txids}
+        txids = {each for each in txids if each > self.db.compacted} if sink.parent else txids & {txid}
+        earlier = [changes[link.sink] for changes in self.db.log if link.sink in changes]
+        keys = {key for change in earlier if change.txid in txids for key in change.keys}
+        keys.update(map(sink.key, sink.rows() if sink.parent else ()))
+        return Change(txid, False, [row for row in sink.rows() if sink.key(row) in keys], keys)
+
+    def _fill(self, link: Link, step: int) -> None:
+        sink = self.db.sinks[link.sink]
+        for gap in link.gaps:
+            sent = [each[link.sink] for each in self.db.log[max(gap.step, link.step) : step] if link.sink in each]
+            replayed = gap.txids & {change.txid for change in sent if change.kind == "replay"}
+            if gap.cause == "recomputed" and sent:
+                gap.txids = set()
+            elif sink.parent and replayed:
+                # All groups were sent, but compaction forgets the deleted ones.
+                gap.txids = {txid for txid in gap.txids if txid <= self.db.compacted and gap.cause != "added"}
+            else:
+                gap.txids -= replayed
+        link.gaps = [gap for gap in link.gaps if gap.txids]
+
+    def rebuild(self, name: str, step: int, rows: list[Row]) -> None:
+        """Apply `attach --anew`, given the sink's rows as of `step`."""
         link, store = self.db.links[name], self.stores[name]
-        if rebuild:
-            foreign = [row for row in store.rows if row.txid is None]
-            store.rows = foreign + [row for row in self.sink_of(name).rows() if row not in link.skipped]
-            store.unaudited = False
-        link.gap = (0, 0) if rebuild else self._position()
-        link.step = store.step = len(self.db.log)
+        store.rows = [row for row in store.rows if row.txid is None] + [row for row in rows if row not in link.skipped]
+        store.unaudited, link.gaps = False, []
+        link.add_gap("skipped", {row.txid for row in link.skipped.intersection(rows)}, step, accepted=True)
+        self._restart(name, step)
+
+    def complete(self, name: str) -> None:
+        """Apply `attach --anew` to a topic that lacks only the keys from before it was added."""
+        link, store, sink = self.db.links[name], self.stores[name], self.sink_of(name)
+        rows = {sink.key(row): row for row in sink.rows() if link.missed(row.txid)}
+        store.rows = [*(row for row in store.rows if sink.key(row) not in rows), *rows.values()]
+        link.gaps = [gap for gap in link.gaps if gap.cause != "added"]
+
+    def skip_to(self, name: str, step: int) -> set[int]:
+        """Apply `attach --from-here`, and return the transactions that it gives up."""
+        link = self.db.links[name]
+        for gap in link.gaps:
+            if gap.cause == "recomputed" and any(link.sink in changes for changes in self.db.log[gap.step : step]):
+                gap.cause = "detached"
+            gap.accepted |= gap.cause != "recomputed"
+        txids = {each[link.sink].txid for each in self.db.log[self.stores[name].step : step] if link.sink in each}
+        link.add_gap("lost_files" if self._is_direct(link) else "detached", set(txids), step, accepted=True)
+        self._restart(name, step)
+        return txids
+
+    def _restart(self, name: str, step: int) -> None:
+        store = self.stores[name]
+        self.db.links[name].step = store.step = step
         store.diverged, store.reused = False, set()
 
     def remove(self, sink: str, matches: Callable[[Row], bool], *, erases: bool = True) -> int:

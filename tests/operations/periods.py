@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from random import Random
 from typing import Any
 from unittest.mock import patch
 
 from ratchet import Periods, Pipeline
+from ratchet.errors import RecordsLost
 from ratchet.operate.periods import announcements, closing
 
 from . import specs
-from .oracle import Oracle
-from .records import Position, Row
+from .period_oracle import HOUR, NEVER, START, ClosingOracle, Event
 from .servers import Servers
 from .steps import Operator
 
-HOUR, START, NEVER = timedelta(hours=1), datetime(2024, 1, 1, tzinfo=UTC), datetime.min.replace(tzinfo=UTC)
 SUBSTITUTES = {
     "Upsert": "First",
     "Upsert by order": "First",
@@ -27,48 +26,14 @@ SUBSTITUTES = {
 """For the kinds of sink that `close` refuses."""
 
 
-@dataclass
-class PeriodModel:
-    cutoff: datetime = NEVER
-    closed_until: datetime = NEVER
-    cutoffs: dict[int, datetime] = field(default_factory=dict)
-    timely: dict[datetime, set[Position]] = field(default_factory=dict)
-    """The records that were unplanned when the periods before each time became due."""
-    requested: set[int] = field(default_factory=set)
-    admitting: set[tuple[int, int]] = field(default_factory=set)
-    """The revisions that load late records."""
-    rows: set[tuple[str, Row]] = field(default_factory=set)
-    last_event: int = 0
-
-
-class ClosingOracle(Oracle):
-    @property
-    def periods(self) -> PeriodModel:
-        """It is part of the database, so that it is restored and dropped with it."""
-        return vars(self.db).setdefault("periods", PeriodModel())
-
-    def time_of(self, position: Position) -> datetime:
-        return START + HOUR * (position[1] + Random(str(position)).randint(-3, 3))
-
-    def plan(self) -> None:
-        super().plan()
-        self.periods.cutoffs[len(self.db.plans)] = self.periods.cutoff
-
-    def commit(self, txid: int, revision: int, is_release: bool) -> None:
-        if (txid, revision) in self.periods.admitting and (is_release or not self.repairs(txid)):
-            assert txid in self.periods.requested, f"nobody released the late records of transaction {txid}"
-            self.periods.cutoffs[txid] = NEVER
-        for position in self.db.plans[txid]:
-            # A late release leaves the other dead letters alone.
-            if (revision, position) not in self.db.processed or self.time_of(position) < self.periods.cutoffs[txid]:
-                self.db.processed[revision, position] = None
-        super().commit(txid, revision, is_release)
-
-
 class ClosingOperator(Operator):
     def __init__(self, servers: Servers, salt: int = 0, dry_runs: bool = False):
         super().__init__(servers, salt, dry_runs)
         self.oracle, self._random, build = ClosingOracle(salt), Random(salt), specs.pipeline
+        self._newest: dict[str, Any] | None = None
+        """The last announcement, which Airflow keeps when the ledger is restored."""
+        self._announced: dict[str, datetime] = {}
+        """The recording time of each announced event, by its unique id."""
         self.enter_context(patch.object(specs, "pipeline", lambda *arguments: _with_periods(build(*arguments))))
 
     def _declare_sink(self, kind: str, *arguments: Any, **options: Any) -> str:
@@ -80,19 +45,58 @@ class ClosingOperator(Operator):
         if self._random.random() < 0.3:
             self._close()
 
+    def _attach(self, store: str, *arguments: Any) -> str:
+        if not self.db.links[store].attached:
+            self._close()
+        if self._interruption:
+            # The command itself detaches the destination, which then misses the concurrent commit.
+            self.oracle.periods.causes.add("fill")
+        return super()._attach(store, *arguments)
+
+    def _new_events(self) -> list[Event]:
+        model = self.oracle.periods
+        rows = self.query("select * from ratchet.period_events order by id offset %s", len(model.seen))
+        events = [Event(r["kind"], r["from_time"] or NEVER, r["until_time"], r["txid"], r["incomplete"]) for r in rows]
+        model.seen += [row["at"] for row in rows]
+        model.unannounced += events
+        return events
+
     def _close(self) -> None:
-        self._check_closed_rows()
-        model, now = self.oracle.periods, START + HOUR * max(self.db.produced)
-        model.timely.setdefault(now, set(self.oracle.unplanned()))
-        is_idle = self.progress.head and not (self.oracle.unplanned() or self.awaited() or self._detached_direct())
-        with self._refusal(False):
-            state = closing.advance(self.ledger, self.spec, self.kafka_offsets, now)
-            if event := announcements.pending(self.ledger, self.spec.name):
-                announcements.confirm(self.ledger, self.spec.name, event["event_id"])
-        assert not (is_idle and self.progress.head == len(self.db.plans) and state.closing_until), "closing is stuck"
-        model.closed_until = state.closed_until or NEVER
-        model.cutoff = state.closing_until if state.after_txid else model.closed_until
-        assert model.timely.get(model.cutoff, set()).isdisjoint(self.oracle.unplanned()), "timely records became late"
+        self._check_restatements()
+        now = START + HOUR * max(self.db.produced)
+        with self._refusal(False), suppress(*[RecordsLost] * bool(self.oracle.endangered())):
+            closing.advance(self.ledger, self.spec, self.kafka_offsets, now)
+        events, expected = self._new_events(), self.oracle.close(now)
+        assert events == expected, f"the closing recorded {events} instead of {expected}"
+        self.compared.update("incomplete closings" if each.incomplete else "closings" for each in events)
+        self._announce()
+
+    def _announce(self) -> None:
+        model, newest = self.oracle.periods, self._newest
+        is_lost = newest and self._announced[newest["event_uid"]] not in model.seen
+        if not (is_lost or model.unannounced):
+            return
+        extra = announcements.pending(self.ledger, self.spec.name, newest)
+        for event in self._new_events():
+            assert is_lost and event[:2] == ("restore", NEVER), f"{event} has no reason"
+            model.restored_until = max(model.restored_until, event.until)
+            self.compared["restatements after a restore"] += 1
+        events = model.unannounced
+        if is_lost:
+            until = datetime.fromisoformat(newest["closed_until"] or newest["restated"]["until"])
+            assert any(each.kind == "restore" and each.until >= until for each in events), "the restore is not restated"
+        is_due = self.oracle.is_delivered(max(each.txid or 0 for each in events))
+        assert bool(extra) == is_due, f"the announcement of {events} is {extra}"
+        if extra:
+            expected = {
+                "closed": _span([each for each in events if each.kind == "close"]),
+                "restated": _span([each for each in events if each.kind != "close"]),
+                "incomplete": sorted({txid for each in events for txid in each.incomplete}),
+            }
+            assert extra | expected == extra, f"{extra} was announced instead of {expected}"
+            assert self._announced.setdefault(extra["event_uid"], model.seen[-1]) == model.seen[-1], "an id is reused"
+            announcements.confirm(self.ledger, self.spec.name, extra["event_id"], extra["event_uid"])
+            self._newest, model.unannounced = extra, []
 
     def release(self, txid: int, then: str = "run", late: bool = False) -> bool:
         has_late = self.query("select 1 from ratchet.dead_letters where txid = %s and error ^@ 'late'", txid)
@@ -113,30 +117,25 @@ class ClosingOperator(Operator):
             model.admitting.add(key)
         super()._process(begun)
 
-    def auto_prune(self) -> bool:
-        # Pruning waits until a closing has reported the skipped rows.
-        return not any(link.skipped for link in self.db.links.values()) and super().auto_prune()
-
     def compare(self) -> None:
         super().compare()
-        self._check_closed_rows()
+        self._check_restatements()
+        self._announce()
 
-    def _check_closed_rows(self) -> None:
+    def _check_restatements(self) -> None:
         self.observe()
-        model = self.oracle.periods
-        rows = {
-            (name, row)
-            for name, sink in self.db.sinks.items()
-            for row in (sink.inputs if sink.kind == "Accumulate" else sink.rows())
-            if row.offset is not None
-        }
-        events = self.query("select * from ratchet.period_events where kind <> 'close' and id > %s", model.last_event)
-        for name, row in rows ^ model.rows:
-            if (time := self.oracle.time_of((row.partition, row.offset))) < model.closed_until:
-                is_restated = any((each["from_time"] or NEVER) <= time < each["until_time"] for each in events)
-                assert is_restated, f"{row} of {name} changed in a closed period without a restatement"
-                self.compared["restatements"] += 1
-        model.rows, model.last_event = rows, max([model.last_event, *(each["id"] for each in events)])
+        for name in self.oracle.check_restatements(self._new_events()):
+            self.compared["restatements of destinations" if name in self.stores else "restatements"] += 1
+
+
+def _span(events: list[Event]) -> dict[str, str | None] | None:
+    if not events:
+        return None
+    start, until = min(each.start for each in events), max(each.until for each in events)
+    return {
+        "from": None if start == NEVER else start.astimezone(UTC).isoformat(),
+        "until": until.astimezone(UTC).isoformat(),
+    }
 
 
 def _with_periods(spec: Pipeline) -> Pipeline:

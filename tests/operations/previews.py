@@ -52,7 +52,11 @@ def preview_replay(operator: Operator, txid: int, **options: bool) -> Preview:
 
     def dry_run() -> Any:
         with operator.ledger.snapshot() as conn:
-            plan = replay_plan.plan(conn, operator.spec, replay_plan.Selection(txids=range(txid, txid + 1), **options))
+            selection = replay_plan.Selection(txids=range(txid, txid + 1), **options)
+            plan = replay_plan.plan(conn, operator.spec, selection, operator.kafka_offsets)
+        if any(operator.db.log_start) and not plan.txids:
+            # Only the plan asks Kafka for its offsets.
+            return txid, plan.problems
         (result,) = replay_diff.differences(operator.ledger, operator.spec, reprocess, txid, txid, **options)
         assert bool(plan.txids) != isinstance(result, tuple), f"the dry run contradicts itself: {plan} and {result}"
         return result

@@ -45,7 +45,8 @@ class RoutedOperator(Operator):
         names, ends = [NAME], dict(enumerate(self.db.produced))
         if ends[FOLLOWED]:
             names, ends = [NAME, RECEIPTS], ends | {PARTITION: ends[FOLLOWED]}
-        return TopicOffsets(Topics(tuple(LineTopic(name, "id") for name in names)), dict.fromkeys(ends, 0), ends)
+        starts = dict.fromkeys(ends, 0) | dict(enumerate(self.db.log_start))
+        return TopicOffsets(Topics(tuple(LineTopic(name, "id") for name in names)), starts, ends)
 
     def outputs(self, work: SliceWork, *arguments: Any) -> Any:
         return super().outputs(_first_topic(work), *arguments)

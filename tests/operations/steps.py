@@ -11,19 +11,21 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from copy import deepcopy
 from dataclasses import astuple, replace
 from datetime import timedelta
 from functools import partial
 from itertools import count
 from typing import Any
+from unittest.mock import patch
 
 from ratchet import Pipeline
-from ratchet.errors import Halted, RatchetError, ReplayLoss
+from ratchet.destinations.content import MissingKeys
+from ratchet.errors import Halted, IllegalMove, RatchetError, ReplayLoss
 from ratchet.ledger.connection import Ledger
 from ratchet.ledger.period import Period
-from ratchet.operate import actions, pauses, repartition
+from ratchet.operate import actions, gaps, pauses, repartition
 from ratchet.operate import migrate as migrations
 from ratchet.operate.deletion import auto_prune, drop, erase, prune
 from ratchet.operate.deletion.erase_direct import record_deletion
@@ -39,9 +41,11 @@ from tests.proof.timestamps import midnight, spans_day
 
 from . import specs
 from .advice import follow_advice
-from .deployment import Deployment
+from .deployment import Death, Deployment
 from .dry_runs import check_prediction, predict
-from .oracle import AUDITED, COMMITTERS, KEYED, TOTALS, Database, Sink, Variant
+from .gaps import expected_gaps
+from .interruptions import AFTER_WRITE, BEFORE_WRITE, KILL, RETENTION, UNDECIDED, UNDELIVERED, Interruption
+from .oracle import AUDITED, COMMITTERS, KEYED, TOTALS, Database, Gap, Sink, Variant
 from .previews import Preview, check_committed, preview_release, preview_replay
 from .recommendations import check_recommendations
 from .records import CITIES, Row
@@ -54,6 +58,7 @@ _COMMANDS = {
     replay_plan.cancel: "replay",
     release.ask: "release",
     record_deletion: "erase",
+    gaps.accept: "accept-loss --gap",
 }
 """The functions that are not named after their commands."""
 
@@ -68,6 +73,9 @@ class Operator(Deployment):
         self.last_attached: str | None = None
         self.trace: list[str] = []
         self._sink_numbers = count()
+        self._interruption: Interruption | None = None
+        self._given_up: set[int] = set()
+        """The transactions that the last `attach` has skipped."""
 
     @property
     def db(self) -> Database:
@@ -95,12 +103,16 @@ class Operator(Deployment):
         ]
 
     def check_verify(self) -> None:
-        """Assert that `verify` reports nothing about correct sinks and stores."""
+        """Assert that `verify` reports the partly filled keyed sinks, and nothing about correct sinks and stores."""
         excused = self.suspects | {store for store in self.db.links if self.is_behind(store) or self._is_wrong(store)}
         stale = tuple(
             f"{self.address(store)} lacks" for store in self.db.links if self.oracle.sink_of(store).recomputed
         )
         faults = [fault for fault in self.verify(excused) if not any(text in fault for text in stale)]
+        for name in {each.subject for each in expected_gaps(self.oracle) if each.wrong}:
+            others = [fault for fault in faults if not fault.startswith(f"gaps: sink {name} ")]
+            assert others != faults, f"verify passes the partly filled {name}"
+            faults = others
         assert not faults, f"verify reports faults in correct data: {faults}"
 
     def _is_wrong(self, name: str) -> bool:
@@ -125,12 +137,20 @@ class Operator(Deployment):
                 result = self._after_dry_run(name, partial(function, self.ledger, *arguments, **options))
         except RatchetError:
             # A plain attach records how far it has come.
-            assert How.ON in arguments or self.ledger_state() == before, "the refused command changed the ledger"
+            may_change = How.ON in arguments or self._interruption
+            assert may_change or self.ledger_state() == before, "the refused command changed the ledger"
             raise
         check_recommendations(self, "\n".join([getattr(result, "said", ""), *getattr(result, "problems", ())]))
         return result
 
     def _after_dry_run(self, name: str, command: Callable[..., Any]) -> Any:
+        if self._interruption:
+            with self._interruption.armed(), suppress(Death):
+                return command()
+            # The warnings have died with the command.
+            self._given_up.clear()
+            self._run_beside(KILL)
+            return command()
         if not self.dry_runs:
             return command()
         predicted = predict(self, partial(command, dry_run=True))
@@ -150,13 +170,44 @@ class Operator(Deployment):
         self.spec = spec
         check_recommendations(self, "\n".join(migrations.lines_of(result)))
 
+    # Concurrency
+
+    def interrupt(self, point: int | str, event: str, step: str, *arguments: object) -> bool:
+        """Take a step with an event at a point of its command. A command that dies is repeated after a commit."""
+
+        def act() -> None:
+            self.compared.update([f"interrupted {step}", f"interrupted by {event}"])
+            if event == KILL:
+                raise Death
+            self._run_beside(event)
+
+        interruption = Interruption(self, point, act)
+        # No dry run can predict the event.
+        with patch.multiple(self, _interruption=interruption, dry_runs=False):
+            getattr(self, step)(*arguments)
+        return interruption.has_run
+
+    def _run_beside(self, event: str) -> None:
+        self.observe()
+        # A subclass would also compare period events, which are undefined in the middle of a command.
+        Operator._produce(self, (1, 1, 1))
+        with suppress(RatchetError), self._refusal(self._run_may_fail()), ExitStack() as runs:
+            if (claim := self.prepare(runs)) and event != UNDECIDED:
+                self.commit(claim, 0 if event == UNDELIVERED else None)
+        if event == RETENTION:
+            with self._refusal(False), suppress(IllegalMove):
+                if any(sink.kind in KEYED for sink in self.oracle.declared_sinks().values()):
+                    compact(self.ledger, self.spec)
+                prune.prune(self.ledger, self.spec, *AUDIT)
+        self.observe()
+
     # Runs
 
     def _produce(self, counts: tuple[int, ...]) -> None:
         self.db.produced = [end + more for end, more in zip(self.db.produced, counts, strict=True)]
 
     def _run_may_fail(self) -> bool:
-        return bool(self.suspects) or any(
+        return bool(self.suspects or self.oracle.endangered()) or any(
             is_release or not self.can_revise(txid) for txid, is_release in self.db.requests
         )
 
@@ -203,8 +254,8 @@ class Operator(Deployment):
         return bool(messages)
 
     def void(self, txid: int) -> None:
-        self._command(actions.void, self.spec, txid, *AUDIT, may_refuse=False)
         self.db.voided.add(txid)
+        self._command(actions.void, self.spec, txid, *AUDIT, may_refuse=False)
 
     def abort(self, txid: int) -> None:
         self._command(actions.abort, self.spec, txid, *AUDIT, may_refuse=True)
@@ -215,19 +266,48 @@ class Operator(Deployment):
     def pause_at(self, txid: int) -> None:
         self._command(pauses.pause_at, self.spec, txid, *AUDIT, may_refuse=self._detached_direct())
         self.db.pause = txid
+        if txid > self.progress.head:
+            self.oracle.abandon()
 
     def resume(self) -> None:
         self._command(pauses.resume, self.spec, *AUDIT, may_refuse=self._detached_direct())
         self.db.pause = None
+        self.oracle.abandon()
 
     def _detached_direct(self) -> list[str]:
         return [store for store, link in self.db.links.items() if self.is_direct(store) and not link.attached]
+
+    # Losses
+
+    def delete_records(self, partition: int, before: int) -> None:
+        """Let Kafka's retention delete the records before an offset, which are produced first if necessary."""
+        self.db.produced[partition] = max(self.db.produced[partition], before)
+        self.db.log_start[partition] = before
+
+    def accept_loss(self) -> None:
+        # Planned records are safe if their slice has voted.
+        may_refuse = not self.db.deleted(self.oracle.unplanned())
+        self._command(actions.accept_loss, self.spec, self.kafka_offsets, *AUDIT, may_refuse=may_refuse)
+        self.observe()
+        assert not self.db.deleted(self.oracle.unplanned()), "accept-loss left deleted records to be planned"
+
+    def accept_gap(self, name: str) -> None:
+        """Accept the gaps of a sink or store."""
+        subject = self.address(name) if name in self.stores else name
+        self._command(gaps.accept, self.spec, subject, *AUDIT, may_refuse=name not in self.alerting())
+        self.oracle.accept_gaps(name)
+
+    def alerting(self) -> set[str]:
+        return {each.subject for each in expected_gaps(self.oracle) if not each.accepted}
 
     # Revisions
 
     def can_revise(self, txid: int) -> bool:
         """Whether none of the documented replay limits applies."""
-        return self.is_retained(txid) and self.oracle.is_revisable()
+        return all(map(self._is_available, {txid, *self.oracle.overriding(txid)})) and self.oracle.is_revisable()
+
+    def _is_available(self, txid: int) -> bool:
+        return self.is_retained(txid) and self.oracle.is_readable(txid)
 
     def is_retained(self, txid: int) -> bool:
         return txid > max(self.progress.compacted, self.progress.expired) and txid not in self.db.erased
@@ -236,7 +316,12 @@ class Operator(Deployment):
         options = {"voided": voided, "accept_loss": accept_loss}
         self.db.accepted_losses |= {txid} if accept_loss else set()
         preview = preview_replay(self, txid, **options) if self.dry_runs else None
-        self._ask(preview, replay.ask, txid, txid, may_refuse=not self.can_revise(txid), **options)
+        self._ask(
+            preview, replay.ask, txid, txid, may_refuse=not self.can_revise(txid), offsets=self.kafka_offsets, **options
+        )
+        assert self.oracle.is_readable(txid), "a replay of deleted records was queued"
+        is_safe = self.oracle.repairs(txid) or all(map(self._is_available, self.oracle.overriding(txid)))
+        assert is_safe, "a replay was queued whose rows an unfillable gap may override"
         return self._revise(txid, False, then, preview)
 
     def replay_with_loss(self, txid: int, then: str = "run") -> bool:
@@ -330,7 +415,7 @@ class Operator(Deployment):
             # The oracle rejects a second replay of a transaction that several days share.
             self.db.requests += [(txid, False) for txid in sorted(covered - requested)]
             requested |= covered
-            is_limited = self.progress.pruned or self.progress.paused_behind is not None
+            is_limited = self.progress.pruned or self.db.lost or self.progress.paused_behind is not None
             may_fail = is_limited or self._run_may_fail() or not all(link.attached for link in self.db.links.values())
             with self._refusal(may_fail):
                 outcome = self.run_backfill(day, since)
@@ -368,12 +453,6 @@ class Operator(Deployment):
     def cancel_replays(self) -> None:
         self._on_copy(replay_plan.cancel, replay_plan.Selection(txids=range(1, self.progress.head + 1)), *AUDIT)
 
-    def accept_loss(self, beyond_end: int) -> None:
-        """Let Kafka delete the records of partition 0, up to an offset relative to its end."""
-        offsets, start = self.kafka_offsets(), max(self.db.produced[0] + beyond_end, 0)
-        damaged = replace(offsets, beginning={**offsets.beginning, 0: start}, stable={**offsets.stable, 0: start + 2})
-        self._on_copy(actions.accept_loss, lambda *_: damaged, *AUDIT)
-
     def repartitioned(self) -> None:
         offsets, added = self.kafka_offsets(), len(self.db.produced)
         grown = replace(offsets, beginning={**offsets.beginning, added: 0}, stable={**offsets.stable, added: 0})
@@ -406,9 +485,14 @@ class Operator(Deployment):
         assert sum(result.rows.values()) == self.oracle.remove(sink, matches), "erase reports a wrong number of rows"
         return bool(result.rows)
 
+    def _abandon_if_running(self) -> None:
+        abandon_if_running(self.ledger, self.spec)
+        if self.progress.paused_behind != self.progress.head:
+            self.oracle.abandon()
+
     def compact(self) -> bool:
         with self._refusal(False):
-            abandon_if_running(self.ledger, self.spec)
+            self._abandon_if_running()
             message = compact(self.ledger, self.spec)
         self.observe()
         assert self.awaited() or self.progress.compacted == self.progress.head, "retention is stuck: deltas remain"
@@ -416,7 +500,7 @@ class Operator(Deployment):
 
     def expire(self) -> bool:
         with self._refusal(False):
-            abandon_if_running(self.ledger, self.spec)
+            self._abandon_if_running()
             list(expire(self.ledger, self.spec))
         bounds = self.query("select name, max(until_txid) as txid from ratchet.expired group by name")
         removed = sum(
@@ -455,15 +539,48 @@ class Operator(Deployment):
     def detach(self, store: str) -> None:
         link = self.db.links[store]
         self._command(destinations.detach, NAME, self.address(store), *AUDIT, may_refuse=not link.attached)
-        link.attached = False
+        self.oracle.set_attached(store, False)
         if not self.oracle.sink_of(store).declared:
             self.suspects.discard(store)
 
+    @contextmanager
+    def _open_watched(self, states: dict[int, list[Row]], destination: Any, owner: Any) -> Iterator[Any]:
+        """Open a destination for `attach`, and tell the oracle when its marker is replaced.
+
+        `states` has the sink's rows at earlier commit sequence numbers.
+        """
+        store, reach = self.attaching, self._interruption.reach if self._interruption else lambda _: None
+
+        def write(method: Callable[..., bool], at: Any, to: Any, content: Any) -> bool:
+            reach(BEFORE_WRITE)
+            is_written = method(at, to, content)
+            if is_written and isinstance(content, MissingKeys):
+                self.oracle.complete(store)
+            elif is_written and method.__name__ == "restart" and content is None:
+                self._given_up |= self.oracle.skip_to(store, to.step)
+            elif is_written and method.__name__ == "restart":
+                self.oracle.rebuild(store, to.step, states.get(to.step, self.oracle.sink_of(store).rows()))
+            reach(AFTER_WRITE)
+            return is_written
+
+        with self.open(destination, owner) as client:
+            for name in ("restart", "apply", "publish") if destination.address == self.address(store) else ():
+                if hasattr(client, name):
+                    vars(client)[name] = partial(write, getattr(client, name))
+            yield client
+
     def _attach(self, store: str, how: How, may_refuse: object) -> str:
-        self.last_attached = store
-        arguments = self.spec, self.address(store), how, *AUDIT, self.open
-        result = self._command(destinations.attach, *arguments, may_refuse=may_refuse or store in self.suspects)
-        self.db.links[store].attached = True
+        self.last_attached, self._given_up, last = store, set(), len(self.db.log)
+        opens = partial(self._open_watched, {last: self.oracle.sink_of(store).rows()})
+        arguments = self.spec, self.address(store), how, *AUDIT, opens
+        with patch.object(self, "attaching", store):
+            try:
+                result = self._command(destinations.attach, *arguments, may_refuse=may_refuse or store in self.suspects)
+            finally:
+                # A refused command may have delivered some whole commits, and then detached the destination.
+                self.observe()
+        link = self.db.links[store]
+        assert link.attached and link.step >= last, "attach succeeded without delivering the missed commits"
         # A PostgreSQL table may have rows of its owner, which the comparison requires to survive.
         assert not self.is_foreign(store) or isinstance(self.stores[store], PostgresTable), (
             f"attach accepted {store}, whose rows belong to someone else"
@@ -475,34 +592,39 @@ class Operator(Deployment):
         has_gaps = any(
             change.txid <= self.progress.compacted or self.oracle.would_restore(change.txid) for change in backlog
         )
-        try:
-            self._attach(store, How.ON, has_gaps or self.progress.pruned or not self.db.links[store].revisable)
-        except RatchetError:
-            # It may have delivered some whole commits, and then detached the destination.
-            (row,) = self.query("select * from ratchet.destinations where destination = %s", self.address(store))
-            self.oracle.deliver(store, row["step"])
-            self.db.links[store].attached = row["detached_at"] is None
-            raise
-        self.observe()
-        assert not self.is_behind(store), "attach succeeded without delivering the missed commits"
+        self._attach(store, How.ON, has_gaps or self.progress.pruned or not self.db.links[store].revisable)
 
     def attach_anew(self, store: str) -> None:
         self._attach(store, How.ANEW, self.is_direct(store) or self.stores[store].opaque)
         assert not self.is_direct(store), "--anew accepted the only copy of a sink's rows"
-        self.oracle.restart(store, rebuild=True)
+        assert all(gap.cause == "skipped" for gap in self.db.links[store].gaps), "--anew left a gap"
         self.suspects.discard(store)
 
     def attach_from_here(self, store: str) -> None:
+        expected, head = self.oracle.stores[store], self.progress.head
+        reused_rows, was_diverged = expected.reused.intersection(expected.rows), expected.diverged
         message = self._attach(store, How.FROM_HERE, False)
-        expected = self.oracle.stores[store]
-        if reused := sorted({row.txid for row in expected.reused.intersection(expected.rows)}):
+        assert "WARNING" in message or not self._given_up, (
+            f"--from-here silently gives up transactions {self._given_up}"
+        )
+        if reused := sorted({row.txid for row in reused_rows}):
             assert self.stores[store].opaque, f"--from-here accepted rows of txids {reused}, which the ledger reuses"
-            is_news = not expected.warned.issuperset(expected.reused.intersection(expected.rows))
+            is_news = not expected.warned.issuperset(reused_rows)
             assert "WARNING" in message or not is_news, f"--from-here does not warn of reused txids: {message}"
-            expected.warned |= expected.reused
+            expected.warned |= reused_rows
             if hasattr(self.stores[store], "delete"):
                 self.delete_rows(store, reused)
-        self.oracle.restart(store, rebuild=False)
+        if expected.unaudited:
+            self._adopt_gaps(store, set(range(1, head + 1)) if was_diverged else set())
+
+    def _adopt_gaps(self, store: str, unknown: set[int]) -> None:
+        """Allow further gaps after a restore, because the oracle cannot tell which markers the ledger still knows."""
+        link, added = self.db.links[store], dict[str, set[int]]()
+        for each in self.reported_gaps() - expected_gaps(self.oracle):
+            if each.subject == store:
+                added.setdefault(each.cause, set()).add(each.txid)
+        link.gaps += [Gap(cause, txids, link.step, accepted=True) for cause, txids in added.items()]
+        assert all(map(link.missed, unknown)), f"{store} has commits of another ledger, but no gap"
 
     def repair(self) -> bool:
         return bool(self._command(repair.repair, self.spec, self.open, may_refuse=self.suspects).tables)
@@ -511,7 +633,7 @@ class Operator(Deployment):
         row = self.skippable(store)[0]
         selector = {"_partition": str(row.partition), "_offset": str(row.offset)}
         self._command(skip_row.skip_row, self.spec, self.address(store), selector, *AUDIT, self.open, may_refuse=True)
-        self.db.links[store].skipped.add(row)
+        self.oracle.skip(store, row)
 
     def skippable(self, store: str) -> list[Row]:
         changes = [] if self.is_direct(store) else self.oracle.backlog(store)
@@ -542,13 +664,14 @@ class Operator(Deployment):
             self._declare_store(name, destination, foreign)
         return name
 
-    def _declare_store(self, sink: str, kind: str, foreign: bool) -> None:
+    def _declare_store(self, sink: str, kind: str, foreign: bool) -> str:
         store = self.create_store(kind)
         self.oracle.link(store, sink, DESTINATIONS[kind].revisable)
         if foreign:
             self.stores[store].create_foreign()
             self.oracle.stores[store].rows.append(Row.of(FOREIGN))
             self.suspects.add(store)
+        return store
 
     def _undeclare(self, sink: str) -> None:
         for totals in self.db.totals_of(sink):
@@ -583,7 +706,7 @@ class Operator(Deployment):
 
     def add_destination(self, sink: str, kind: str, foreign: bool = False) -> None:
         with self._migration():
-            self._declare_store(sink, kind, foreign)
+            self.oracle.miss_history(self._declare_store(sink, kind, foreign), self.progress.pruned)
 
     def rename_sink(self, sink: str, destination: str | None) -> None:
         """Replace a sink by an empty one of the same kind, which is what a new name means."""

@@ -19,7 +19,6 @@ EVERY_COMMAND = {
     "migrate": [("deploy", [("Append", "Table"), ("Upsert", "DeltaLake")]), COMMIT, ("add_column", "sink_0")],
     "release": [COMMIT, ("release", 2)],
     "replay": [("replay", 1), ("replay_day", 0), ("replay", 1, "wait"), ("cancel_replays",), COMMIT],
-    "accept-loss": [("accept_loss", 2)],
     "repartitioned": [("repartitioned",)],
     "void": [PREPARE, ("void", 4)],
     "pause-at": [("pause_at", 4)],
@@ -31,6 +30,7 @@ EVERY_COMMAND = {
     "optimize": [("optimize",)],
     "erase": [("erase", "sink_0", "Ana")],
     "prune": [("compact",), ("prune",)],
+    "accept-loss": [("delete_records", 0, 20), ("accept_loss",), ("add_sink", "First", None), ("accept_gap", "sink_2")],
     "drop": [("drop_and_recreate",)],
 }
 
