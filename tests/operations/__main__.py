@@ -7,19 +7,21 @@ import gc
 import sys
 import time
 from collections import Counter
-from concurrent.futures import ProcessPoolExecutor
+from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from multiprocessing import get_context
 
-from .choices import STEPS
+from .choices import INTERRUPTIBLE, STEPS
 from .deployment import label
 from .dry_runs import dry_run_commands
+from .interruptions import EVENTS
 from .machine import APPLIED, OUTCOMES, Result, run_sequence
 from .servers import Servers, started
 from .specs import COMMITTERS, DESTINATIONS, DIRECT, SINKS
 
 FULL_RUN = 3000
 """A run of at least this many steps must exercise every step and store."""
+GAPS = "added", "voided", "accepted_loss", "wrong sink", "backlog", "detached", "skipped", "lost_files", "unknown"
 
 
 def report(results: list[Result], servers: Servers) -> list[str]:
@@ -34,9 +36,13 @@ def report(results: list[Result], servers: Servers) -> list[str]:
     stores = [*(kind for kind in SINKS if kind != DIRECT), "dead letters", *COMMITTERS, *uses]
     stores += ["documents and lookups", "undeclared fields", "vanished fields", "releases with other columns"]
     stores += ["stopped replays", "recommendations", "previewed rows", *dry_run_commands()]
-    print(f"\n{'sink or destination':26}comparisons with rows")
+    stores += ["accept-loss --gap --dry-run", *(f"gap: {cause}" for cause in GAPS)]
+    stores += [*(f"interrupted {step}" for step in INTERRUPTIBLE), *(f"interrupted by {event}" for event in EVENTS)]
+    stores += ["closings", "incomplete closings", "restatements", "restatements of destinations"]
+    stores += ["restatements after a restore"]
+    print(f"\n{'store or check':30}comparisons with rows")
     for store in stores:
-        print(f"{store:34}{compared[store]:13,}")
+        print(f"{store:38}{compared[store]:13,}")
     return [step for step in STEPS if not outcomes[step, APPLIED]] + [store for store in stores if not compared[store]]
 
 
@@ -45,6 +51,7 @@ def main() -> int:
     parser.add_argument("--sequences", type=int, default=300)
     parser.add_argument("--steps", type=int, default=30)
     parser.add_argument("--seed", type=int, default=1, help="the first sequence's seed; the others count up from it")
+    parser.add_argument("--seeds", type=int, nargs="+", help="run exactly these sequences")
     parser.add_argument("--jobs", type=int, default=2)
     parser.add_argument("--without", nargs="+", choices=("mariadb", "kafka"), default=[], help="servers to leave out")
     parser.add_argument("--exit-first", action="store_true", help="stop at the first failing sequence")
@@ -55,7 +62,8 @@ def main() -> int:
         help="begin with this direct sink",
     )
     options = parser.parse_args()
-    seeds, results, start = range(options.seed, options.seed + options.sequences), [], time.monotonic()
+    seeds = options.seeds or range(options.seed, options.seed + options.sequences)
+    results, start = [], time.monotonic()
     without = f" --without {' '.join(options.without)}" if options.without else ""
     into = f" --into {options.into!r}" if options.into else ""
     first = (DIRECT, options.into) if options.into else None
@@ -63,12 +71,12 @@ def main() -> int:
         started(mariadb="mariadb" not in options.without, kafka="kafka" not in options.without) as servers,
         ProcessPoolExecutor(options.jobs, get_context("spawn"), gc.set_threshold, (50_000,)) as pool,
     ):
-        for result in (pool.map if options.jobs > 1 else map)(
-            partial(run_sequence, servers, options.steps, first=first), seeds
-        ):
+        run = partial(run_sequence, servers, options.steps, first=first)
+        futures = [pool.submit(run, seed) for seed in seeds if options.jobs > 1]
+        for result in (each.result() for each in as_completed(futures)) if futures else map(run, seeds):
             results.append(result)
             if result.failure:
-                command = f"{parser.prog} --sequences 1 --steps {options.steps} --seed {result.seed}{without}{into}"
+                command = f"{parser.prog} --steps {options.steps} --seeds {result.seed}{without}{into}"
                 print(f"{result}Repeat it with: {command}\n", flush=True)
                 if options.exit_first:
                     pool.shutdown(cancel_futures=True)
@@ -79,7 +87,8 @@ def main() -> int:
                 print(f"{len(results)} sequences in {time.monotonic() - start:.0f} s", flush=True)
     if unused := report(results, servers):
         print(f"\nNever exercised: {'; '.join(unused)}")
-    failed, steps = [result.seed for result in results if result.failure], sum(r.outcomes.total() for r in results)
+    failed = " ".join(map(str, sorted(result.seed for result in results if result.failure)))
+    steps = sum(result.outcomes.total() for result in results)
     print(f"\n{len(results)} sequences, {steps:,} steps, {time.monotonic() - start:.0f} s; failed: {failed or 'none'}")
     return int(bool(failed or (unused and steps >= FULL_RUN)))
 

@@ -24,9 +24,9 @@ FAULTS = {
     "foreign-table": Fault(
         plant(
             "attach --anew empties a MariaDB table that ratchet never wrote",
-            "operate/delivery/destinations.py",
+            "operate/delivery/attachment.py",
             "ownership.check_rows(destination, client, marker)",
-            'Presence.UNKNOWN if how is How.ANEW and "shop:" in address '
+            'type(client.presence()).UNKNOWN if self.how is How.ANEW and "shop:" in self._address '
             "else ownership.check_rows(destination, client, marker)",
             ("destinations/sql_table/client.py", "sa.delete(table).where(table.c._txid > 0)", "sa.delete(table)"),
             ("destinations/sql_table/catalog.py", "raise foreign_rows(where)", "pass"),
@@ -57,7 +57,7 @@ FAULTS = {
             "attach --from-here checks for reused txids only in direct sinks",
             "operate/delivery/attach_checks.py",
             "    if reused := ",
-            "    if not destination.direct:\n        return []\n    if reused := ",
+            "    if not destination.direct:\n        return [], []\n    if reused := ",
         ),
         seed=5,
     ),
@@ -70,6 +70,40 @@ FAULTS = {
             ("protocol/eligibility.py", "repair.repairable(self.conn, self.spec, txid)", "()"),
         ),
         seed=13,
+    ),
+    "silent-catch-up": Fault(
+        plant(
+            "a detached destination catches up in a closed period without a restatement",
+            "ledger/gaps.py",
+            "if gap.destination is not None and filled:",
+            "if False:",
+        ),
+        seed=5,
+    ),
+    "pruned-gap": Fault(
+        plant(
+            "a sink that was added later looks complete once the transactions that it lacks are pruned",
+            "protocol/sink_gaps.py",
+            "Txids.between(1, line.head) - voided",
+            "Txids.between(line.pruned + 1, line.head) - voided",
+        ),
+        seed=1,
+    ),
+    "forgotten-loss": Fault(
+        plant(
+            "attach --from-here forgets the commits that it gave up when a concurrent commit makes it start again",
+            "operate/delivery/attachment.py",
+            "transitions.suspend(conn, line, destination, self.who, IN_PROGRESS)",
+            "pass",
+            (
+                "operate/delivery/attachment.py",
+                "        self._record(plan.restart)\n",
+                "        if self._read().step > plan.restart.step:\n"
+                "            return None\n"
+                "        self._record(plan.restart)\n",
+            ),
+        ),
+        seed=1,
     ),
 }
 
