@@ -57,7 +57,8 @@ def _when(weight: float, *arguments: Iterable[object]) -> Options:
 
 def _runs(op: Operator, weight: float, *arguments: Iterable[object]) -> Options:
     is_blocked = op.suspects or op.progress.paused_behind is not None or op.oracle.endangered()
-    return _when(weight * (0.3 if is_blocked else 4 if op.progress.head < 2 else 1), COUNTS, *arguments)
+    is_urgent = op.progress.head < 2 or any(not op.is_behind(store) for store in _detached(op))
+    return _when(weight * (0.3 if is_blocked else 4 if is_urgent else 1), COUNTS, *arguments)
 
 
 def _stores(op: Operator, weight: Callable[[str], float]) -> Options:
@@ -216,7 +217,9 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
         (12 if txid in dict(op.stopped) else weight / 3, (txid, then)) for weight, (txid, then) in _replays(op)
     ],
     "replay_day": lambda op: _when(op.dry_runs * bool(op.progress.head), range(3)),
-    "cancel_replays": lambda op: _when(12 * op.dry_runs * bool(op.db.requests)),
+    "cancel_replays": lambda op: _when(
+        op.dry_runs * (25 if op.query("select 1 from ratchet.replays") else bool(op.db.requests))
+    ),
     "delete_records": _deletions,
     "accept_loss": lambda op: _when(
         30 if op.db.deleted(op.oracle.unplanned()) else 10 if op.oracle.endangered() else 0.2

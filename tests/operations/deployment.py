@@ -64,6 +64,7 @@ SHORT_RETENTION = {
     "operate.deletion.prune.BATCH": 1,
     "operate.deletion.auto_prune.MAX_BATCHES": 2,
     "destinations.iceberg.expiry.MAX_SNAPSHOTS": 1,
+    "destinations.iceberg.expiry.MIN_AGE_MS": 0,
     "destinations.delta_lake.vacuum.MINIMUM": timedelta(0),
     "destinations.delta_lake.vacuum.MARGIN": timedelta(0),
 }

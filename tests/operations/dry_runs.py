@@ -15,7 +15,7 @@ from typer.main import get_command
 
 from ratchet.cli import app
 from ratchet.errors import DestinationRefused, RatchetError
-from ratchet.operate.delivery.destinations import UNCHECKED
+from ratchet.operate.delivery.kinds import DestinationKind
 
 if TYPE_CHECKING:
     from .deployment import Deployment
@@ -72,7 +72,7 @@ def predict(deployment: Deployment, dry_run: Callable[[], Any]) -> Any:
 
 def check_prediction(predicted: Any, actual: Any) -> None:
     """Compare the results or errors of a dry run and its command."""
-    if isinstance(actual, DestinationRefused) and UNCHECKED in getattr(predicted, "said", ""):
+    if isinstance(actual, DestinationRefused) and DestinationKind.UNCHECKED in getattr(predicted, "said", ""):
         return
     expected, observed = _facts(predicted), _facts(actual)
     assert expected == observed, f"the dry run predicted\n  {predicted!r}\nbut the command gave\n  {actual!r}"
@@ -86,4 +86,6 @@ def _comparable(fields: list[tuple[str, Any]]) -> dict[str, object]:
     facts = {name: value for name, value in fields if name != "dry_run" and not isinstance(value, datetime)}
     if "said" in facts:
         facts["said"] = re.findall(r"WARNING[^;]*", facts["said"].replace("would be", "are"))
+    if facts.get("accepted"):
+        facts["accepted"] = facts["accepted"].replace("would accept", "accepted")
     return facts

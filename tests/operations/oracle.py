@@ -540,6 +540,13 @@ class Oracle:
         store.rows = [*(row for row in store.rows if sink.key(row) not in rows), *rows.values()]
         link.gaps = [gap for gap in link.gaps if gap.cause != "added"]
 
+    def rewind(self, name: str) -> None:
+        """Apply `attach --anew` to an Append's topic after a restore. It keeps its records, and gets the backlog."""
+        link, store = self.db.links[name], self.stores[name]
+        assert store.unaudited and not link.revisable, f"--anew did not rebuild {name}"
+        store.warned |= store.reused
+        self._restart(name, link.step)
+
     def skip_to(self, name: str, step: int) -> set[int]:
         """Apply `attach --from-here`, and return the transactions that it gives up."""
         link = self.db.links[name]

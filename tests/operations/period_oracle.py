@@ -109,6 +109,10 @@ class ClosingOracle(Oracle):
         with self._writing(name, "fill", "attach"):
             super().complete(name)
 
+    def rewind(self, name: str) -> None:
+        self.periods.causes.update(("fill", "attach"))
+        super().rewind(name)
+
     def skip_to(self, name: str, step: int) -> set[int]:
         self.periods.causes.update(("fill", "attach") if self.stores[name].unaudited else ())
         return super().skip_to(name, step)

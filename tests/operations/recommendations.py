@@ -38,6 +38,8 @@ def check_recommendations(operator: Operator, message: str) -> None:
     """Try each command in a database transaction that is rolled back."""
     for line in message.splitlines():
         for sentence in (each for each in line.split(". ") if not _PRECONDITION.search(each)):
+            if "if kafka still has" in sentence.lower() and any(operator.db.log_start):
+                continue
             for match in _COMMAND.finditer(sentence):
                 named = re.findall(r"[Tt]ransactions? (\d+)", line[: line.index(match[0])])
                 try:
@@ -59,7 +61,8 @@ def _try(operator: Operator, command: str, options: str, subject: int | None) ->
     elif "--stale" in options:
         selection = replay_plan.Selection(stale=True, txids=range(first, last + 1) if bounds else None)
         result = operator.queue_selection(*pipeline, selection, dry_run=True)
-        if result.problems or not result.txids + result.before:
+        # The replay is still useful if a new sink also lacks pruned transactions, which it has to report.
+        if any("the history was pruned" not in each for each in result.problems) or not result.txids + result.before:
             raise RatchetError(f"the replay is incomplete: {result}")
     elif first:
         replay.ask(*pipeline, first, last, *AUDIT, voided="--voided" in options, dry_run=True)

@@ -191,7 +191,9 @@ class Operator(Deployment):
         self.observe()
         # A subclass would also compare period events, which are undefined in the middle of a command.
         Operator._produce(self, (1, 1, 1))
-        with suppress(RatchetError), self._refusal(self._run_may_fail()), ExitStack() as runs:
+        # A run shares the error of a catch-up that fails, until the command detaches the destination again.
+        is_stranded = self.attaching and self.is_behind(self.attaching) and self._may_be_stranded(self.attaching)
+        with suppress(RatchetError), self._refusal(is_stranded or self._run_may_fail()), ExitStack() as runs:
             if (claim := self.prepare(runs)) and event != UNDECIDED:
                 self.commit(claim, 0 if event == UNDELIVERED else None)
         if event == RETENTION:
@@ -395,6 +397,8 @@ class Operator(Deployment):
         queued = {*result.txids, *result.before}
         assert set(filter(self.can_revise, stale)) <= queued <= stale, f"{stale} are stale, but {queued} were queued"
         assert queued == stale or result.problems, "stale transactions were left out silently"
+        missing = [txid for sink in self.oracle.written_sinks().values() for txid in self.oracle.unaccepted(sink)]
+        assert queued.issuperset(missing) or result.problems, "the replay does not report the gap that it leaves"
         self.db.requests += [(txid, False) for txid in result.txids]
         with self._predicted(previews):
             self.run()
@@ -544,22 +548,28 @@ class Operator(Deployment):
             self.suspects.discard(store)
 
     @contextmanager
-    def _open_watched(self, states: dict[int, list[Row]], destination: Any, owner: Any) -> Iterator[Any]:
+    def _open_watched(self, how: How, states: dict[int, list[Row]], destination: Any, owner: Any) -> Iterator[Any]:
         """Open a destination for `attach`, and tell the oracle when its marker is replaced.
 
         `states` has the sink's rows at earlier commit sequence numbers.
         """
         store, reach = self.attaching, self._interruption.reach if self._interruption else lambda _: None
 
+        def note(step: int, content: Any) -> None:
+            if how is How.FROM_HERE:
+                self._given_up |= self.oracle.skip_to(store, step)
+            elif isinstance(content, MissingKeys):
+                self.oracle.complete(store)
+            elif content is None:
+                self.oracle.rewind(store)
+            else:
+                self.oracle.rebuild(store, step, states.get(step, self.oracle.sink_of(store).rows()))
+
         def write(method: Callable[..., bool], at: Any, to: Any, content: Any) -> bool:
             reach(BEFORE_WRITE)
             is_written = method(at, to, content)
-            if is_written and isinstance(content, MissingKeys):
-                self.oracle.complete(store)
-            elif is_written and method.__name__ == "restart" and content is None:
-                self._given_up |= self.oracle.skip_to(store, to.step)
-            elif is_written and method.__name__ == "restart":
-                self.oracle.rebuild(store, to.step, states.get(to.step, self.oracle.sink_of(store).rows()))
+            if is_written and (method.__name__ == "restart" or isinstance(content, MissingKeys)):
+                note(to.step, content)
             reach(AFTER_WRITE)
             return is_written
 
@@ -571,7 +581,7 @@ class Operator(Deployment):
 
     def _attach(self, store: str, how: How, may_refuse: object) -> str:
         self.last_attached, self._given_up, last = store, set(), len(self.db.log)
-        opens = partial(self._open_watched, {last: self.oracle.sink_of(store).rows()})
+        opens = partial(self._open_watched, how, {last: self.oracle.sink_of(store).rows()})
         arguments = self.spec, self.address(store), how, *AUDIT, opens
         with patch.object(self, "attaching", store):
             try:
@@ -587,17 +597,21 @@ class Operator(Deployment):
         )
         return result.said
 
-    def attach(self, store: str) -> None:
+    def _may_be_stranded(self, store: str) -> bool:
         backlog = self.oracle.backlog(store)
         has_gaps = any(
             change.txid <= self.progress.compacted or self.oracle.would_restore(change.txid) for change in backlog
         )
-        self._attach(store, How.ON, has_gaps or self.progress.pruned or not self.db.links[store].revisable)
+        return bool(has_gaps or self.progress.pruned or not self.db.links[store].revisable)
+
+    def attach(self, store: str) -> None:
+        self._attach(store, How.ON, self._may_be_stranded(store))
 
     def attach_anew(self, store: str) -> None:
         self._attach(store, How.ANEW, self.is_direct(store) or self.stores[store].opaque)
         assert not self.is_direct(store), "--anew accepted the only copy of a sink's rows"
-        assert all(gap.cause == "skipped" for gap in self.db.links[store].gaps), "--anew left a gap"
+        is_whole = all(gap.cause == "skipped" for gap in self.db.links[store].gaps)
+        assert is_whole or self.oracle.stores[store].unaudited, "--anew left a gap"
         self.suspects.discard(store)
 
     def attach_from_here(self, store: str) -> None:
