@@ -290,6 +290,7 @@ class Oracle:
         )
         db.plans[txid] = [each for each in db.plans[txid] if each != position]
         db.lost[position] = txid
+        db.decoded.get((txid, 0), Decoded()).rows.pop(position, None)
 
     def is_readable(self, txid: int) -> bool:
         return txid not in self.db.placeholders and not self.db.deleted(self.db.plans.get(txid, []))
