@@ -17,7 +17,7 @@ OLD_DEPLOYMENT = f"""
 import sys
 from ratchet import Accumulate, Append, Json, Pipeline, Topic
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.replays import replay
+from ratchet.operate import replay
 from ratchet.operate.migrate import migrate
 from ratchet.testing import Sandbox
 
