@@ -13,7 +13,6 @@ from ratchet.operate.dates import parse_period
 from ratchet.operate.replays import replay
 from ratchet.operate.replays.plan import Selection
 from ratchet.page import replays
-from tests.until import until
 
 from .conftest import As
 from .dated import ZONE, Sales
@@ -129,14 +128,16 @@ def test_a_stopped_replay_has_current_advice(as_: As, sales: Sales):
     def reason() -> str:
         status = client.get("/pipelines/sales").json()["status"]
         standing = client.get("/pipelines/sales/transactions/1").json()["standing"]
-        (text,) = {each["reason"] for each in (*status["given_up_replays"], *status["unfinished"], standing)}
+        (text,) = {each["reason"] for each in (status["given_up_replays"][0], status["unfinished"][0], standing)}
         return text
 
     replay.ask(sales.ledger, sales.spec, 1, 1, "renamed", "test")
-    sales.run("RAT-407: a is null. Otherwise run `ratchet replay sales --from 1 --accept-loss`, first with --dry-run")
+    error = "RAT-407: a is null. Otherwise run `ratchet replay sales --from 1 --accept-loss`, first with --dry-run"
+    for _ in range(sales.spec.max_failures):
+        sales.run(error)
     assert "--accept-loss" in reason()
     sales.deploy("orders", "audit")
-    until("the new spec is loaded", lambda: "has changed since" in client.get("/pipelines").text)
+    assert "has changed since" in client.get("/pipelines").text
     assert "`ratchet replay sales --from 1 --reason …`" in reason()
     sales.delete_days(1)
     assert reason().endswith("It can no longer be replayed, because Kafka no longer has all the records")
