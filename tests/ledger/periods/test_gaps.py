@@ -10,6 +10,7 @@ from ratchet.operate.deletion import prune
 from ratchet.operate.delivery import destinations
 from ratchet.operate.delivery.destinations import How
 from ratchet.operate.delivery.skip_row import skip_row
+from ratchet.operate.replays import replay
 from ratchet.testing import Endpoint
 from tests.ledger.retention.sandbox import ids_in, undelivered
 
@@ -150,7 +151,8 @@ def test_added_sink_and_void_are_listed_until_they_are_replayed(shop):
     actions.void(shop._ledger, shop.spec, shop.begin("voided").claim.txid, *AUDIT)
     shop.deploy(pipeline(sinks=[*pipeline().sinks, Append("more", columns=COLUMNS)]))
     assert announced(shop, 11) == ([1, 2], span(None, 10))
-    shop.replay(2)
+    replay.ask(shop._ledger, shop.spec, 2, 2, *AUDIT, voided=True)
+    shop.commit()
     assert announced(shop, 12) == ([1], span(10, 11))
     shop.replay(1)
     assert (announced(shop, 13), shop.ids("more")) == (([], span(None, 12)), [1, 2, 3])
