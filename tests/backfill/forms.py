@@ -18,7 +18,12 @@ def submit_backfill(page: Page, first: date, last: date) -> dict[str, Any]:
         shot(page, "trigger-form")
         page.get_by_text("Run this Dag for a range of dates").click()
         for field, day in enumerate((first, last)):
-            page.get_by_test_id("datetime-input").nth(field).click()
+            control = page.get_by_test_id("datetime-input").nth(field)
+            if control.get_attribute("type") == "datetime-local":
+                # Airflow 3.2 uses the browser's own picker.
+                control.fill(f"{day:%Y-%m-%d}T00:00")
+                continue
+            control.click()
             picker = page.get_by_placeholder("YYYY/MM/DD").filter(visible=True)
             picker.fill(f"{day:%Y/%m/%d}")
             page.get_by_text("Date Range", exact=True).click()

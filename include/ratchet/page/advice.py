@@ -10,6 +10,7 @@ from sqlalchemy import Connection
 
 from ratchet.ledger.rows import Line
 from ratchet.ledger.transactions import read_line
+from ratchet.operate.snapshot import gaps
 from ratchet.operate.snapshot.given_up import GivenUp, with_current_advice
 from ratchet.operate.snapshot.status import Standing, Status, Waits
 from ratchet.page.replays import retained_offsets
@@ -26,7 +27,9 @@ def advised_status(conn: Connection, spec: Pipeline, status: Status, *, ask_kafk
     entries = _advised(conn, spec, status.given_up_replays, ask_kafka=ask_kafka)
     reasons = {(each.txid, each.revision): each.reason for each in entries}
     unfinished = (replace(row, reason=reasons.get((row.txid, row.revision), row.reason)) for row in status.unfinished)
-    return replace(status, given_up_replays=entries, unfinished=tuple(unfinished))
+    # The pipeline list costs no further queries unless there is a gap.
+    current = gaps.of_spec(conn, spec) if ask_kafka or status.gaps else ()
+    return replace(status, given_up_replays=entries, unfinished=tuple(unfinished), gaps=current)
 
 
 def advised_standing(conn: Connection, spec: Pipeline, row: Standing | None) -> Standing | None:

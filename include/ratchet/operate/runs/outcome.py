@@ -17,6 +17,7 @@ from ratchet.ledger.transactions import lock_pipeline, read_line, read_transacti
 from ratchet.ledger.work import Run, clause, counted
 from ratchet.operate.runs.changes import describe_release, describe_replays, describe_rows, describe_span
 from ratchet.operate.runs.progress import problems, up_to_date
+from ratchet.operate.snapshot import gaps
 from ratchet.protocol import claims
 from ratchet.protocol.eligibility import Eligibility
 from ratchet.protocol.failures import last_error
@@ -47,7 +48,8 @@ def finish(ledger: Ledger, spec: Pipeline, run: Run, request: Request, failure: 
         cause = request.failure or (failure and f"{clause(failure[0].upper() + failure[1:])}.")
         reasons = list(problems(conn, spec, replace(request, failure=cause)))
         title = f"{_title(spec, request)}: {'failed' if reasons else 'complete'}."
-        lines = (title, *reasons, *_results(conn, spec, request), *_clock(spec, request), *request.notes)
+        wrong = (f"WARNING: {each.describe()}." for each in gaps.of_spec(conn, spec) if each.wrong)
+        lines = (title, *reasons, *wrong, *_results(conn, spec, request), *_clock(spec, request), *request.notes)
     claims.settle(ledger, spec, run, succeeded=not reasons, reason=reasons[0] if reasons else None)
     return Outcome(not reasons, lines)
 
