@@ -8,7 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from ratchet import Accumulate, Append, First, Json, Pipeline, Topic, Upsert
-from ratchet.errors import NotRevisable, Refused
+from ratchet.errors import NotRevisable
 from ratchet.operate.actions import accept_loss, void
 from ratchet.operate.snapshot.status import status
 from ratchet.telemetry.measures import points
@@ -45,7 +45,8 @@ def acceptance(output):
     return re.search(r"`ratchet (accept-loss [^`]*)`", output)[1].replace("…", "'no history needed'")
 
 
-@pytest.mark.parametrize("prune_first", [True, pytest.param(False, marks=slow)])
+@slow
+@pytest.mark.parametrize("prune_first", [True, False])
 def test_gap_survives_pruning(open_shop, prune_first):
     shop = open_shop(PLAIN, keep_deltas=timedelta(0))
     if not prune_first:
@@ -156,16 +157,19 @@ def test_compacted_fill_resurrects_no_key(open_shop, is_compacted_away):
     box._records, box._partitions, box._offsets = [], [], {}
     source = Topic("shop", key=Json("id bigint"), value=Json("note string"), tombstones="delete")
     box.deploy(Pipeline(name="shop", source=source, sinks=[mirror]))
+    shop.edit(source=box.spec.source.model_copy(update={"compacted": True}))
+    offsets = box._topic
+    box._topic = lambda *_: replace(offsets(), kept_tombstones=timedelta(days=1))
     for changes in ({1: {"note": "a"}}, {1: None, 2: {"note": "b"}}, {2: {"note": "c"}}):
         box.commit([Record(value, key={"id": key}) for key, value in changes.items()])
-    box.deploy(box.spec.model_copy(update={"sinks": [mirror, LATEST]}))
-    shop.edit(source=box.spec.source.model_copy(update={"compacted": True}))
+    deploy(shop, mirror, LATEST)
     assert "fills the sink newest first" in shop.run("replay shop --from 1 --reason x", 1)
     with patch("ratchet.operate.replays.replay.STEP", 2):
         shop.run(STALE)
     if is_compacted_away:
-        box._partitions[2] = None
-        with pytest.raises(Refused, match="compaction"):
+        unchanged = box._topic()
+        box._topic, box._partitions[2] = lambda *_: unchanged, None
+        with pytest.raises(NotRevisable, match="compaction"):
             box.commit()
     box.commit()
     assert box.ids("added") == box.ids("mirror") == [2]
