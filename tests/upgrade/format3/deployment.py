@@ -12,11 +12,16 @@ from unittest.mock import patch
 import ratchet
 from ratchet import Accumulate, Append, DeltaLake, Files, First, Iceberg, Json, Pipeline, Table, Topic, Upsert
 from ratchet.ledger.connection import Ledger
-from ratchet.operate.deletion.erase import erase
-from ratchet.operate.delivery.destinations import How, attach, detach
 from ratchet.testing import Endpoint, Sandbox
 
 from ..format2.readers import Deployment
+
+if __name__ == "__main__":
+    from ratchet.operate.destinations import How, attach, detach
+    from ratchet.operate.erase import erase
+else:
+    from ratchet.operate.deletion.erase import erase
+    from ratchet.operate.delivery.destinations import How, attach, detach
 
 KEY, VALUES = "customer string not null", "id bigint not null, amount decimal(12,2)"
 CUSTOMERS = "Zoë", "Ann", "李", "Bo", "Cy", "Di", "Ed", "Flo", "Gus", "Hal"
