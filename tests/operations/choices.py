@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from itertools import product
 
+from .gaps import expected_gaps
 from .interruptions import AFTER_WRITE, BEFORE_WRITE, COMMIT, EVENTS, KILL, UNDECIDED, UNDELIVERED
 from .oracle import KEYED, TOTALS
 from .records import BOTH_NAMES, RENAMED
@@ -24,8 +25,8 @@ _TASKS, _WRITES = (COMMIT, COMMIT, UNDECIDED, UNDELIVERED), (BEFORE_WRITE, AFTER
 INTERRUPTIBLE = {
     "attach": ((*range(1, 16), *_WRITES[:6]), (*_TASKS, KILL)),
     "attach_anew": ((*range(1, 19), *_WRITES), (COMMIT, *EVENTS)),
-    "attach_from_here": ((*range(1, 19), *_WRITES), (COMMIT, *EVENTS)),
-    "prune": (range(1, 7), (*_TASKS, KILL)),
+    "attach_from_here": ((*range(1, 19), *_WRITES * 2), (COMMIT, COMMIT, *EVENTS)),
+    "prune": (range(1, 6), (*_TASKS, KILL)),
     "optimize": (range(1, 7), _TASKS),
     "repair": (range(1, 3), _TASKS),
     "accept_loss": (range(1, 5), _TASKS),
@@ -97,8 +98,11 @@ def _removal(op: Operator, sink: str) -> float:
 def _replays(op: Operator) -> Options:
     retired = {row.txid for sink in op.db.sinks.values() if not sink.declared for row in sink.removed}
     is_newly_detached = any(not op.is_behind(store) for store in _detached(op))
+    lacking = {each.txid for each in expected_gaps(op.oracle)}
     for txid in range(1, op.progress.head + 1):
-        weight = (20 if is_newly_detached else 7) if op.can_revise(txid) else 6 if txid in retired else 1
+        weight = (
+            (25 if is_newly_detached or txid in lacking else 7) if op.can_revise(txid) else 6 if txid in retired else 1
+        )
         yield from _when(weight, [txid], AFTER_REQUEST)
 
 
@@ -127,7 +131,7 @@ def _direct_erasures(op: Operator) -> Options:
 
 def _new_sinks(op: Operator) -> Options:
     for kind in SINKS if len(_sinks(op)) < MAX_SINKS else ():
-        yield from _when(4 if op.progress.head > 1 else 1, [kind], destinations_for(op, kind))
+        yield from _when((8 if kind in KEYED else 3) if op.progress.head > 1 else 1, [kind], destinations_for(op, kind))
 
 
 def _foreign_tables(op: Operator, sink_kind: str) -> list[str]:
@@ -180,8 +184,8 @@ def _deletions(op: Operator) -> Options:
     # Partition 2 also drives the second route.
     for partition in (0, 1) if op.db.plans and not op.oracle.endangered() else ():
         start, end = op.db.log_start[partition], op.db.produced[partition]
-        offsets = [offset for offset in (start + 1, end, end + 2) if offset > start]
-        yield from _when(10 if op.oracle.unfinished() else 2, [partition], offsets)
+        offsets = [offset for offset in (start + 1, end, end + 1, end + 2) if offset > start]
+        yield from _when(10 if op.oracle.unfinished() else 3, [partition], offsets)
 
 
 def _interruptions(op: Operator) -> Options:
@@ -194,7 +198,7 @@ def _interruptions(op: Operator) -> Options:
         calls = [(weight, arguments) for weight, arguments in STEPS[step](op) if weight]
         for weight, arguments in calls:
             if step.startswith("attach") and not (step == "attach_anew" and op.is_direct(*arguments)):
-                yield 25 if op.is_behind(*arguments) else 4, (step, *arguments)
+                yield 18 if op.is_behind(*arguments) else 3, (step, *arguments)
             else:
                 yield min(weight, 4 if step == "replay" else 12) / len(calls), (step, *arguments)
 
@@ -202,14 +206,14 @@ def _interruptions(op: Operator) -> Options:
 STEPS: dict[str, Callable[[Operator], Options]] = {
     "commit_records": lambda op: _runs(op, 5),
     "group_commit": lambda op: _runs(op, 2),
-    "die_before_commit": lambda op: _runs(op, 2),
+    "die_before_commit": lambda op: _runs(op, 3),
     "die_before_delivery": lambda op: _runs(
         op, max((10 if op.is_direct(s) else 5 for s in op.declared_stores()), default=0), (0, 0, 1)
     ),
     "maintain": lambda op: _when(2 if op.awaited() else 0.5),
     "void": lambda op: _when(10, op.oracle.unfinished()),
     "abort": lambda op: _when(6, op.oracle.unfinished()),
-    "retry": lambda op: _when(4, op.oracle.unfinished()),
+    "retry": lambda op: _when(7, op.oracle.unfinished()),
     "pause_at": lambda op: _when(bool(op.db.plans), (op.progress.head, op.progress.head + 1)),
     "resume": lambda op: _when(6 * (op.progress.paused_behind is not None)),
     "replay": _replays,
@@ -228,8 +232,8 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
         (4 if name in op.alerting() else 0.2, (name,)) for name in (*_sinks(op), *op.declared_stores())
     ],
     "interrupt": _interruptions,
-    "repartitioned": lambda op: _when(2 * op.dry_runs * bool(op.db.plans and _sinks(op, ["Upsert"]))),
-    "replay_stale": lambda op: _when(5 if op.stale_txids() else 0.3 * bool(op.progress.head)),
+    "repartitioned": lambda op: _when(5 * op.dry_runs * bool(op.db.plans and _sinks(op, ["Upsert"]))),
+    "replay_stale": lambda op: _when(15 if any(map(op.can_revise, op.stale_txids())) else bool(op.progress.head)),
     "backfill": lambda op: _when(4 if op.db.plans else 0.5, BACKFILL_DAYS, ((0, 0, 0), (1, 0, 2))),
     "release": lambda op: [
         (_release(op, txid), (txid, then))
@@ -242,7 +246,7 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "compact": lambda op: _when(_retention(op) * bool(_sinks(op, KEYED) and op.progress.compacted < op.progress.head)),
     "expire": lambda op: _when(2 * _retention(op) * any(op.db.sinks[sink].rows() for sink in _sinks(op, [EXPIRING]))),
     "prune": lambda op: _when(1.5 * _retention(op) * _prunable(op)),
-    "auto_prune": lambda op: _when(2 * _retention(op) * (op.progress.head - 1 > op.progress.pruned)),
+    "auto_prune": lambda op: _when(1.5 * _retention(op) * (op.progress.head - 1 > op.progress.pruned)),
     "optimize": _optimizations,
     "detach": lambda op: [
         (6 if op.oracle.sink_of(store).declared else 20, (store,))
@@ -281,7 +285,7 @@ STEPS: dict[str, Callable[[Operator], Options]] = {
     "compact_store": lambda op: _stores(op, lambda store: 4 * _is_lake(op, store)),
     "vacuum_store": lambda op: _stores(op, lambda store: 3 * _is_lake(op, store)),
     "lose_unpublished_files": lambda op: _stores(
-        op, lambda s: 30 * (_unpublished(op, s) and s not in op.suspects and hasattr(op.stores[s], "vacuum"))
+        op, lambda s: 50 * (_unpublished(op, s) and s not in op.suspects and hasattr(op.stores[s], "vacuum"))
     ),
     "recover": lambda op: _when(10 if op.suspects else bool(_detached(op))),
 }

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 from unittest.mock import patch
 
@@ -23,6 +24,18 @@ _BLOCKING_LOCKS = """
     select 1 from pg_locks join pg_database d on d.oid = database join pg_stat_activity using (pid)
     where d.datname = current_database() and mode <> 'AccessShareLock' and backend_type = 'client backend'
 """
+
+
+@dataclass(frozen=True)
+class WatchedClient:
+    """A destination's client whose writes go through `write`, which receives the method and its arguments."""
+
+    client: Any
+    write: Callable[..., bool]
+
+    def __getattr__(self, name: str) -> Any:
+        value = getattr(self.client, name)
+        return partial(self.write, value) if name in ("restart", "apply", "publish") else value
 
 
 @dataclass

@@ -44,7 +44,16 @@ from .advice import follow_advice
 from .deployment import Death, Deployment
 from .dry_runs import check_prediction, predict
 from .gaps import expected_gaps
-from .interruptions import AFTER_WRITE, BEFORE_WRITE, KILL, RETENTION, UNDECIDED, UNDELIVERED, Interruption
+from .interruptions import (
+    AFTER_WRITE,
+    BEFORE_WRITE,
+    KILL,
+    RETENTION,
+    UNDECIDED,
+    UNDELIVERED,
+    Interruption,
+    WatchedClient,
+)
 from .oracle import AUDITED, COMMITTERS, KEYED, TOTALS, Database, Gap, Sink, Variant
 from .previews import Preview, check_committed, preview_release, preview_replay
 from .recommendations import check_recommendations
@@ -574,10 +583,7 @@ class Operator(Deployment):
             return is_written
 
         with self.open(destination, owner) as client:
-            for name in ("restart", "apply", "publish") if destination.address == self.address(store) else ():
-                if hasattr(client, name):
-                    vars(client)[name] = partial(write, getattr(client, name))
-            yield client
+            yield WatchedClient(client, write) if destination.address == self.address(store) else client
 
     def _attach(self, store: str, how: How, may_refuse: object) -> str:
         self.last_attached, self._given_up, last = store, set(), len(self.db.log)
