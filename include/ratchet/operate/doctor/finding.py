@@ -59,7 +59,7 @@ CODES = {
     "tls": "The ledger connection is local or verifies the server's name",
     "topic": "The topic exists and is readable, and its cleanup policy matches the spec",
     "topic-id": "The topic's id matches the one in the ledger",
-    "upkeep": "No lake table has failed its upkeep or accumulated small files or snapshots",
+    "upkeep": "No lake table has failed its upkeep, accumulated small files or snapshots, or an unsafe retention",
     "user-code": "Each committer and destination class can be imported and has the right signature",
 }
 """The condition that each code checks. Users' alerts may depend on these codes."""
