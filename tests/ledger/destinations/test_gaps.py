@@ -4,13 +4,18 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from ratchet import KafkaTopic
+from ratchet.destinations.postgres.client import PostgresClient
 from ratchet.ledger.connection import Ledger
+from ratchet.operate.delivery.attachment import Attachment
 from ratchet.operate.delivery.destinations import How
 from ratchet.operate.delivery.skip_row import skip_row
+from ratchet.operate.migrate import migrate
 from ratchet.operate.runs.changes import describe_replays
+from ratchet.operate.snapshot.status import status
 
 from ..retention.sandbox import AUDIT
-from .warehouse import COPY, pipeline, rows
+from .warehouse import COPY, around, pipeline, rows
 from .warehouse import warehouse as warehouse
 
 pytestmark = pytest.mark.slow
@@ -111,3 +116,27 @@ def test_replay_repairs_a_copy_or_names_the_remedy(warehouse, elsewhere, kind):
     if "--anew" in note:
         box.attach(COPY, How.ANEW)
     assert box.copied() == [(1, 10), (2, 10)]
+
+
+def remedies(box):
+    return [gap.remedy for gap in status(box.ledger, "shop").gaps]
+
+
+def test_no_rebuild_is_advised_for_the_topic_of_an_append(warehouse):
+    box = warehouse(pipeline("append", ()))
+    box.commit(rows(1))
+    migrate(box.url, [pipeline("append", KafkaTopic("out"))])
+    (remedy,) = remedies(box)
+    assert remedy.startswith("accept the gap")
+
+
+def test_advice_does_not_disturb_a_running_rebuild(warehouse):
+    def work():
+        box.commit(rows(2))
+        advice.extend(remedies(box))
+
+    box, advice = warehouse(pipeline("append")), []
+    box.commit(rows(1))
+    with around(PostgresClient, before=work), around(Attachment, "catch_up", lambda: advice.extend(remedies(box))):
+        box.attach(COPY, How.ANEW)
+    assert [each.split()[0] for each in advice] == ["wait", "wait"] and remedies(box) == []

@@ -106,7 +106,14 @@ def _remedy(gap: Gap, destination: DestinationRow | None) -> str:
     name = gap.pipeline
     accept = f"accept the gap with `{command_for('accept-loss', name, '--gap', gap.destination or gap.sink or '')}`"
     if destination and not destination.is_attached:
+        if destination.restart and destination.restart.holds_retention:
+            return "wait for the attach command to finish, or repeat it if it was interrupted"
         return f"attach it, or {accept}"
+    if gap.is_open:
+        return "wait until it has caught up"
+    if destination and not destination.can_revise:
+        # An Append's topic can be neither rebuilt nor filled by replay.
+        return accept
     if destination and not destination.direct:
         rebuild = f"rebuild it with `{command_for('attach', name, destination.destination, '--anew')}`"
         other = "wait for the next commit or replay" if gap.cause is GapCause.RECOMPUTED else accept
