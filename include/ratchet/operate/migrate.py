@@ -202,9 +202,11 @@ def _migrate(
             if spec.name in too_wide:
                 raise NotMigrated(too_wide[spec.name])
             with conn.begin_nested():
+                # A conversion also creates tables, but copies the rows into them.
+                absent = {sink.name for sink in all_sinks_of(spec) if not catalog.kind_of(conn, *sink.table)}
                 changes = _bring(conn, spec, who, say)
                 direct_schemas.check(conn, spec, inspected)
-                sink_gaps.track(conn, spec, created=[each.sink for each in changes if each.tables])
+                sink_gaps.track(conn, spec, created=absent & {each.sink for each in changes if each.tables})
                 changes, sinks = missing_history.additions(conn, spec, changes)
                 register_periods(conn, spec, changes, say)
                 # Earlier releases did not record this. A migration does not otherwise need the transform's files.

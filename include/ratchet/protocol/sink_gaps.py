@@ -69,11 +69,11 @@ def track(conn: Connection, spec: Pipeline, line: Line | None = None, created: C
     `created` names sinks with new tables. The pipeline is locked only if its sinks have changed.
     """
     line, names = line or read_line(conn, spec.name), _names(spec)
-    if line is None or _written(line) == set(names):
+    if line is None or (_written(line) == set(names) and set(names).isdisjoint(created)):
         return
     line = lock_pipeline(conn, spec.name)
     assert line is not None, "it was just read"
-    sinks = {name: ranges for name, ranges in line.sinks.items() if ranges is None or name not in created}
+    sinks = {name: ranges for name, ranges in line.sinks.items() if name not in created}
     stored = gaps.of_sinks(conn, spec.name)
     for gap in _unrecorded(conn, spec, replace(line, sinks=sinks), stored):
         gaps.save(conn, gap)
@@ -88,6 +88,14 @@ def record_replay(conn: Connection, spec: Pipeline, line: Line, row: Transaction
     for gap in _of_declared(gaps.of_sinks(conn, spec.name), _names(spec)):
         if gap.cause in (GapCause.ADDED, GapCause.VOIDED) and row.txid in gap.txids:
             gaps.fill(conn, _as_partial(spec, gap), Txids.of([row.txid]))
+
+
+def record_release(conn: Connection, spec: Pipeline, line: Line, row: Transaction) -> None:
+    """Record that removed sinks lack the released rows, which becomes a gap if they are declared again."""
+    track(conn, spec, line)
+    sinks, released = (read_line(conn, spec.name) or line).sinks, Txids.of([row.txid])
+    if removed := {name: (Txids.from_ranges(ranges) - released).ranges for name, ranges in sinks.items() if ranges}:
+        conn.execute(update(pipelines).where(pipelines.c.pipeline == spec.name).values(sinks={**sinks, **removed}))
 
 
 def record_void(conn: Connection, row: Transaction, accepted: Acceptance) -> None:

@@ -91,15 +91,29 @@ def test_gap_follows_deployments(open_shop, sink):
 
 
 @slow
-def test_recreated_table_lacks_everything(open_shop):
+@pytest.mark.parametrize("declared", [[PLAIN], [PLAIN, TOTALS]])
+def test_recreated_table_lacks_everything(open_shop, declared):
     shop = open_shop(PLAIN, TOTALS)
-    deploy(shop, PLAIN)
+    deploy(shop, *declared)
     shop.box.query('drop table totals, ratchet_delta."public.totals"')
     deploy(shop, PLAIN, TOTALS)
     assert gaps(shop) == [("totals", "added", [[1, 3]], False, False)]
     shop.run(STALE)
     shop.box.commit()
     assert shop.box.ids("totals") == [1, 2, 3] and gaps(shop) == [] and shop.box.verify() == []
+
+
+@slow
+def test_removed_sink_lacks_released_rows(open_shop):
+    shop = open_shop(PLAIN, TOTALS, columns=f"{COLUMNS} not null")
+    shop.edit(source=Topic("shop", value=Json(COLUMNS)))
+    deploy(shop, PLAIN)
+    shop.box.release(2)
+    deploy(shop, PLAIN, TOTALS)
+    assert (shop.box.ids("plain"), shop.box.ids("totals")) == ([2], [])
+    assert gaps(shop) == [("totals", "added", [[2, 2]], True, False)]
+    shop.box.replay(2)
+    assert shop.box.ids("totals") == [2] and gaps(shop) == [] and shop.box.verify() == []
 
 
 @slow

@@ -316,3 +316,9 @@ def test_the_conversion_waits_for_a_reader(old):
         migrate(old.url(), SPECS, say=lambda message: reader.close() if "is locked by" in message else None)
         assert reader.closed
     assert faults(old, *SPECS) == []
+
+
+@pytest.mark.slow
+def test_converted_sinks_keep_their_history(old):
+    migrate(old.url(), SPECS)
+    assert old.query("select pipeline, sink, txids::text from ratchet.gaps where cause = 'added'", READER) == []
