@@ -47,9 +47,12 @@ def plan_resume(conn: Connection, line: Line | None, store: Store, *, check_rows
             f"destination's contents are unknown. {kind.restart_advice()}"
         )
     if not steps.are_there(conn, destination.pipeline, marker.step, last):
+        # A topic that has records cannot be rebuilt.
+        is_final = store.declared.is_log and destination.started
+        advice = "Attach it with `--from-here`, which gives them up." if is_final else kind.restart_advice()
         raise MarkMoved(
             f"{where} is at sequence number {marker.step} of {last}, and some of the missing commits have been "
-            f"pruned. {kind.restart_advice()}"
+            f"pruned. {advice}"
         )
     if check_rows and marker.step < last:
         check_backlog(conn, destination, store.sink, store.declared, marker)
