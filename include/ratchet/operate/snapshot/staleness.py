@@ -65,13 +65,11 @@ def staleness(conn: Connection, spec: Pipeline, offsets: Offsets | None = None, 
         parts = [txids[:oldest], txids[len(txids) - limit + oldest :]]
         unexamined = parts[0].stop, parts[1].start - 1
     eligibility = Eligibility(conn, spec, line, offsets)
-    spans: list[StaleSpan] = []
     missing = {sink: len(gap) for sink, gap in sink_gaps.missing_txids(conn, spec, line).items()}
-    for span in (each for part in parts for each in stale_transactions(eligibility, part)):
-        if spans and spans[-1].last + 1 == span.first and _kind(spans[-1]) == _kind(span):
-            spans[-1] = replace(spans[-1], last=span.last, time_range=_union(spans[-1].time_range, span.time_range))
-        else:
-            spans.append(span)
+    stale = (each for part in parts for each in stale_transactions(eligibility, part))
+    # Consecutive txids have the same distance from their positions.
+    groups = groupby(enumerate(stale), key=lambda pair: (pair[1].first - pair[0], _kind(pair[1])))
+    spans = [_joined(span for _, span in group) for _, group in groups]
     return Staleness(
         spec.code_hash, spec.timezone, tuple(spans), missing, unexamined, line.pruned, eligibility.kafka_checked
     )
@@ -83,7 +81,7 @@ def stale_transactions(
     """Yield a span for each of the sorted txids that is stale. Both `status` and `replay --stale` use this."""
     conn, spec = eligibility.conn, eligibility.spec
     for batch in batches(txids):
-        results = {txid: each for txid, each in summaries(conn, spec, batch).items() if each.stale}
+        results = summaries(conn, spec, batch, only_stale=True)
         if not results:
             continue
         pending = {*replays.queued(conn, spec.name, list(results)), *running_now(conn, spec, list(results))}
@@ -140,9 +138,15 @@ def _kind(span: StaleSpan) -> tuple[object, ...]:
     return span.code, span.missing_sinks, span.why_not, span.pending, span.time_range is None
 
 
-def _union(a: TimeRange | None, b: TimeRange | None) -> TimeRange | None:
-    if a is None or b is None:
-        return None
+def _joined(spans: Iterator[StaleSpan]) -> StaleSpan:
+    first = last = next(spans)
+    times = first.time_range
+    for last in spans:
+        times = times and last.time_range and _union(times, last.time_range)
+    return replace(first, last=last.last, time_range=times)
+
+
+def _union(a: TimeRange, b: TimeRange) -> TimeRange:
     times = [each for each in (a.earliest, a.latest, b.earliest, b.latest) if each]
     return TimeRange(min(times, default=None), max(times, default=None))
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from zoneinfo import ZoneInfo
 
-from sqlalchemy import Connection, select
+from sqlalchemy import Connection, func, select
 
 from ratchet.ledger.requests import is_selected
 from ratchet.ledger.schema import time_ranges, transactions
@@ -41,7 +41,9 @@ class Summary:
     records: int
 
 
-def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[int, Summary]:
+def summaries(
+    conn: Connection, spec: Pipeline, txids: Sequence[int], *, only_stale: bool = False
+) -> dict[int, Summary]:
     """Summarize those of the transactions that are committed, in txid order.
 
     A release leaves the earlier rows in place, so it can make a result stale but not current. Repairs do not count.
@@ -49,26 +51,20 @@ def summaries(conn: Connection, spec: Pipeline, txids: Sequence[int]) -> dict[in
     line = read_line(conn, spec.name) if txids else None
     if line is None:
         return {}
-    c = transactions.c
-    query = select(c.txid, c.code_hash, c.decoder_version, c.records, c.releases).where(
-        c.pipeline == spec.name,
-        is_selected(c.txid, txids),
-        c.state == State.COMMITTED,
-        ~is_repair_row(),
-    )
-    times, code, decoder = time_ranges_of(conn, spec.name, txids), spec.code_hash, spec.source.corrected_in
-    result: dict[int, Summary] = {}
-    incomplete = sink_gaps.missing_txids(conn, spec, line)
-    for row in conn.execute(query.order_by(c.txid, c.revision)):
-        stale = row.code_hash != code or row.decoder_version < decoder
-        if row.releases is not None:
-            if stale and not result[row.txid].stale:
-                result[row.txid] = replace(result[row.txid], code=row.code_hash, stale=True)
-            continue
-        missing = tuple(name for name, gap in incomplete.items() if row.txid in gap) if incomplete else ()
-        stale = stale or bool(missing)
-        result[row.txid] = Summary(row.txid, times.get(row.txid), row.code_hash, stale, missing, row.records or 0)
-    return result
+    c, incomplete = transactions.c, sink_gaps.missing_txids(conn, spec, line)
+    is_outdated = (c.code_hash != spec.code_hash) | (c.decoder_version < spec.source.corrected_in)
+    committed = c.pipeline == spec.name, is_selected(c.txid, txids), c.state == State.COMMITTED
+    if only_stale and not incomplete and not conn.scalar(select(func.count()).where(*committed, is_outdated)):
+        return {}
+    query = select(c.txid, c.code_hash, c.records, c.releases, is_outdated).where(*committed, ~is_repair_row())
+    times, result = time_ranges_of(conn, spec.name, txids), dict[int, Summary]()
+    for txid, code, records, releases, stale in conn.execute(query.order_by(c.txid, c.revision)).all():
+        if releases is None:
+            missing = tuple([name for name, gap in incomplete.items() if txid in gap])
+            result[txid] = Summary(txid, times.get(txid), code, stale or bool(missing), missing, records or 0)
+        elif stale and not result[txid].stale:
+            result[txid] = replace(result[txid], code=code, stale=True)
+    return {txid: each for txid, each in result.items() if each.stale} if only_stale else result
 
 
 def time_ranges_of(conn: Connection, pipeline: str, txids: Sequence[int]) -> dict[int, TimeRange]:
