@@ -40,7 +40,7 @@ def test_initial_load_copies_once(warehouse, kind):
     box.deploy(pipeline(kind, **options))
     assert box.gaps() == [("added", [1], False)]
     with around(PostgresClient, before=work) as copies:
-        box.attach(COPY, How.ANEW, progress=progress.append)
+        assert box.attach(COPY, How.ANEW, progress=progress.append).said.endswith("copied 2 rows")
     assert len(copies) == 1 and "warehouse:copied: copied 2 rows" in progress
     assert (box.copied(), box.gaps()) == ([(1, 7), (3, 10), (4, 10), (5, 7)], [])
     assert box.clean(), "retention continues"

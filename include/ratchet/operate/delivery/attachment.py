@@ -61,6 +61,7 @@ class Attachment:
     dry_run: bool
     losses: list[str] = field(default_factory=list[str], init=False)
     """Warnings about the commits that this command, or an interrupted one, has given up."""
+    copied: int = field(default=0, init=False)
 
     def __post_init__(self) -> None:
         self._address, self._kind = self.original.destination, kind_of(self.original)
@@ -187,6 +188,7 @@ class Attachment:
 
     def _write(self, store: Store, plan: Plan) -> bool:
         def report(rows: int) -> None:
+            self.copied = max(self.copied, rows)
             self.progress(f"{self._address}: copied {counted(rows, 'row')}")
 
         content = plan.content and replace(plan.content, on_read=report)

@@ -107,5 +107,6 @@ def attach(
     lines += [f"{counted(last - step, 'commit')} to deliver"] if last > step else []
     lines += [] if dry_run else attachment.catch_up()
     lines += plan.notes + attachment.losses
+    lines += [f"copied {counted(attachment.copied, 'row')}"] if attachment.copied else []
     lines += [DestinationKind.UNCHECKED] if dry_run and plan.content else []
     return Moved(spec.name, address, True, step, last, "; ".join(lines), dry_run, plan.deleted_rows)

@@ -23,7 +23,7 @@ _PROBLEMS = {
     GapCause.ADDED: "lacks the rows of {}, committed while the spec did not declare it",
     GapCause.VOIDED: "lacks the rows of voided {}",
     GapCause.ACCEPTED_LOSS: "lacks records that were accepted as lost at {}",
-    GapCause.DETACHED: "has missed commits of {}",
+    GapCause.DETACHED: "has missed commits of {}, so rows may be missing or outdated",
     GapCause.SKIPPED: "lacks skipped rows of {}",
     GapCause.LOST_FILES: "lacks the unpublished rows of {}",
     GapCause.RECOMPUTED: "lacks the totals that a migration has recomputed",
@@ -91,6 +91,8 @@ def status_lines(pipeline: str, gaps: Sequence[GapReport]) -> Iterator[str]:
     yield from (f"gap: {each.describe()}" for each in accepted[-_LISTED:])
     if len(accepted) > _LISTED:
         yield f"`ratchet status {pipeline} --json` lists {counted(len(accepted) - _LISTED, 'older accepted gap')}"
+    if any(each.destination for each in accepted):
+        yield "a replay or a rebuild can still fill most gaps of a destination; see docs/operations/gaps.md"
 
 
 def problem_of(gap: Gap) -> str:
@@ -119,4 +121,4 @@ def _remedy(gap: Gap, destination: DestinationRow | None) -> str:
         other = "wait for the next commit or replay" if gap.cause is GapCause.RECOMPUTED else accept
         return f"{rebuild}, or {other}"
     # Whether they can be replayed depends on the spec and on Kafka, which the report of stale transactions examines.
-    return f"fill it by replay where that is possible, or {accept}"
+    return f"run the replay that `ratchet status {name}` recommends, if there is one, or {accept}"

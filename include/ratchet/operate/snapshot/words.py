@@ -48,7 +48,10 @@ def format_status(status: Status) -> list[str]:
     queued = describe_queue(status)
     lines += [f"  {queued}"] if queued else []
     lines += [f"  {line}" for line in (*_describe_code_mismatches(status), describe_next_generation(status)) if line]
-    lines += [f"  {describe_destination(status.pipeline, each)}" for each in status.destinations]
+    incomplete = {each.destination for each in status.gaps}
+    for each in status.destinations:
+        has_gap = each.destination in incomplete and not (each.detached_at or each.skipped or each.last > each.step)
+        lines.append(f"  {describe_destination(status.pipeline, each)}{', apart from its gaps' if has_gap else ''}")
     lines += [f"  {line}" for line in gaps.status_lines(status.pipeline, status.gaps)]
     lines += [f"  committer {call.function} took {call.seconds:.3f} s in the last commit" for call in status.committers]
     for t in status.in_progress:

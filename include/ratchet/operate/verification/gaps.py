@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 from sqlalchemy import Connection
 
+from ratchet.ledger.gaps import GapCause
 from ratchet.operate.snapshot import gaps
 from ratchet.sinks.port import Check
 from ratchet.spec.pipeline import Pipeline
@@ -15,6 +16,7 @@ GAPS = "gaps"
 
 def verify_gaps(conn: Connection, spec: Pipeline) -> Iterator[Check]:
     """List the gaps, if there are any. A partly filled keyed sink is a fault."""
-    if reports := gaps.of_spec(conn, spec):
+    # Undelivered totals are a fault of the check of destinations.
+    if reports := [each for each in gaps.of_spec(conn, spec) if each.cause is not GapCause.RECOMPUTED]:
         faults = tuple(each.describe() for each in reports if each.wrong)
         yield Check(GAPS, len(faults), faults, tuple(each.describe() for each in reports if not each.wrong))
