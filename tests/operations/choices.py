@@ -203,6 +203,15 @@ def _interruptions(op: Operator) -> Options:
                 yield min(weight, 4 if step == "replay" else 12) / len(calls), (step, *arguments)
 
 
+def preparations(op: Operator, step: str, arguments: tuple) -> list[tuple]:
+    """Return steps that give an `attach` a backlog where that matters, which chance alone rarely does."""
+    if arguments[:3] == (AFTER_WRITE, COMMIT, "attach_from_here") and not op.is_behind(arguments[3]):
+        return [("die_before_delivery", (1, 1, 1), 0)]
+    if step == "attach" and op.spec.close and not (op.suspects or op.is_direct(*arguments) or _detached(op)):
+        return [("detach", *arguments), ("commit_records", (6, 6, 6))]
+    return []
+
+
 STEPS: dict[str, Callable[[Operator], Options]] = {
     "commit_records": lambda op: _runs(op, 5),
     "group_commit": lambda op: _runs(op, 2),

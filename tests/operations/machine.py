@@ -16,7 +16,7 @@ from structlog.testing import capture_logs
 
 from ratchet.errors import RatchetError
 
-from .choices import INTERRUPTIBLE, STEPS, destinations_for
+from .choices import INTERRUPTIBLE, STEPS, destinations_for, preparations
 from .periods import ClosingOperator
 from .recommendations import check_recommendations, status_text
 from .routed import RoutedOperator
@@ -99,6 +99,8 @@ class Operations(RuleBasedStateMachine):
         arguments = _weighted(data, calls[step])
         if step == "interrupt":
             arguments = *(data.draw(st.sampled_from(each)) for each in INTERRUPTIBLE[arguments[0]]), *arguments
+        for each in preparations(self.operator, step, arguments):
+            perform(self.operator, *each)
         self.outcomes[step, perform(self.operator, step, *arguments)] += 1
 
     @invariant()

@@ -59,7 +59,7 @@ FAULTS = {
             "    if reused := ",
             "    if not destination.direct:\n        return [], []\n    if reused := ",
         ),
-        seed=5,
+        seed=10,
     ),
     "lost-files": Fault(
         plant(
@@ -78,7 +78,7 @@ FAULTS = {
             "if gap.destination is not None and filled:",
             "if False:",
         ),
-        seed=5,
+        seed=45,
     ),
     "pruned-gap": Fault(
         plant(
@@ -103,7 +103,7 @@ FAULTS = {
                 "        self._record(plan.restart)\n",
             ),
         ),
-        seed=1,
+        seed=40,
     ),
 }
 

@@ -185,10 +185,14 @@ class Operator(Deployment):
         """Take a step with an event at a point of its command. A command that dies is repeated after a commit."""
 
         def act() -> None:
-            self.compared.update([f"interrupted {step}", f"interrupted by {event}"])
+            before = len(self.db.plans), len(self.db.commits)
+            if event != KILL:
+                self._run_beside(event)
+            # A paused pipeline gives the run nothing to do.
+            if event == KILL or before != (len(self.db.plans), len(self.db.commits)):
+                self.compared.update([f"interrupted {step}", f"interrupted by {event}"])
             if event == KILL:
                 raise Death
-            self._run_beside(event)
 
         interruption = Interruption(self, point, act)
         # No dry run can predict the event.
@@ -404,7 +408,9 @@ class Operator(Deployment):
         previews = [preview_replay(self, txid) for txid in sorted(stale) if self.dry_runs]
         result = self._command(self.queue_selection, self.spec, replay_plan.Selection(stale=True), may_refuse=False)
         queued = {*result.txids, *result.before}
-        assert set(filter(self.can_revise, stale)) <= queued <= stale, f"{stale} are stale, but {queued} were queued"
+        # A replay that has stopped to keep values is not repeated with the same code.
+        due = set(filter(self.can_revise, stale)).difference(dict(self.stopped))
+        assert due <= queued <= stale, f"{stale} are stale, but {queued} were queued"
         assert queued == stale or result.problems, "stale transactions were left out silently"
         missing = [txid for sink in self.oracle.written_sinks().values() for txid in self.oracle.unaccepted(sink)]
         assert queued.issuperset(missing) or result.problems, "the replay does not report the gap that it leaves"
