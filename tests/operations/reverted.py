@@ -50,7 +50,7 @@ FAULTS = {
             "unpublished(conn, line.pipeline, abandoned=False)",
             "unpublished(conn, line.pipeline)",
         ),
-        seed=65,
+        seed=6,
     ),
     "reused-txids": Fault(
         plant(
