@@ -33,6 +33,7 @@ def line(databases, log):
         yield line
 
 
+@pytest.mark.slow
 def test_key_in_two_partitions_is_refused(rich_ledger, log):
     spec = SPEC.model_copy(update={"sinks": [Upsert("rich_latest", key="k string", columns="a bigint")]})
 

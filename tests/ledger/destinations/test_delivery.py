@@ -40,6 +40,7 @@ def test_destination_gets_rows_and_a_marker(ledger, log, elsewhere):
 
 
 @pytest.mark.invariant("I1", "I2")
+@pytest.mark.slow
 def test_group_is_delivered_in_order_without_voids(ledger, log, elsewhere):
     begun = [start(ledger, SENT, log, run) for run in "abcd"]
     void(ledger, SENT, 2, "for the test", "me")

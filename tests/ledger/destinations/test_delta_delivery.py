@@ -57,6 +57,7 @@ def test_rows_are_written_in_batches(lake, monkeypatch):
 
 
 @pytest.mark.invariant("I1", "I3", "I7")
+@pytest.mark.slow
 def test_replay_replaces_or_removes_its_rows(lake):
     lake.run("a")
     second = lake.run("b")
@@ -69,6 +70,7 @@ def test_replay_replaces_or_removes_its_rows(lake):
 
 
 @pytest.mark.invariant("I1")
+@pytest.mark.slow
 def test_empty_commit_advances_the_marker(lake):
     lake.run("a", drop=10_000)
     assert lake.rows() == [] and lake.mark().step == 1

@@ -96,6 +96,7 @@ def test_attach_delivers_replayed_rows(ledger, log, elsewhere):
 
 
 @pytest.mark.invariant("I1")
+@pytest.mark.slow
 def test_deleted_rows_require_a_rebuild(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     detach(ledger, "line", ADDRESS, "for the test", "me")

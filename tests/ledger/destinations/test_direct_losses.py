@@ -343,6 +343,7 @@ def test_sweep_spares_files_of_other_pipelines(pipeline: DirectPipeline):
 
 
 @on_disk
+@pytest.mark.slow
 def test_directory_without_a_log_can_be_attached(pipeline: DirectPipeline):
     pipeline.run()
     shutil.rmtree(Path(pipeline.home.where.name, "_ratchet"))
@@ -355,6 +356,7 @@ def test_directory_without_a_log_can_be_attached(pipeline: DirectPipeline):
 
 
 @pytest.mark.parametrize("home", ["files", pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
+@pytest.mark.slow
 def test_staging_is_swept_only_for_finished_epochs(pipeline: DirectPipeline):
     def staged() -> set[str]:
         return {name.partition("/staging/")[2][0] for name in pipeline.home.stored() if "/staging/" in name}

@@ -262,6 +262,7 @@ def test_credentials_are_not_shown(pipeline: DirectPipeline):
         assert pipeline.home.properties["uri"].encode() not in pickle.dumps(staging)
 
 
+@pytest.mark.slow
 def test_concurrent_slices_set_up_the_table_once(pipeline: DirectPipeline):
     def start_together(of: DirectPipeline) -> None:
         barrier = Barrier(4)

@@ -59,6 +59,7 @@ def keyed(request, bare, elsewhere, log, tmp_path) -> Keyed:
         ),
     ],
 )
+@pytest.mark.slow
 def test_table_that_cannot_upsert_is_refused(in_table, elsewhere, there, said):
     elsewhere.ask(f"create table latest_there ({COLUMNS})")
     with psycopg.connect(as_superuser(elsewhere.url)) as conn:

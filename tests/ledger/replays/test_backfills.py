@@ -211,6 +211,7 @@ def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
 
 
 @pytest.mark.parametrize("holder", ["another replay", "the same replay", "compaction", "a replay with delivery"])
+@pytest.mark.slow
 def test_append_replays_commit_concurrently(loaded, tmp_path, holder):
     box = loaded([1], [2], to=[Files(str(tmp_path / "files"))] if "delivery" in holder else [])
     box.process(begun := box.backfill(1).begin())
