@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from sqlalchemy import Connection
@@ -63,9 +63,13 @@ def of_spec(conn: Connection, spec: Pipeline) -> tuple[GapReport, ...]:
     return reports(current, steps.destinations_of(conn, spec.name) if current else ())
 
 
-def reports(gaps: Iterable[Gap], destinations: Sequence[DestinationRow]) -> tuple[GapReport, ...]:
+def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tuple[GapReport, ...]:
     """Report the gaps that affect any rows, with the accepted ones last."""
     by_address = {each.destination: each for each in destinations}
+    # Successive migrations can each record the same problem.
+    alerting = {
+        problem_of(gap): gap for gap in sorted(gaps, key=lambda each: each.destination or "") if not gap.accepted
+    }
     return tuple(
         GapReport(
             gap.sink,
@@ -79,7 +83,7 @@ def reports(gaps: Iterable[Gap], destinations: Sequence[DestinationRow]) -> tupl
             problem_of(gap),
             None if gap.accepted else _remedy(gap, by_address.get(gap.destination or "")),
         )
-        for gap in sorted(gaps, key=lambda each: each.accepted is not None)
+        for gap in (*alerting.values(), *(each for each in gaps if each.accepted))
         if gap.txids or not gap.is_open
     )
 
