@@ -66,10 +66,7 @@ def of_spec(conn: Connection, spec: Pipeline) -> tuple[GapReport, ...]:
 def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tuple[GapReport, ...]:
     """Report the gaps that affect any rows, with the accepted ones last."""
     by_address = {each.destination: each for each in destinations}
-    # Successive migrations can each record the same problem.
-    alerting = {
-        problem_of(gap): gap for gap in sorted(gaps, key=lambda each: each.destination or "") if not gap.accepted
-    }
+    alerting = sorted((gap for gap in gaps if not gap.accepted), key=lambda gap: gap.destination or "")
     return tuple(
         GapReport(
             gap.sink,
@@ -83,7 +80,7 @@ def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tupl
             problem_of(gap),
             None if gap.accepted else _remedy(gap, by_address.get(gap.destination or "")),
         )
-        for gap in (*alerting.values(), *(each for each in gaps if each.accepted))
+        for gap in (*alerting, *(each for each in gaps if each.accepted))
         if gap.txids or not gap.is_open
     )
 
@@ -91,7 +88,10 @@ def reports(gaps: Sequence[Gap], destinations: Sequence[DestinationRow]) -> tupl
 def status_lines(pipeline: str, gaps: Sequence[GapReport]) -> Iterator[str]:
     """Describe each gap that alerts, and the newest accepted ones."""
     accepted = [each for each in gaps if each.accepted]
-    yield from (f"{'WRONG' if each.wrong else 'INCOMPLETE'}: {each.describe()}" for each in gaps if not each.accepted)
+    # Successive migrations can each record the same problem.
+    yield from dict.fromkeys(
+        f"{'WRONG' if each.wrong else 'INCOMPLETE'}: {each.describe()}" for each in gaps if not each.accepted
+    )
     yield from (f"gap: {each.describe()}" for each in accepted[-_LISTED:])
     if len(accepted) > _LISTED:
         yield f"`ratchet status {pipeline} --json` lists {counted(len(accepted) - _LISTED, 'older accepted gap')}"
