@@ -126,6 +126,7 @@ for module in {modules}:
         "staging",
         "types",
         "expiry",
+        "history",
     )
     delta = ("client", "compaction", "files", "log", "publisher", "reader", "relocation", "statistics", "vacuum")
     backends = [f"iceberg.{name}" for name in iceberg] + [f"delta_lake.{name}" for name in delta]
