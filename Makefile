@@ -35,8 +35,8 @@ clean: down  ## delete the demo's data
 test: install .jars/store/.installed  ## run the default selection of tests, on embedded servers
 	@$(PY) -m pytest tests $(PARALLEL) --quick
 
-test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests, which `make test` leaves out
-	@$(PY) -m pytest tests/ledger $(PARALLEL) --slow
+test-ledger-slow: install .jars/store/.installed  ## run the slow ledger tests and a short simulation, which `make test` leaves out
+	@$(PY) -m pytest tests/proof/simulate/test_schedules.py tests/ledger $(PARALLEL) --slow
 
 test-all: install .jars/store/.installed .jars/connect/.installed .jars/registry/.installed .jars/iceberg/.installed .jars/lakes/.installed  ## run every test, or one part with PART=1/6; CONTRIBUTING.md lists the system packages it needs
 	@ls /usr/lib/postgresql/*/bin/postgres > /dev/null 2>&1 \

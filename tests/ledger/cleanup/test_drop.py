@@ -82,6 +82,7 @@ def commit_one(ledger, spec, run: str) -> None:
     settle(ledger, spec, Run("dag", run), succeeded=True)
 
 
+@pytest.mark.slow
 def test_drop_leaves_only_an_audit_record(whole, log):
     ledger = whole
     migrate(ledger.url, [SPEC, OTHER])

@@ -97,6 +97,7 @@ def txids(ledger) -> dict[str, set[int]]:
     return {name: of for name, of in found.items() if of}
 
 
+@pytest.mark.slow
 def test_verify_finds_altered_state_after_a_prune(aged):
     prune(aged, SPEC, "old", "me")
     assert faults(aged) == []

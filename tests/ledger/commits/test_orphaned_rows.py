@@ -79,6 +79,7 @@ def test_commit_deletes_rows_without_a_vote(ledger, log):
     is_whole(ledger, again)
 
 
+@pytest.mark.slow
 def test_group_stops_at_orphaned_rows(ledger, log):
     first, second = start(ledger, SPEC, log, "a"), start(ledger, SPEC, log, "b")
     work = a_try(ledger, second, 0)

@@ -52,6 +52,7 @@ from ..staging import (
 )
 
 
+@pytest.mark.slow
 def test_void_beyond_the_pause_waits_for_resume(ledger, log, two):
     third = start(ledger, SPEC, log, "c")
     prepare(ledger, SPEC, third)

@@ -35,6 +35,7 @@ def test_summary_has_iceberg_snapshot(in_postgresql):
     assert summaries == [f"delivered {rows} rows to {table.address} (snapshot {snapshot})"]
 
 
+@pytest.mark.slow
 def test_summary_of_direct_write(pipeline):
     outcome = pipeline.commit(pipeline.prepare(second))
     expected = f"transaction 1: committed; delivered {len(pipeline.rows())} rows to {pipeline.address}"
@@ -46,6 +47,7 @@ def test_summary_of_direct_write(pipeline):
 
 
 @pytest.mark.parametrize("kind", ["table", "delta"])
+@pytest.mark.slow
 def test_keyed_summary_counts_changed_keys(kind, bare, elsewhere, log, tmp_path):
     keyed = Keyed.made(bare, Place.of(kind, elsewhere, tmp_path), log)
     keyed.run("a", {0: row("x"), 1: row("y"), 2: row("z"), 3: row("w")})
@@ -63,6 +65,7 @@ def test_retry_does_not_count_delivered_rows(ledger, log, elsewhere):
     assert deliver_pending(ledger, SENT, elsewhere.opens) == ["warehouse:copied had already received 1 commit"]
 
 
+@pytest.mark.slow
 def test_commit_logs_delivery_of_earlier_commit(ledger, log, elsewhere):
     without(ledger, log, "a")
     with capture_logs() as entries:

@@ -11,6 +11,7 @@ pytestmark = pytest.mark.parametrize("home", ["delta"], indirect=True)
 
 
 @pytest.mark.parametrize("mode", ["into", pytest.param("to", marks=pytest.mark.all)])
+@pytest.mark.slow
 def test_every_type(bare, log, home, mode):
     pipeline = FilteredPipeline(bare, log, home, mode=mode).migrate()
     pipeline.run(inserted)

@@ -77,12 +77,14 @@ def test_encode_agrees_with_delta_rs(tmp_path):
     assert pa.table(DeltaTable(tmp_path).get_add_actions())["path"].to_pylist() == [relocation.encode(path)]
 
 
+@pytest.mark.slow
 def test_direct_replay(direct, where):
     replay(direct, 1)
     vacuum(where)
     direct.assert_exact()
 
 
+@pytest.mark.slow
 def test_update_and_delete(keyed):
     for run, change in enumerate([row("x0", 2, b="Zoë"), row("y1", 2, gone=True), row("x2", 2, b="🙂")]):
         compact_like_spark(keyed.place.to.name)
@@ -178,6 +180,7 @@ def test_unknown_feature_prevents_relocation(direct, where):
 
 
 @in_directory
+@pytest.mark.slow
 def test_repair_completes_an_ineffective_removal(direct, where):
     with without_relocation():
         replay(direct, 1)
@@ -227,6 +230,7 @@ def test_replay_removes_compacted_duplicates(direct, where):
 
 @pytest.mark.parametrize("value", ["a~b", pytest.param("~" * 200, marks=pytest.mark.all, id="long")])
 @in_directory
+@pytest.mark.slow
 def test_compaction_of_a_direct_tilde_partition(bare, log, where, value):
     pipeline = DirectPipeline(bare, log, DeltaHome(where), options={"partition_by": "b"}).migrate()
     pipeline.run(lambda partition, offset: [{"a": offset, "b": value}])

@@ -50,6 +50,7 @@ def elsewhere(lake: LakeOf, **options: str) -> LakeOf:
         ),
     ],
 )
+@pytest.mark.slow
 def test_refused_login_is_redacted_and_retried(in_store, options, said):
     in_store.run("a")
     in_store.decide("b")

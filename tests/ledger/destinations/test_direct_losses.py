@@ -299,6 +299,7 @@ def test_restored_ledger_cannot_publish_twice(pipeline: DirectPipeline, database
 
 
 @in_delta
+@pytest.mark.slow
 def test_restored_ledger_stops_while_detached(pipeline: DirectPipeline, databases):
     pipeline.run()
     with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
@@ -318,6 +319,7 @@ def test_restored_ledger_stops_while_detached(pipeline: DirectPipeline, database
 
 
 @on_disk
+@pytest.mark.slow
 def test_ledger_copy_sweeps_no_original_files(pipeline: DirectPipeline, databases):
     pipeline.run()
     with databases.backup(pipeline.ledger.url) as url, Ledger(url) as backup, Ledger(pipeline.ledger.url) as original:
@@ -332,6 +334,7 @@ def test_ledger_copy_sweeps_no_original_files(pipeline: DirectPipeline, database
 
 
 @on_disk
+@pytest.mark.slow
 def test_sweep_spares_files_of_other_pipelines(pipeline: DirectPipeline):
     begun = pipeline.prepare()
     sink = Append("others", columns="a bigint", into=pipeline.home.declared())

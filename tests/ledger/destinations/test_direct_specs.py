@@ -81,6 +81,7 @@ def test_validation_warns_of_tiny_files():
 
 
 @on_disk
+@pytest.mark.slow
 def test_location_is_fixed_by_the_first_commit(pipeline: DirectPipeline, tmp_path):
     moved = replace(pipeline, home=DeltaHome(Where(str(tmp_path / "other"))))
     in_postgresql = pipeline.spec.model_copy(update={"sinks": [Append("rows", columns="a bigint")]})
@@ -98,6 +99,7 @@ def test_location_is_fixed_by_the_first_commit(pipeline: DirectPipeline, tmp_pat
 
 
 @on_disk
+@pytest.mark.slow
 def test_commands_name_the_location_of_the_rows(pipeline: DirectPipeline):
     pipeline.run()
     ledger, spec = pipeline.ledger, pipeline.spec
@@ -116,6 +118,7 @@ def test_commands_name_the_location_of_the_rows(pipeline: DirectPipeline):
 
 
 @pytest.mark.parametrize("home", ["files", pytest.param("files-s3", marks=pytest.mark.all)], indirect=True)
+@pytest.mark.slow
 def test_only_committed_files_are_listed(pipeline: DirectPipeline):
     pipeline.run()
     pipeline.run()

@@ -37,6 +37,7 @@ from .typed import COLUMNS, cells
 pytestmark = pytest.mark.invariant("I1", "I7")
 
 
+@pytest.mark.slow
 def test_rows_bypass_postgresql_and_appear_on_commit(pipeline: DirectPipeline):
     pipeline.run(lambda partition, offset: [{"a": 987654321, "b": "a secret"}])
     begun = pipeline.prepare(second)

@@ -48,6 +48,7 @@ def test_healthy_before_and_after_first_delivery(ledger, log, elsewhere):
     )
 
 
+@pytest.mark.slow
 def test_lag_outage_and_moved_marker_are_distinct(ledger, log, elsewhere):
     sent(ledger, elsewhere, log, "a")
     without(ledger, log, "b")

@@ -91,6 +91,7 @@ def test_replays_and_expiry_are_not_rollbacks(in_postgresql):
 
 
 @pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.slow
 def test_rollback_of_a_replay_is_detected(iceberg, release):
     iceberg.run("a")
     before = iceberg.loaded().current_snapshot().snapshot_id
@@ -130,6 +131,7 @@ def keyed_table(ledger, elsewhere, log, path, **options) -> tuple[Keyed, Iceberg
 
 
 @pytest.mark.parametrize("updates", [True, pytest.param(False, marks=pytest.mark.all)])
+@pytest.mark.slow
 def test_metadata_of_a_new_table_stays_bounded(bare, elsewhere, log, tmp_path, updates):
     keyed, iceberg = keyed_table(bare, elsewhere, log, tmp_path, partition_by="k")
     keyed.run("first", {0: row("x", 0)})

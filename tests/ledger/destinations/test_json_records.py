@@ -169,6 +169,7 @@ def test_records_stop_at_a_bad_row_or_trial_limit(grouped: Change):
 
 
 @pytest.mark.parametrize("update", ["t = repeat('x', 5000)", "_n = 100", "_source = 100"])
+@pytest.mark.slow
 def test_oversized_group_falls_back_to_sorting(grouped: Change, update: str):
     statement = sql.SQL("update shuffled set {} where ctid = (select min(ctid) from shuffled)")
     grouped.conn.execute(statement.format(sql.SQL(update)))

@@ -99,6 +99,7 @@ def test_added_columns_aggregates_and_indexes(ledger, log):
     assert "latest: the delta of transaction 1 is not the one that was committed" in found
 
 
+@pytest.mark.slow
 def test_removed_append_columns_can_return(ledger, log):
     migrate(ledger.url, [WIDER])
     one(ledger, log, WIDER, "a", wider_rows)

@@ -47,6 +47,7 @@ def sizes(bare, spec, backlog, size=77, run="a", **how):
         (20 * M, None, [250_000] * 4),
     ],
 )
+@pytest.mark.slow
 def test_sizes_follow_backlog_and_record_size(bare, backlog, size, expected):
     assert sizes(bare, pipeline(bare), backlog, size) == expected
 
@@ -65,6 +66,7 @@ def test_sizes_follow_backlog_and_record_size(bare, backlog, size, expected):
     ],
     ids=lambda value: next(iter(value)) if isinstance(value, dict) else "",
 )
+@pytest.mark.slow
 def test_explicit_limits_still_apply(bare, options, expected):
     assert sizes(bare, pipeline(bare, **options), 20 * M) == expected
 
@@ -74,6 +76,7 @@ def test_size_is_bounded_on_a_large_cluster(bare):
 
 
 @pytest.mark.parametrize(("records", "rows", "expected"), [(M, 100_000, 16 * M), (M, 100_001, 4 * M), (50, 49, 4 * M)])
+@pytest.mark.slow
 def test_an_accumulate_with_many_keys_gets_smaller_transactions(bare, records, rows, expected):
     sinks = [Accumulate("totals", key="a bigint", count="n")]
     spec = Pipeline(name="line", source=Topic("t", value=Json("a bigint")), sinks=sinks)

@@ -89,6 +89,7 @@ def loaded(postgres):
         yield load
 
 
+@pytest.mark.slow
 def test_backfill_replays_and_loads_its_period(loaded):
     box = loaded([1], [2, 3], [3], [4, 2], [5])
     box._append(records(2))
@@ -98,6 +99,7 @@ def test_backfill_replays_and_loads_its_period(loaded):
     assert box.verify() == []
 
 
+@pytest.mark.slow
 def test_shared_transaction_is_replayed_once(loaded):
     box, created = loaded([1, 2, 3]), datetime.now(UTC)
     first = box.backfill(1, created)
@@ -121,6 +123,7 @@ def test_waiting_run_adopts_a_failed_runs_replay(loaded):
 
 
 @pytest.mark.parametrize("cause", ["was cancelled", "erased", "is detached", "is paused", "with code version"])
+@pytest.mark.slow
 def test_incomplete_backfill_fails(loaded, tmp_path, cause):
     to = [Files(str(tmp_path / "files"))] if cause == "is detached" else []
     box = loaded([1], to=to)
@@ -142,6 +145,7 @@ def test_incomplete_backfill_fails(loaded, tmp_path, cause):
     assert not succeeded and cause in summary, summary
 
 
+@pytest.mark.slow
 def test_earlier_prepared_transaction_is_replayed(loaded):
     box = loaded([1])
     box._append(records(2))
@@ -152,6 +156,7 @@ def test_earlier_prepared_transaction_is_replayed(loaded):
     assert box.complete(runner)[0] and box.replayed() == [2]
 
 
+@pytest.mark.slow
 def test_later_attempt_fences_an_earlier_one(loaded):
     box = loaded([1], [1])
     runner = box.backfill(1)
@@ -160,6 +165,7 @@ def test_later_attempt_fences_an_earlier_one(loaded):
     assert box.settle(runner)[0] and box.replayed() == [1, 2]
 
 
+@pytest.mark.slow
 def test_unknown_time_range_fails(loaded):
     box = loaded([1], [2])
     box.query("delete from ratchet.time_ranges where txid = 1")
@@ -174,6 +180,7 @@ def test_future_timestamp_does_not_widen_periods(loaded):
 
 
 @pytest.mark.parametrize("count", [4, pytest.param(100, marks=pytest.mark.all)])
+@pytest.mark.slow
 def test_cleared_runs_need_no_other_run(loaded, count):
     box = loaded(*([n + 1] for n in range(count)))
     runners = [box.runner(row["run_id"], 1) for row in box.query("select run_id from ratchet.runs order by txid")]
@@ -184,6 +191,7 @@ def test_cleared_runs_need_no_other_run(loaded, count):
     assert box.replayed() == list(range(1, count + 1))
 
 
+@pytest.mark.slow
 def test_replay_batch_precedes_new_records(loaded):
     box = loaded([1], [2], [3])
     box._append(records(4))
@@ -196,6 +204,7 @@ def test_replay_batch_precedes_new_records(loaded):
 
 
 @pytest.mark.parametrize("large,started", [(2, [1, 2]), (3, [1])])
+@pytest.mark.slow
 def test_two_large_replays_run_at_once(loaded, monkeypatch, large, started):
     monkeypatch.setattr(replays, "LARGE_RECORDS", large)
     box = loaded([1, 1], [1, 2], [1, 3])

@@ -167,6 +167,7 @@ def test_cleared_run_overtakes_the_queue(ledger, log):
     assert start(ledger, ONE, log, "r3", 2).how == "resumed"
 
 
+@pytest.mark.slow
 def test_replay_undoes_a_void(ledger, log):
     log.stable = {0: 30, 1: 30}
     first, gone = committed(ledger, log, "a"), start(ledger, SPEC, log, "b")

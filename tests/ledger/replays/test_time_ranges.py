@@ -40,6 +40,7 @@ def stored(ledger):
         return {row.txid: (row.earliest, row.latest) for row in conn.execute(select(schema.time_ranges))}
 
 
+@pytest.mark.slow
 def test_periods_select_transactions(postgres):
     with Sandbox(PLAIN, postgres.ledger_url) as box:
         box.commit([Record({"a": 1}, timestamp=day(3)), Record("broken", timestamp=day(2))])

@@ -42,6 +42,7 @@ def faulty(rows: pa.Table):
     return {"plain": rows.set_column(0, "id", pc.multiply(rows["id"], 100))}
 
 
+@pytest.mark.slow
 def test_advice_avoids_what_cannot_be_replayed(open_shop):
     shop = open_shop(PLAIN)
     shop.box.erase("plain", id=2)

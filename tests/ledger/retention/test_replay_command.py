@@ -98,6 +98,7 @@ def test_dates_select_preview_and_cancel(open_shop):
     assert "no replay of 2024-03-03" in shop.run(f"{day} --cancel --reason x", 1)
 
 
+@pytest.mark.slow
 def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     shop = open_shop(PLAIN)
     old = shop.box.spec.code_hash
@@ -121,6 +122,7 @@ def test_a_new_sink_is_reported_until_it_is_filled(open_shop):
     assert "--stale" not in shop.run("migrate shop") + shop.run("verify shop")
 
 
+@pytest.mark.slow
 def test_given_up_replay_alerts_until_dismissed(open_shop):
     shop = open_shop(PLAIN, max_failures=1)
     shop.edit(gates=[MaxDeadLetters(0.5)])

@@ -25,6 +25,7 @@ WITH_WHAT_IS_LEFT = 19
 """The nice value of them and of their PostgreSQL: where tests run side by side, most of them wait for servers."""
 
 
+@pytest.mark.slow
 @pytest.mark.timeout(2400)
 def test_whatever_is_interleaved_and_cut_off_each_record_takes_effect_once():
     status, said = simulated()
