@@ -23,9 +23,9 @@ from ratchet.dev.stack import CHECKOUT, Stack
 SPEC = """
 from ratchet import Append, Json, Pipeline, Topic, Upsert
 sinks = [Append("orders", columns="id int"), {}]
-PIPELINE = Pipeline(name="shop", source=Topic("shop", value=Json("id int, n int")), sinks=sinks)
+PIPELINE = Pipeline(name="shop", source=Topic("shop", value=Json("id int, n int not null")), sinks=sinks)
 """
-CASES = {"up to date": "", "with a new Upsert": 'Upsert("latest", key="id int", columns="n int")'}
+CASES = {"up to date": "", "with a new Upsert": 'Upsert("latest", key="id int", columns="n int not null", order="n")'}
 LOAD = """
 import os, sys
 from benchmarks.past import grow

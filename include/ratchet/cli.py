@@ -6,6 +6,7 @@ statuses.
 
 from __future__ import annotations
 
+import gc
 import json
 import os
 import traceback
@@ -314,6 +315,9 @@ def main(run: Callable[[], None] = app) -> None:
 
     Of another one the words are left out where a pipeline is private, and RATCHET_DEBUG is not set.
     """
+    if run is app:
+        # Garbage collections, including those at exit, would otherwise scan every imported module.
+        gc.freeze()
     try:
         choose_form()
         run()
