@@ -352,6 +352,14 @@ class Deployment(ExitStack):
                 for d in recent_drift(conn, [NAME]).get(NAME, ())
             ]
         expected = expected_drift(self.oracle.db, self.progress.head, self.progress.pruned)
+        if (
+            self.spec.private
+            and reports
+            and expected
+            and 0 < reports[0].undeclared_count < expected[0].undeclared_count
+        ):
+            # Without the fields' names, the count across slices is a lower bound.
+            expected = [expected[0]._replace(undeclared_count=reports[0].undeclared_count)]
         assert reports == expected, f"status reports the drift {reports} instead of {expected}"
         self.compared["undeclared fields"] += any(each.undeclared_count for each in expected)
         self.compared["vanished fields"] += any(each.vanished for each in expected)

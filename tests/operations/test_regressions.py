@@ -34,6 +34,14 @@ SEQUENCES = {
         ("replay", 1, "die"),
         LOSS[1],
     ],
+    "void while a direct sink is detached": [
+        ("deploy", [(DIRECT, "Parquet files")]),
+        ("die_before_commit", (1, 1, 1)),
+        ("detach", "store_00"),
+        ("void", 1),
+        ("attach", "store_00"),
+        ("commit_records", (1, 0, 0)),
+    ],
     "lost files and a new column": [
         ("deploy", [("Append", None), (DIRECT, "Parquet files")], "Committer, not revisable"),
         *LOSS,

@@ -23,6 +23,7 @@ from ratchet.operate.delivery.attach_checks import Store, check_expired_rows
 from ratchet.operate.delivery.attach_plans import Plan, plan_from_here, plan_rebuild, plan_resume
 from ratchet.operate.delivery.kinds import kind_of
 from ratchet.protocol import ownership
+from ratchet.protocol.commit import move_on
 from ratchet.protocol.delivery.deliver import Open, deliver_pending, exclude_deliveries, open_destination
 from ratchet.spec.pipeline import Pipeline
 
@@ -121,7 +122,11 @@ class Attachment:
         with self._locked() as (conn, line, destination):
             if destination.is_attached:
                 steps.release_retention(conn, destination)
-            return sent + self._kind.after_attach(conn, self.spec, line)
+            sent += self._kind.after_attach(conn, self.spec, line)
+        if self.original.direct:
+            # No run moves the head over a transaction that was voided during the pause.
+            move_on(self.ledger, self.spec)
+        return sent
 
     @contextmanager
     def _inspected(self) -> Generator[Store]:
