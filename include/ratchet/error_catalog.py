@@ -339,6 +339,16 @@ EXPLAINED = (
         ),
     ),
     Explanation(
+        errors.KeptRecordsDamaged,
+        "A chunk of a transaction's kept records is missing or damaged.",
+        "A replay or preview reads kept records that do not match their manifest. It does not fall back to Kafka.",
+        _NOTHING,
+        (
+            "Run `ratchet verify NAME` to find all damaged transactions.",
+            "Restore their rows of `ratchet.kept_chunks` from a backup, and replay again.",
+        ),
+    ),
+    Explanation(
         errors.TransformError,
         "The transform failed or returned invalid output.",
         "The transform raises an exception, or returns a sink or column that the spec does not declare.",

@@ -251,6 +251,12 @@ class ReplayLoss(RatchetError):
     code = "RAT-407"
 
 
+class KeptRecordsDamaged(RatchetError):
+    """A chunk of kept records is missing or damaged; the previous result remains."""
+
+    code = "RAT-408"
+
+
 class StackError(RatchetError):
     """An embedded server could not be started; the message says what to do."""
 

@@ -316,6 +316,7 @@ class SliceRow(_Row):
     earliest: datetime | None = None
     latest: datetime | None = None
     drift: list[dict[str, Any]] | None = None
+    kept: Mapping[str, Any] | None = None
 
 
 @dataclass(frozen=True)

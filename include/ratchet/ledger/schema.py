@@ -302,6 +302,7 @@ slices = Table(
     Column("earliest", DateTime(timezone=True), comment="the earliest Kafka timestamp of its records"),
     Column("latest", DateTime(timezone=True), comment="the latest Kafka timestamp of its records"),
     Column("drift", JSONB(none_as_null=True), comment="The undeclared fields in a sample of the records"),
+    Column("kept", JSONB(none_as_null=True), comment="{writers, records, bytes, checksum} of the records it kept"),
     CheckConstraint("(voted_at is null) = (sinks is null)", name="a_vote_has_its_sinks"),
     comment="the cut of an epoch into jobs, and their votes",
 )
@@ -358,6 +359,34 @@ chunks = Table(
     Column("checksum", BigInteger, nullable=False, comment="the CRC-32C of data"),
     Column("data", LargeBinary, nullable=False),
     comment="encoded rows of direct Kafka sinks, kept until they are published",
+)
+
+kept_manifests = Table(
+    "kept_manifests",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("writers", ARRAY(BigInteger), nullable=False, comment="the writers whose chunks hold the records"),
+    Column("records", BigInteger, nullable=False),
+    Column("bytes", BigInteger, nullable=False, comment="the compressed size"),
+    Column("checksum", BigInteger, nullable=False, comment="covers the chunks' positions and checksums"),
+    _now("kept_at"),
+    comment="the transactions that are read from kept records instead of Kafka",
+)
+
+kept_chunks = Table(
+    "kept_chunks",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("partition", Integer, primary_key=True),
+    Column("first_offset", BigInteger, primary_key=True),
+    Column("writer", BigInteger, primary_key=True),
+    Column("last_offset", BigInteger, nullable=False),
+    Column("records", Integer, nullable=False),
+    Column("checksum", BigInteger, nullable=False, comment="the CRC-32 of data"),
+    Column("data", LargeBinary, nullable=False),
+    comment="compressed input records",
 )
 
 events = Table(

@@ -28,6 +28,8 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "slices": ("SELECT", "INSERT", "UPDATE"),
     "stages": ("SELECT", "INSERT", "DELETE"),
     "chunks": ("SELECT", "INSERT", "DELETE"),
+    "kept_chunks": ("SELECT", "INSERT", "DELETE"),
+    "kept_manifests": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "heads": ("SELECT", "INSERT", "UPDATE"),
     "writers": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "leader_epochs": ("SELECT", "INSERT", "DELETE"),
@@ -47,8 +49,8 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "alembic_version": ("SELECT",),
 }
 """What the pipelines may do with the other tables of the ledger."""
-HIDDEN_FROM_READERS = frozenset({"chunks"})
-"""The ledger tables that hold uncommitted rows."""
+HIDDEN_FROM_READERS = frozenset({"chunks", "kept_chunks"})
+"""The ledger tables that hold uncommitted rows, or fields that no sink stores."""
 _SCHEMAS = {SCHEMA: "USAGE", DELTA_SCHEMA: "USAGE", STAGE_SCHEMA: "USAGE, CREATE"}
 """What they may do with ratchet's own schemas."""
 

@@ -109,6 +109,23 @@ class Pipeline(Declaration, frozen=True):
     dead letter and appears in no sink. With `"halt"` the pipeline halts before the vote."""
     close: Periods | None = None
     """Makes [periods of event time final](../guides/periods.md), and announces them to other DAGs."""
+    keep_records: timedelta | Literal["forever"] | None = None
+    """How long the ledger [keeps each transaction's input](../operations/kept-records.md), so that replays do not need
+    Kafka: a `timedelta`, or `"forever"`. By default no records are kept."""
+    event_time: Annotated[str, Field(min_length=1)] | None = None
+    """The source column that the dates of a backfill or replay refer to. By default they mean Kafka's timestamps."""
+
+    @field_validator("keep_records", mode="before")
+    @classmethod
+    def _is_retention(cls, given: object) -> object:
+        if not isinstance(given, timedelta):
+            if given not in (None, "forever"):
+                raise ValueError(f'expected a duration such as timedelta(days=400), "forever" or None, got {given!r}')
+        elif given <= timedelta(0):
+            raise ValueError("must be positive. To keep no records, remove the option")
+        elif given > timedelta(days=365_000):
+            raise ValueError('must be at most 365,000 days. For no limit, use "forever"')
+        return given
 
     @field_validator("sinks", "gates", "committers", mode="before")
     @classmethod

@@ -1,0 +1,209 @@
+"""The tables of kept records: one manifest for each transaction, and the chunks that it names.
+
+A transaction with a manifest is read from its chunks, and never from Kafka. A manifest may have no records. Callers
+that insert, replace or delete a manifest hold the pipeline's lock.
+
+Spark's writers are registered in `ratchet.writers`, through which their orphaned chunks are found. Any other writer
+must store its chunks and the manifest in one database transaction. `ratchet.source.kept` writes and reads the records.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from datetime import datetime
+from typing import Any, NamedTuple
+
+from sqlalchemy import BigInteger, ColumnElement, Connection, Numeric, any_, cast, func, select, tuple_
+from sqlalchemy.dialects.postgresql import ARRAY, insert
+
+from ratchet.ledger.connection import driver_of
+from ratchet.ledger.schema import SCHEMA, kept_chunks, kept_manifests
+from ratchet.values.txids import Txids
+
+RELATION = (SCHEMA, kept_chunks.name)
+_MODULUS = 2**63
+_PAGE = 1_000
+_COPY = (
+    "copy ratchet.kept_chunks (pipeline, txid, partition, first_offset, writer, last_offset, records, checksum, data) "
+    "from stdin (format binary)"
+)
+_COPY_TYPES = ("text", "int8", "int4", "int8", "int8", "int8", "int4", "int8", "bytea")
+
+
+class Entry(NamedTuple):
+    """Describes a chunk, whose records come from one partition. Entries sort in source order."""
+
+    partition: int
+    first_offset: int
+    writer: int
+    last_offset: int
+    records: int
+    checksum: int
+    bytes: int
+
+
+Chunk = tuple[Entry, bytes]
+
+
+@dataclass(frozen=True)
+class Contents:
+    """The totals of some chunks, as a vote or a manifest states them. They can be added."""
+
+    writers: tuple[int, ...] = ()
+    records: int = 0
+    bytes: int = 0
+    checksum: int = 0
+
+    @classmethod
+    def of(cls, entry: Entry) -> Contents:
+        checksum = entry.checksum + entry.partition + entry.first_offset + entry.last_offset
+        return cls((entry.writer,), entry.records, entry.bytes, checksum % _MODULUS)
+
+    def __add__(self, other: Contents) -> Contents:
+        writers, checksum = tuple(sorted({*self.writers, *other.writers})), (self.checksum + other.checksum) % _MODULUS
+        return Contents(writers, self.records + other.records, self.bytes + other.bytes, checksum)
+
+    def to_json(self) -> dict[str, Any]:
+        return asdict(self) | {"writers": list(self.writers), "checksum": str(self.checksum)}
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Contents:
+        return cls(tuple(stored["writers"]), stored["records"], stored["bytes"], int(stored["checksum"]))
+
+
+@dataclass(frozen=True)
+class Manifest:
+    """The kept records of a transaction. The ledger sets `kept_at`."""
+
+    pipeline: str
+    txid: int
+    contents: Contents
+    kept_at: datetime | None = None
+
+
+@dataclass(frozen=True)
+class Totals:
+    """The sum of a pipeline's manifests."""
+
+    txids: Txids
+    records: int
+    bytes: int
+
+
+def manifest(conn: Connection, pipeline: str, txid: int) -> Manifest | None:
+    return next(manifests(conn, pipeline, txid, txid), None)
+
+
+def manifests(conn: Connection, pipeline: str, first: int = 1, last: int | None = None) -> Iterator[Manifest]:
+    """Yield the manifests from txid `first` to `last`, oldest first, fetching them in pages."""
+    m = kept_manifests.c
+    query = select(kept_manifests).where(m.pipeline == pipeline).order_by(m.txid).limit(_PAGE)
+    query = query if last is None else query.where(m.txid <= last)
+    while True:
+        rows = conn.execute(query.where(m.txid >= first)).all()
+        for row in rows:
+            yield Manifest(pipeline, row.txid, Contents.from_json(row._asdict()), row.kept_at)
+        if len(rows) < _PAGE:
+            return
+        first = rows[-1].txid + 1
+
+
+def totals(conn: Connection, pipelines: Sequence[str]) -> dict[str, Totals]:
+    """Return the totals of the pipelines that have manifests. It reads no chunk, so the reader role may call it."""
+    m = kept_manifests.c
+    sums = func.range_agg(func.int8range(m.txid, m.txid + 1)), func.sum(m.records), func.sum(m.bytes)
+    rows = conn.execute(select(m.pipeline, *sums).where(m.pipeline.in_(pipelines)).group_by(m.pipeline))
+    return {
+        name: Totals(Txids(tuple((each.lower, each.upper - 1) for each in ranges)), int(records), int(size))
+        for name, ranges, records, size in rows
+    }
+
+
+def insert_manifest(conn: Connection, new: Manifest) -> bool:
+    """Store a manifest. Returns False, and deletes the new one's chunks, if the transaction already has another."""
+    statement = insert(kept_manifests).values(pipeline=new.pipeline, txid=new.txid, **asdict(new.contents))
+    if conn.execute(statement.on_conflict_do_nothing().returning(kept_manifests.c.txid)).first():
+        return True
+    existing = manifest(conn, new.pipeline, new.txid)
+    in_use = existing.contents.writers if existing else ()
+    discard(conn, new.pipeline, new.txid, [writer for writer in new.contents.writers if writer not in in_use])
+    return False
+
+
+def replace_manifest(conn: Connection, new: Manifest) -> None:
+    """Update a manifest after its chunks were rewritten."""
+    m = kept_manifests.c
+    statement = kept_manifests.update().where(m.pipeline == new.pipeline, m.txid == new.txid)
+    conn.execute(statement.values(asdict(new.contents)).returning(m.txid)).one()
+
+
+def delete(conn: Connection, pipeline: str, txid: int) -> Contents | None:
+    """Delete a transaction's manifest and its chunks. Returns what they held, or None if there was no manifest."""
+    m = kept_manifests.c
+    statement = kept_manifests.delete().where(m.pipeline == pipeline, m.txid == txid).returning(kept_manifests)
+    row = conn.execute(statement).first()
+    if row is None:
+        return None
+    discard(conn, pipeline, txid, row.writers)
+    return Contents.from_json(row._asdict())
+
+
+def store(conn: Connection, pipeline: str, txid: int, chunks: Iterable[Chunk]) -> None:
+    """Insert chunks. Raises psycopg's errors."""
+    with driver_of(conn).cursor() as cursor, cursor.copy(_COPY) as copy:
+        copy.set_types(_COPY_TYPES)
+        for entry, data in chunks:
+            copy.write_row((pipeline, txid, *entry[:-1], data))
+
+
+def stored(conn: Connection, pipeline: str, txid: int, writers: Sequence[int]) -> Contents:
+    """Add up the chunks that these writers have in the ledger, without reading their data."""
+    c = kept_chunks.c
+    checksum = cast(c.checksum, Numeric) + c.partition + c.first_offset + c.last_offset
+    query = select(c.writer, func.sum(c.records), func.sum(func.octet_length(c.data)), func.sum(checksum))
+    rows = conn.execute(query.where(_written_by(pipeline, txid, writers)).group_by(c.writer))
+    return sum((Contents((writer,), *map(int, sums)) for writer, *sums in rows), Contents())
+
+
+def entries(conn: Connection, of: Manifest, partitions: Sequence[int] | None = None) -> Iterator[Entry]:
+    """Yield the entries of a manifest's chunks in source order, fetching them in pages."""
+    c = kept_chunks.c
+    query = select(*(c[name] for name in Entry._fields[:-1]), func.octet_length(c.data))
+    query = query.where(_written_by(of.pipeline, of.txid, of.contents.writers))
+    query = query if partitions is None else query.where(c.partition.in_(partitions))
+    page = query = query.order_by(c.partition, c.first_offset).limit(_PAGE)
+    while True:
+        rows = [Entry(*row) for row in conn.execute(page)]
+        yield from rows
+        if len(rows) < _PAGE:
+            return
+        # The caller may have rewritten the last chunk, which can raise its first offset.
+        page = query.where(tuple_(c.partition, c.first_offset) > (rows[-1].partition, rows[-1].last_offset))
+
+
+def read(conn: Connection, of: Manifest, entry: Entry) -> bytes | None:
+    """Return a chunk's data unchecked, or None if it is missing. Raises psycopg's errors."""
+    query = (
+        "select data from ratchet.kept_chunks "
+        "where (pipeline, txid, partition, first_offset, writer) = (%s, %s, %s, %s, %s)"
+    )
+    # SQLAlchemy would request hexadecimal text.
+    row = driver_of(conn).execute(query, (of.pipeline, of.txid, *entry[:3]), binary=True).fetchone()
+    return row[0] if row else None
+
+
+def discard(conn: Connection, pipeline: str, txid: int, writers: Sequence[int]) -> None:
+    """Delete the chunks of these writers."""
+    conn.execute(kept_chunks.delete().where(_written_by(pipeline, txid, writers)))
+
+
+def discard_chunk(conn: Connection, of: Manifest, entry: Entry) -> None:
+    c = kept_chunks.c
+    position = c.partition == entry.partition, c.first_offset == entry.first_offset
+    conn.execute(kept_chunks.delete().where(_written_by(of.pipeline, of.txid, [entry.writer]), *position))
+
+
+def _written_by(pipeline: str, txid: int, writers: Sequence[int]) -> ColumnElement[bool]:
+    c = kept_chunks.c
+    return (c.pipeline == pipeline) & (c.txid == txid) & (c.writer == any_(cast(list(writers), ARRAY(BigInteger))))
