@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 from sqlalchemy import BigInteger, ColumnElement, Connection, Numeric, any_, cast, func, select, tuple_
 from sqlalchemy.dialects.postgresql import ARRAY, insert
 
+from ratchet.ledger import kept_schemas
 from ratchet.ledger.connection import driver_of
 from ratchet.ledger.schema import SCHEMA, kept_chunks, kept_manifests
 from ratchet.values.txids import Txids
@@ -139,13 +140,14 @@ def replace_manifest(conn: Connection, new: Manifest) -> None:
 
 
 def delete(conn: Connection, pipeline: str, txid: int) -> Contents | None:
-    """Delete a transaction's manifest and its chunks. Returns what they held, or None if there was no manifest."""
+    """Delete a transaction's manifest, chunks and schema ids. Returns the contents, or None without a manifest."""
     m = kept_manifests.c
     statement = kept_manifests.delete().where(m.pipeline == pipeline, m.txid == txid).returning(kept_manifests)
     row = conn.execute(statement).first()
     if row is None:
         return None
     discard(conn, pipeline, txid, row.writers)
+    kept_schemas.delete(conn, pipeline, txid)
     return Contents.from_json(row._asdict())
 
 

@@ -389,6 +389,39 @@ kept_chunks = Table(
     comment="compressed input records",
 )
 
+kept_schemas = Table(
+    "kept_schemas",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("digest", LargeBinary, primary_key=True, comment="the SHA-256 of definition"),
+    Column("definition", Text, nullable=False, comment="the schema and its references, as JSON"),
+    comment="the registry schemas of kept records",
+)
+
+kept_schema_ids = Table(
+    "kept_schema_ids",
+    metadata,
+    Column("pipeline", Text, primary_key=True),
+    Column("txid", BigInteger, primary_key=True),
+    Column("epoch", Integer, primary_key=True),
+    Column("schema_id", Text, primary_key=True, comment="CONNECTION/SUBJECT/ID"),
+    Column("revision", Integer, nullable=False),
+    Column("digest", LargeBinary),
+    Column("error", Text, comment="a JSON string, if the registry did not know the id"),
+    ForeignKeyConstraint(
+        ["pipeline", "txid", "revision"],
+        ["ratchet.transactions.pipeline", "ratchet.transactions.txid", "ratchet.transactions.revision"],
+        name="kept_schema_ids_transaction",
+        ondelete="CASCADE",
+    ),
+    ForeignKeyConstraint(
+        ["pipeline", "digest"],
+        ["ratchet.kept_schemas.pipeline", "ratchet.kept_schemas.digest"],
+        name="kept_schema_ids_schema",
+    ),
+    comment="the schema that each id meant when a transaction's records were kept",
+)
+
 events = Table(
     "events",
     metadata,

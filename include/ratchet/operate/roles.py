@@ -30,6 +30,8 @@ RIGHTS: dict[str, tuple[str, ...]] = {
     "chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_chunks": ("SELECT", "INSERT", "DELETE"),
     "kept_manifests": ("SELECT", "INSERT", "UPDATE", "DELETE"),
+    "kept_schemas": ("SELECT", "INSERT"),
+    "kept_schema_ids": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "heads": ("SELECT", "INSERT", "UPDATE"),
     "writers": ("SELECT", "INSERT", "UPDATE", "DELETE"),
     "leader_epochs": ("SELECT", "INSERT", "DELETE"),

@@ -47,6 +47,7 @@ FROZEN = {
     "0015_destination_gaps.py": "8747c81f2646fcf328d42b044e146f90203f36b87e1b36937743d430c89a6115",
     "0016_roles.py": "552544c9c4296afc655758d75f36534218bebddb9962ba370c48dfcbe27d16f8",
     "0017_kept_records.py": "5006586bfa483a34adb9ab5dcc5ea7e99a8813b18729e0b36dcf6a829c352c85",
+    "0018_kept_schemas.py": "375ea7988141bb13fcab01179e981ea918cd79ad98b5a80d392784e0ac585812",
 }
 EXTRA_REVISION = f"""
 from alembic import op

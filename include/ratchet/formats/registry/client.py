@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 import ssl
-from collections.abc import Iterator
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, cast
 from urllib.parse import quote, urlsplit
@@ -72,6 +73,21 @@ class Version:
         return f"version {self.number} of subject {self.subject}"
 
 
+class SchemaStore(dict[str, Endpoint], ABC):
+    """Endpoints that resolve schema ids themselves, instead of the process cache."""
+
+    def __init__(self, endpoints: Mapping[str, Endpoint]):
+        super().__init__(endpoints)
+        self.registries: set[str] = set()
+        """The connections that decoders use as registries. A custom format may have others."""
+
+    @abstractmethod
+    def schema(
+        self, connection: str, subject: str, schema_id: SchemaId, fetch: Callable[[], RegisteredSchema]
+    ) -> RegisteredSchema:
+        """Return a schema, or raise NoRow. `fetch` asks the registry."""
+
+
 _known: dict[tuple[str, str, SchemaId], RegisteredSchema] = {}
 """Schemas by URL, subject and id. An id is unique only within a context, which the registry finds by the subject."""
 
@@ -83,7 +99,10 @@ class Registry:
     SettingsError with the connection id and a remedy.
     """
 
-    def __init__(self, connection: str, endpoint: Endpoint, subject: str = ""):
+    def __init__(self, connection: str, endpoint: Endpoint, subject: str = "", store: SchemaStore | None = None):
+        self._store = store
+        if store is not None:
+            store.registries.add(connection)
         parts = urlsplit(endpoint.url)
         self._connection, self._url = connection, endpoint.url.rstrip("/")
         self._where = f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}{parts.path}"
@@ -100,19 +119,25 @@ class Registry:
     @classmethod
     def of(cls, connection: str, use: Use) -> Registry:
         """Return the registry for a decoder, which looks ids up under the subject of its topic."""
-        return cls(connection, use.endpoint(connection), f"{use.topic}-{use.part}" if use.topic else "")
+        store = use.endpoints if isinstance(use.endpoints, SchemaStore) else None
+        return cls(connection, use.endpoint(connection), f"{use.topic}-{use.part}" if use.topic else "", store)
 
     def schema(self, number: SchemaId) -> RegisteredSchema:
         """Fetch a schema. Raises NoRow if the id is unknown, or is a GUID and the registry does not support those."""
+        if self._store is not None:
+            subject = self._subject.removeprefix(self._context)
+            return self._store.schema(self._connection, subject, number, lambda: self.fetch(number))
         known = _known.get((self._url, self._subject, number))
         if known is None:
-            response = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
-            if response is None:
-                raise NoRow(f"the value: schema {number} is not in the registry at {self._where}{_hint(number)}")
-            known = _known[self._url, self._subject, number] = self._registered(
-                response, f"schema {number}", self._subject
-            )
+            known = _known[self._url, self._subject, number] = self.fetch(number)
         return known
+
+    def fetch(self, number: SchemaId) -> RegisteredSchema:
+        """Like `schema`, but always send a request."""
+        response = self._by_id(number) if isinstance(number, int) else self._by_guid(number)
+        if response is None:
+            raise NoRow(f"the value: schema {number} is not in the registry at {self._where}{_hint(number)}")
+        return self._registered(response, f"schema {number}", self._subject)
 
     def _by_id(self, number: int) -> dict[str, Any] | None:
         def request(subject: str) -> requests.Response:

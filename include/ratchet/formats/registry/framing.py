@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 from uuid import UUID
@@ -63,6 +64,20 @@ class Framing:
             except NoRow as reason:
                 result.append(reason)
         return result
+
+    def candidates(self, array: pa.BinaryArray, headers: pa.ListArray) -> list[SchemaId]:
+        """Return the distinct ids that a batch may refer to, likeliest first, without a loop over its records."""
+        framings: list[Framed | NoRow | None] = []
+        names, values = headers.flatten().flatten()
+        for name in (self._confluent, self._content):
+            for data in pc.unique(values.filter(pc.equal(names, name))).to_pylist():
+                with suppress(NoRow):
+                    framings.append(self._in_headers({name: data or b""}))
+        prefixes = pc.binary_slice(array, 0, _ID_END)
+        counts = pc.value_counts(prefixes.filter(pc.starts_with(prefixes, "\0"))).to_pylist()
+        framings += [_from_prefix(each["values"]) for each in sorted(counts, key=lambda each: -each["counts"])]
+        checked = (_check_id(each) for each in framings if each)
+        return list(dict.fromkeys(each.schema for each in checked if isinstance(each, Framed) and each.schema))
 
     def _in_headers(self, headers: Mapping[str, bytes]) -> Framed | None:
         """Return the framing from the headers, if any. The last of duplicate headers wins."""
